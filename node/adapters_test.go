@@ -31,7 +31,7 @@ func TestForeignPeerIsDroppedOnLearningCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-		t.Errorf("the connection is still there: %v", err)
+		t.Errorf("read = %v, want EOF from a closed connection", err)
 	}
 }
 
@@ -51,6 +51,6 @@ func TestJoinerDelaysStaleReads(t *testing.T) {
 		t.Errorf("k: %v", err)
 	}
 	if n.HasRecoveredWith(clustertest.Inside(clustertest.StartReady(t, clustertest.SingleInMemory(t))).Machine) {
-		t.Error("it answers although its state machine has applied only the first commands")
+		t.Error("the node counts as recovered although its state machine has applied only the first commands")
 	}
 }

@@ -37,7 +37,7 @@ func TestLargestEntries(t *testing.T) {
 	one.Stamp = fsm.Stamp{Term: 1 << 63, Time: 1 << 62}
 	buffer := make([]byte, 0, raftstore.MaxCommandBytes+1<<20) // for both commands, so that they are not copied as they grow
 	if size := len(one.Append(buffer)); size > raftstore.MaxCommandBytes {
-		t.Errorf("the longest put takes %d bytes; the limit is %d", size, raftstore.MaxCommandBytes)
+		t.Errorf("the largest put takes %d bytes, want at most %d", size, raftstore.MaxCommandBytes)
 	}
 
 	// The values are as large as allowed, and the keys push the batch over 64 MiB.
@@ -49,7 +49,7 @@ func TestLargestEntries(t *testing.T) {
 	}
 	over := len(c.Append(buffer)) - raftstore.MaxCommandBytes
 	if over <= 0 {
-		t.Fatalf("the batch is %d bytes too short to be refused", 1-over)
+		t.Fatalf("the batch needs %d more bytes to exceed the limit", 1-over)
 	}
 	e, _ := n.currentTerm()
 	ops[0].Value = ops[0].Value[over-1:] // one byte above the limit
@@ -62,17 +62,17 @@ func TestLargestEntries(t *testing.T) {
 	ops[0].Value = ops[0].Value[1:] // exactly the limit, without a request id
 	var codedWrite *nats.Error
 	if _, err := n.backend(e).Batch(ops, id).Wait(); !errors.As(err, &codedWrite) || codedWrite.Code != nats.CodeTooLarge {
-		t.Errorf("a batch over NATS that is too long with its request id: %v; want code %d", err, nats.CodeTooLarge)
+		t.Errorf("a batch over NATS that exceeds the limit with its request ID: %v; want code %d", err, nats.CodeTooLarge)
 	}
 	if keys := n.Status().Keys; keys != 0 {
-		t.Errorf("after refused batches there are %d keys; want none", keys)
+		t.Errorf("the rejected batches wrote %d keys; want none", keys)
 	}
 	if !longtest.On() {
 		return
 	}
 	all, err := n.backend(e).Batch(ops, "").Wait()
 	if err != nil {
-		t.Fatalf("the longest batch: %v", err)
+		t.Fatalf("the largest batch: %v", err)
 	}
 	stop(t, n)
 

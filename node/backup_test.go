@@ -41,7 +41,7 @@ func TestBackupIsABulkRead(t *testing.T) {
 			release()
 		}
 		if err := <-done; err != nil || !bytes.Contains(out.Bytes(), []byte("value")) {
-			t.Errorf("the backup has %d bytes, and the error is %v", out.Len(), err)
+			t.Errorf("backup wrote %d bytes and returned %v; want a backup that contains the value", out.Len(), err)
 		}
 	})
 }

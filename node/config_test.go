@@ -113,14 +113,14 @@ func TestBadConfig(t *testing.T) {
 			errstest.OneLine(t, err, ErrConfig, c.mentions...)
 			bad, ok := errors.AsType[*ConfigError](err)
 			if !ok || len(bad.Fields) == 0 {
-				t.Fatalf("%v names no field", err)
+				t.Fatalf("the error %v specifies no field", err)
 			}
 			for _, name := range bad.Fields {
 				if _, known := reflect.TypeFor[Config]().FieldByName(name); !known && !strings.Contains(name, "Options.") {
 					t.Errorf("Config has no field %s", name)
 				}
 				if !strings.Contains(err.Error(), name) {
-					t.Errorf("%v does not speak of %s", err, name)
+					t.Errorf("the error %v does not mention %s", err, name)
 				}
 			}
 		})
@@ -135,7 +135,7 @@ func TestConfigErrorCause(t *testing.T) {
 	_, err := Start(wait.Bounded(t), config)
 	bad, ok := errors.AsType[*ConfigError](err)
 	if !ok || !errors.Is(err, ErrConfig) || !errors.Is(err, fs.ErrNotExist) || !slices.Equal(bad.Fields, []string{"HTTPTokenFile"}) {
-		t.Errorf("start without the token's file: %v", err)
+		t.Errorf("start with a missing token file = %v, want ErrConfig for HTTPTokenFile", err)
 	}
 }
 
@@ -170,11 +170,11 @@ func TestDefaults(t *testing.T) {
 	}
 	if c.ID != DefaultID || c.DataDir != DefaultDataDir || c.NATS != DefaultNATS || c.HTTP != DefaultHTTP ||
 		c.MaxPayload != 1<<20 || c.Subjects.Watch != "watch" || c.Subjects.KV != "kv" || c.Logger == nil {
-		t.Errorf("defaults are %+v", c)
+		t.Errorf("unexpected defaults: %+v", c)
 	}
 	c = Config{InMemory: true, NATSURL: "nats://127.0.0.1:4222"}
 	if err := c.check(); err != nil || c.DataDir != "" || c.NATS != "" {
-		t.Errorf("in memory and with an external broker: %+v, %v", c, err)
+		t.Errorf("in memory with external NATS: %+v, %v; want no DataDir and no NATS address", c, err)
 	}
 }
 
@@ -186,7 +186,7 @@ func TestUnreachableNATSHidesCredentials(t *testing.T) {
 		config.NATSURL = "nats://" + credentials + "@" + freeport.Address(t)
 		_, err := Start(wait.Bounded(t), config)
 		if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), "connect to the NATS server at nats://127.0.0.1:") {
-			t.Errorf("start without a broker, as %s: %v", credentials, err)
+			t.Errorf("start with an unreachable NATS server, as %s: %v; want the address without the password", credentials, err)
 		}
 	}
 }
@@ -272,7 +272,7 @@ func TestSecretFile(t *testing.T) {
 		}
 		c.config.ClusterSecret = longSecret
 		if err := c.config.check(); err == nil || !strings.Contains(err.Error(), "are mutually exclusive") {
-			t.Errorf("%s, with a secret besides: %v", c.name, err)
+			t.Errorf("%s, combined with a secret: %v; want an error that they are mutually exclusive", c.name, err)
 		}
 	}
 }

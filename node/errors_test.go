@@ -49,15 +49,15 @@ func TestWireErrors(t *testing.T) {
 		}
 		tooLarge := c.code == nats.CodeTooLarge
 		if errors.Is(c.err, nats.ErrTooLarge) != tooLarge || errors.Is(err, nats.ErrTooLarge) != tooLarge {
-			t.Errorf("whether %v and %v match ErrTooLarge is wrong", c.err, err)
+			t.Errorf("%v and %v must match ErrTooLarge only if the code is CodeTooLarge", c.err, err)
 		}
 		if e.Description == "" || strings.ContainsAny(e.Description, "\r\n") ||
 			strings.Contains(e.Description, "fsm: ") || strings.Contains(e.Description, "node: ") {
-			t.Errorf("%v is described as %q", c.err, e.Description)
+			t.Errorf("%v is described as %q, want no package prefix", c.err, e.Description)
 		}
 	}
 	if serviceError(nil) != nil || errs.FromRaft(nil, errs.ErrUnknownOutcome) != nil {
-		t.Error("no error becomes one")
+		t.Error("a nil error was converted to a non-nil one")
 	}
 }
 

@@ -23,18 +23,18 @@ func TestIsolationBacksOff(t *testing.T) {
 		return now.Sub(began)
 	}
 	if got := wait(true); got != isolationPause {
-		t.Errorf("a node that never had a leader sent clients away after %v; want %v", got, isolationPause)
+		t.Errorf("a node that never had a leader disconnected its clients after %v; want %v", got, isolationPause)
 	}
 	for range 2 {
 		i.due(now, true, nil)
 		for _, want := range []time.Duration{health.ElectionTime, isolationPause, 2 * isolationPause, 4 * isolationPause} {
 			if got := wait(true); got != want {
-				t.Errorf("clients were sent away after %v; want %v", got, want)
+				t.Errorf("clients were disconnected after %v; want %v", got, want)
 			}
 		}
 	}
 	i.due(now, true, nil)
 	if got := wait(false); got != 0 {
-		t.Errorf("a node that reaches the others sent clients away after %v", got)
+		t.Errorf("a node that reaches its peers disconnected its clients after %v; want never", got)
 	}
 }

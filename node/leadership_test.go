@@ -27,9 +27,9 @@ func TestOneLeaderTermAtATime(t *testing.T) {
 	n.leadership.mu.Lock() // the end of a leaderTerm needs this lock
 	n.consensus.Leaders <- false
 	n.consensus.Leaders <- true
-	wait.Eventually(t, "the end of a leaderTerm is held up", func() bool { return len(n.consensus.Leaders) == 1 })
+	wait.Eventually(t, "a leadership change is pending", func() bool { return len(n.consensus.Leaders) == 1 })
 	if begins() {
-		t.Error("a leaderTerm begins in the term of the next one")
+		t.Error("a leaderTerm started while a leadership change was unread")
 	}
 	n.leadership.mu.Unlock()
 	wait.Eventually(t, "followLeadership has read the change", func() bool { return len(n.consensus.Leaders) == 0 })
@@ -55,7 +55,7 @@ func TestStampFromEarlierTermIsRejected(t *testing.T) {
 		t.Errorf("in process: %v", err)
 	}
 	if now := n.machine.Time(); now >= time.Hour {
-		t.Errorf("the time is %v", now)
+		t.Errorf("cluster time = %v, want less than an hour", now)
 	}
 }
 
@@ -65,7 +65,7 @@ func TestRecordBeforeSnapshot(t *testing.T) {
 	t.Parallel()
 	n := lead(t, single(t))
 	revision := put(t, n, "k", "v")
-	wait.Eventually(t, "it is published, and the record written", func() bool {
+	wait.Eventually(t, "the change is published and recorded", func() bool {
 		var written datadir.Published
 		known, _ := n.publishing.Record.Get()
 		err := written.Load(n.dir.Published())
@@ -79,6 +79,6 @@ func TestRecordBeforeSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(n.dir.Published()); err != nil {
-		t.Errorf("the snapshot may be completed without the record: %v", err)
+		t.Errorf("the snapshot can complete before the published revision is recorded: %v", err)
 	}
 }

@@ -47,6 +47,6 @@ func TestWatchMembersSlow(t *testing.T) {
 	close(release)
 	wait.Within(t, "the consumer", func() struct{} { wg.Wait(); return struct{}{} })
 	if !slices.Equal(seen, []string{"", "last"}) {
-		t.Errorf("the consumer was given %q", seen)
+		t.Errorf("the consumer received %q, want only the first and the last value", seen)
 	}
 }

@@ -23,7 +23,7 @@ func TestOpenFileShares(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			c.config.defaults()
 			if _, err := c.config.share(c.least - 1); !errors.Is(err, ErrOpenFiles) || !strings.Contains(err.Error(), fmt.Sprint("needs ", c.least, " or more")) {
-				t.Errorf("one less: %v", err)
+				t.Errorf("one file less: %v", err)
 			}
 			for files := c.least; files < 1<<21; files += 1 + files/100 {
 				s, err := c.config.share(files)
@@ -31,13 +31,13 @@ func TestOpenFileShares(t *testing.T) {
 					t.Fatal(err)
 				}
 				if own := files - s.clients - s.http - s.raft; s.clients < 16 || s.http < 16 || s.raft < 16 || own < max(64, files/8)+c.segments {
-					t.Fatalf("of %d files: %+v, and %d for the node itself", files, s, own)
+					t.Fatalf("with %d open files, the shares are %+v and %d remain for the node; want each above its minimum", files, s, own)
 				}
 			}
 		})
 	}
 	c := Config{MaxLogBytes: 1<<63 - 1}
 	if _, err := c.share(1 << 20); !errors.Is(err, ErrOpenFiles) {
-		t.Errorf("a log without end: %v", err)
+		t.Errorf("share with an unbounded log = %v, want ErrOpenFiles", err)
 	}
 }

@@ -45,10 +45,10 @@ func TestReadGate(t *testing.T) {
 		verdicts <- nil
 		synctest.Wait()
 		if len(first) != 1 || <-first != nil {
-			t.Fatal("the reader that came before the proof was not let through")
+			t.Fatal("the reader that arrived before the proof was not released")
 		}
 		if len(second) != 0 {
-			t.Fatalf("%d readers were let through by a proof that began before they came", len(second))
+			t.Fatalf("%d readers were released by a proof that started before they arrived", len(second))
 		}
 		<-begun
 		failure := errors.New("another leads")
@@ -59,7 +59,7 @@ func TestReadGate(t *testing.T) {
 		}
 		for range 1000 {
 			if err := <-second; !errors.Is(err, failure) {
-				t.Fatalf("a reader got %v although the proof failed", err)
+				t.Fatalf("a reader got %v, want the error of the failed proof", err)
 			}
 		}
 
@@ -71,19 +71,19 @@ func TestReadGate(t *testing.T) {
 		last := wait(1)
 		giveUp()
 		if err := <-gone; !errors.Is(err, context.Canceled) {
-			t.Fatalf("a reader that gave up got %v", err)
+			t.Fatalf("a canceled reader got %v, want context.Canceled", err)
 		}
 		verdicts <- nil
 		<-begun
 		verdicts <- nil
 		if err := <-last; err != nil {
-			t.Fatalf("the next reader got %v", err)
+			t.Fatalf("the next reader got %v, want nil", err)
 		}
 
 		cancel()
 		running.Wait()
 		if err := gate.wait(t.Context()); !errors.Is(err, ErrClosed) {
-			t.Fatalf("a reader after the end got %v", err)
+			t.Fatalf("a reader of a closed gate got %v, want ErrClosed", err)
 		}
 	})
 }
@@ -125,31 +125,31 @@ func TestReadDuringRestore(t *testing.T) {
 		return 1, nil
 	}
 	if v, err := read(ctx, n, nil, get); !errors.Is(err, ErrRestoring) || v != 0 {
-		t.Errorf("read: %d, %v", v, err)
+		t.Errorf("read = %d, %v; want ErrRestoring", v, err)
 	}
 	e, _ := n.currentTerm()
 	b := n.backend(e)
 	var codedWrite *nats.Error
 	if _, err := b.Get("k"); !errors.As(err, &codedWrite) || codedWrite.Code != nats.CodeUnavailable {
-		t.Errorf("get over NATS: %v", err)
+		t.Errorf("get over NATS = %v, want CodeUnavailable", err)
 	}
 	every, err := fanout.PatternFilter(">")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := b.List(every); !errors.As(err, &codedWrite) || codedWrite.Code != nats.CodeUnavailable {
-		t.Errorf("list over NATS: %v", err)
+		t.Errorf("list over NATS = %v, want CodeUnavailable", err)
 	}
 	if revision, err := b.Stands(); !errors.As(err, &codedWrite) || codedWrite.Code != nats.CodeUnavailable || revision != 0 {
-		t.Errorf("the revision, over NATS: %d, %v", revision, err)
+		t.Errorf("revision over NATS = %d, %v; want CodeUnavailable", revision, err)
 	}
 	n.restore.gate.Open()
 	var gone *protocol.GoneError
 	if _, err := b.Since(every, 1<<40); !errors.As(err, &gone) {
-		t.Errorf("since over NATS, from what there is not: %v", err)
+		t.Errorf("since a future revision over NATS = %v, want an error that the changes are gone", err)
 	}
 	if v, err := read(ctx, n, []ReadOption{Stale(0)}, get); err != nil || v != 1 {
-		t.Errorf("stale read: %d, %v", v, err)
+		t.Errorf("stale read = %d, %v; want 1", v, err)
 	}
 	n.restore.gate.Open()
 }
@@ -164,7 +164,7 @@ func TestNoReadsBeforeFirstApply(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := empty.awaitRecovery(ctx, 0); !errors.Is(err, ErrBehind) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a read: %v; want %v, when its time is up", err, ErrBehind)
+		t.Errorf("read = %v; want %v after its timeout", err, ErrBehind)
 	}
 }
 
@@ -177,12 +177,12 @@ func TestReadEndsRecovery(t *testing.T) {
 	restarted := &Node{config: n.config, consensus: n.consensus, machine: n.machine, members: n.members}
 	restarted.reads.recovery.over = make(chan struct{})
 	if err := restarted.recovering(); err != nil {
-		t.Errorf("a read is refused: %v", err)
+		t.Errorf("a read was rejected: %v", err)
 	}
 	select {
 	case <-restarted.reads.recovery.over:
 	default:
-		t.Error("the next one asks again")
+		t.Error("the recovery is not marked as over, so the next read would check again")
 	}
 }
 

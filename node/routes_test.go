@@ -37,7 +37,7 @@ func bareBroker(t *testing.T, id string, waiting int64, change func(*node.Config
 	go s.Start()
 	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
 	if !s.ReadyForConnections(wait.Timeout) {
-		t.Fatalf("the broker was not ready within %v", wait.Timeout)
+		t.Fatalf("the NATS server was not ready within %v", wait.Timeout)
 	}
 	return s
 }
@@ -52,10 +52,10 @@ func TestFullRoute(t *testing.T) {
 	near := bareBroker(t, "near", waiting, func(c *node.Config) {
 		c.JoinRoutes, clustertest.Tuning(c).RoutesAdvertise = []string{linkBetween.Addr()}, clustertest.Nowhere
 	})
-	wait.Eventually(t, "there is a route", func() bool { return near.NumRoutes() == 1 && far.NumRoutes() == 1 })
+	wait.Eventually(t, "the route is established", func() bool { return near.NumRoutes() == 1 && far.NumRoutes() == 1 })
 	conn := clustertest.Connect(t, far.ClientURL())
 	heard := clustertest.Subscribe(t, conn, ">")
-	wait.Eventually(t, "the leader's broker knows the subscription", func() bool { return near.GlobalAccount().SubscriptionInterest("watch.k") })
+	wait.Eventually(t, "the subscription reaches the leader's NATS server", func() bool { return near.GlobalAccount().SubscriptionInterest("watch.k") })
 
 	ring, err := fanout.NewRing(fanout.RingOptions{})
 	if err != nil {
@@ -72,7 +72,7 @@ func TestFullRoute(t *testing.T) {
 	inRoute := func() int {
 		z, err := near.Routez(nil)
 		if err != nil || len(z.Routes) != 1 {
-			t.Fatalf("the routes are %+v, %v", z, err)
+			t.Fatalf("routes = %+v, %v; want one", z, err)
 		}
 		return z.Routes[0].Pending
 	}
@@ -97,7 +97,7 @@ func TestFullRoute(t *testing.T) {
 		return len(s.Beacons) > 0 && s.Beacons[len(s.Beacons)-1].Published >= last
 	})
 	if came != int(last) {
-		t.Errorf("of %d events, for which %d bytes waited at the route, %d have come; the client has connected again %d times", last, held, came, conn.Stats().Reconnects)
+		t.Errorf("published %d events, with %d bytes pending on the route, but only %d arrived; the client reconnected %d times", last, held, came, conn.Stats().Reconnects)
 	}
 	heard.NoResets()
 }

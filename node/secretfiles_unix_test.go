@@ -23,7 +23,7 @@ func TestAllSecretFiles(t *testing.T) {
 		NATSConfig:         "x",
 	}
 	if files := strings.Join(c.secretFiles(), " "); files != "a b c d e f g h i/node.key" {
-		t.Errorf("the secret files are %s", files)
+		t.Errorf("secret files = %s, want a to h and i/node.key", files)
 	}
 }
 

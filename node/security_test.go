@@ -41,7 +41,7 @@ func TestWhenSecretEncrypts(t *testing.T) {
 				t.Fatal(err)
 			}
 			if raft, routes := c.config.Secured("Raft"), c.config.Secured("Routes"); raft != c.raft || routes != c.routes {
-				t.Errorf("encrypts Raft: %v, routes: %v; want %v, %v", raft, routes, c.raft, c.routes)
+				t.Errorf("Raft encrypted = %v, routes encrypted = %v; want %v, %v", raft, routes, c.raft, c.routes)
 			}
 		})
 	}
@@ -100,7 +100,7 @@ func TestRaftTLSBadFiles(t *testing.T) {
 	// A non-loopback address is allowed only if it is encrypted.
 	open := node.Config{Raft: "10.0.0.1:7000", InMemory: true, RaftTLS: ca.Issue(func(c *x509.Certificate) { c.IPAddresses = []net.IP{{10, 0, 0, 1}} })}
 	if err := open.Validate(); err != nil {
-		t.Errorf("Raft for all, encrypted: %v", err)
+		t.Errorf("Validate with encrypted Raft on a public address: %v", err)
 	}
 	open.NATS = "10.0.0.1:4222"
 	errstest.OneLine(t, open.Validate(), node.ErrConfig, "NATS", "Insecure")
@@ -126,7 +126,7 @@ func TestEveryCertificateExpires(t *testing.T) {
 		"NATSTLS": {NATSTLS: node.NATSTLS{Cert: soon.Cert, Key: soon.Key}, HTTPTLS: node.HTTPTLS{Cert: later.Cert, Key: later.Key}},
 	} {
 		if at := c.CertificateExpiry(); at != float64(first.Unix()) {
-			t.Errorf("%s: the first certificate expires at %d, and the node says %v", name, first.Unix(), at)
+			t.Errorf("%s: the first certificate expires at %d, but the node reports %v", name, first.Unix(), at)
 		}
 	}
 }
@@ -139,7 +139,7 @@ func TestCAExpiry(t *testing.T) {
 	files := authority.Issue(func(c *x509.Certificate) { c.NotAfter = end.Add(time.Hour) })
 	for name, c := range map[string]node.Config{"RaftTLS": {RaftTLS: files}, "NATSTLS": {NATSTLS: node.NATSTLS{CA: files.CA}}} {
 		if at := c.CertificateExpiry(); at != float64(end.Unix()) {
-			t.Errorf("%s: the CA expires at %d, and the node says %v", name, end.Unix(), at)
+			t.Errorf("%s: the CA expires at %d, but the node reports %v", name, end.Unix(), at)
 		}
 	}
 }
@@ -161,7 +161,7 @@ func TestNATSConfigCAExpiry(t *testing.T) {
 		}
 		c := node.ConfigWithClients(clients)
 		if at := c.CertificateExpiry(); at != float64(end.Unix()) {
-			t.Errorf("%s: the CA expires at %d, and the node says %v", name, end.Unix(), at)
+			t.Errorf("%s: the CA expires at %d, but the node reports %v", name, end.Unix(), at)
 		}
 	}
 }

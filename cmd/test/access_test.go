@@ -60,7 +60,7 @@ func TestBadAccessConfig(t *testing.T) {
 			}
 			said := strings.TrimSuffix(p.Stderr.String(), "\n")
 			if strings.Contains(said, "\n") || !strings.HasPrefix(said, "node: ") || !regexp.MustCompile(c.want).MatchString(said) || strings.Contains(said, "hidden") {
-				t.Errorf("said %q; want one line that begins with node: and has %q", said, c.want)
+				t.Errorf("stderr %q; want one line that starts with node: and contains %q", said, c.want)
 			}
 		})
 	}
@@ -80,11 +80,11 @@ func TestUsers(t *testing.T) {
 	n.AwaitReady()
 	reply, err := clitest.Dial(t, "nats://app:secret@"+addr).Request("kv.put.k", []byte("v"), wait.Timeout)
 	if err != nil || reply.Header.Get("Watch-Rev") == "" {
-		t.Fatalf("the user is not served: %v", err)
+		t.Fatalf("the authenticated user's request failed: %v", err)
 	}
 	if conn, err := natsgo.Connect("nats://" + addr); err == nil {
 		conn.Close()
-		t.Error("a client without credentials is accepted")
+		t.Error("a client without credentials was accepted")
 	}
 	for name, url := range map[string]string{"wrong password": "nats://app:hidden@" + addr, "none": "nats://" + addr} {
 		t.Run(name, func(t *testing.T) {
@@ -94,7 +94,7 @@ func TestUsers(t *testing.T) {
 			}
 			p.WantErrorLine(`connect to the NATS server at nats://` + addr + `: the NATS server rejects the credentials of the node's publisher connection`)
 			if strings.Contains(p.Stderr.String(), "hidden") {
-				t.Error("the message has the password")
+				t.Error("stderr contains the password")
 			}
 		})
 	}
@@ -155,7 +155,7 @@ func TestCommandsSendToken(t *testing.T) {
 				}
 				code, _, said := call(t, args...)
 				if code != cli.Failed || strings.Count(said, "\n") != 1 || !regexp.MustCompile(c.want).MatchString(said) || strings.Contains(said, token) {
-					t.Errorf("node %v: exit code %d, said %q; want %d and one line with %q", args, code, said, cli.Failed, c.want)
+					t.Errorf("node %v: exit code %d, stderr %q; want %d and one line with %q", args, code, said, cli.Failed, c.want)
 				}
 			}
 		})

@@ -42,7 +42,7 @@ func TestBackupInterrupted(t *testing.T) {
 		p, via, dir := begin(t)
 		via.Cut()
 		if code, said := p.Wait(), p.Stderr.String(); code != cli.Failed || !regexp.MustCompile(`^node backup: the backup was interrupted after \d+ bytes: .*\n$`).MatchString(said) {
-			t.Errorf("exit code %d, said %q", code, said)
+			t.Errorf("exit code %d, stderr %q; want a failure that reports the interruption", code, said)
 		}
 		wantFiles(t, dir)
 	})
@@ -50,7 +50,7 @@ func TestBackupInterrupted(t *testing.T) {
 		p, _, dir := begin(t)
 		p.Signal(syscall.SIGTERM)
 		if code, said := p.Wait(), p.Stderr.String(); code != cli.Failed || said != "node backup: interrupted; nothing was written\n" {
-			t.Errorf("exit code %d, said %q", code, said)
+			t.Errorf("exit code %d, stderr %q; want a failure that reports that nothing was written", code, said)
 		}
 		wantFiles(t, dir)
 	})
@@ -62,7 +62,7 @@ func TestBackupInterrupted(t *testing.T) {
 			t.Errorf("files left: %v, %v; want one .part", left, err)
 		}
 		if code, _, wrong := clitest.Run(t, "backup", filepath.Join(dir, "out"), "--http", addr); code != cli.OK {
-			t.Errorf("a backup after it: exit code %d, said %q", code, wrong)
+			t.Errorf("the next backup: exit code %d, stderr %q", code, wrong)
 		}
 	})
 }

@@ -73,7 +73,7 @@ func TestBackupAndRestore(t *testing.T) {
 	}
 	code, said, wrong := clitest.Run(t, "backup", file, "--http", old.HTTPAddr())
 	if match := regexp.MustCompile(`^` + regexp.QuoteMeta(file) + `: revision (\d+) of cluster [0-9a-f-]{36}, 50 keys, (\d+) bytes\n$`).FindStringSubmatch(said); code != cli.OK || wrong != "" || match == nil || match[1] != revision {
-		t.Fatalf("backup: exit code %d, printed %q, said %q", code, said, wrong)
+		t.Fatalf("backup: exit code %d, stdout %q, stderr %q", code, said, wrong)
 	}
 	wantFiles(t, dir, "state.backup")
 	first, err := os.ReadFile(file)
@@ -84,13 +84,13 @@ func TestBackupAndRestore(t *testing.T) {
 	// It replaces an existing file only with --force.
 	putKey(t, conn, "k.0", "later")
 	if code, _, wrong := clitest.Run(t, "backup", file, "--http", old.HTTPAddr()); code != cli.Failed || wrong != "node backup: "+file+" exists; pass another name, or --force to replace it\n" {
-		t.Errorf("exit code %d, said %q", code, wrong)
+		t.Errorf("backup over an existing file: exit code %d, stderr %q; want advice to pass --force", code, wrong)
 	}
 	if now, err := os.ReadFile(file); err != nil || !bytes.Equal(now, first) {
 		t.Errorf("the file was changed: %v", err)
 	}
 	if code, _, wrong := clitest.Run(t, "backup", "--force", file, "--http", old.HTTPAddr()); code != cli.OK {
-		t.Errorf("exit code %d, said %q", code, wrong)
+		t.Errorf("backup --force: exit code %d, stderr %q", code, wrong)
 	}
 	if now, err := os.ReadFile(file); err != nil || bytes.Equal(now, first) {
 		t.Errorf("the file was not replaced: %v", err)
@@ -109,10 +109,10 @@ func TestBackupAndRestore(t *testing.T) {
 	code, said, wrong = clitest.Run(t, "restore", file, "--http", fresh.HTTPAddr())
 	match := regexp.MustCompile(`^restored 50 keys of cluster (\S+) at revision (\d+) into cluster (\S+), which is at revision (\d+) now\n$`).FindStringSubmatch(said)
 	if code != cli.OK || wrong != "" || match == nil || match[1] == match[3] || match[2] != revision {
-		t.Fatalf("restore: exit code %d, printed %q, said %q", code, said, wrong)
+		t.Fatalf("restore: exit code %d, stdout %q, stderr %q", code, said, wrong)
 	}
 	if reply, err := conn.Request("kv.get.not.in.backup", nil, wait.Timeout); err != nil || reply.Header.Get("Nats-Service-Error-Code") != "404" {
-		t.Errorf("a key that the backup does not have: %v, %v", err, reply)
+		t.Errorf("get of a key that is not in the backup = %v, %v; want 404", err, reply)
 	}
 	for ctx := wait.Bounded(t); len(w.resets) == 0; {
 		select {
@@ -160,26 +160,26 @@ func TestLastSurvivor(t *testing.T) {
 	whole := regexp.MustCompile(`: term \d+, revision \d+ of cluster \S+, 3 keys, \d+ bytes\n$`)
 	running := filepath.Join(t.TempDir(), "running.backup")
 	if code, said, wrong := call(t, "backup", "--stale", running, "--http", c.Args[0][at]); code != cli.OK || !whole.MatchString(said) {
-		t.Errorf("while it runs: exit code %d, printed %q, said %q", code, said, wrong)
+		t.Errorf("stale backup of a running node: exit code %d, stdout %q, stderr %q", code, said, wrong)
 	}
 	if code, _, said := call(t, "backup", file, "--data", c.Dirs[0]); code != cli.Failed || said != "node backup: data directory "+c.Dirs[0]+": a node is using it; stop that node first\n" {
-		t.Errorf("while it runs: exit code %d, said %q", code, said)
+		t.Errorf("backup --data of a running node: exit code %d, stderr %q; want advice to stop it", code, said)
 	}
 	survivor.Kill()
 	code, said, wrong := call(t, "backup", file, "--data", c.Dirs[0])
 	if code != cli.OK || wrong != "" || !whole.MatchString(said) {
-		t.Fatalf("exit code %d, printed %q, said %q", code, said, wrong)
+		t.Fatalf("backup: exit code %d, stdout %q, stderr %q", code, said, wrong)
 	}
 	fresh := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)
 	fresh.AwaitReady()
 	if code, _, wrong := call(t, "restore", file, "--http", fresh.HTTPAddr()); code != cli.OK {
-		t.Fatalf("restore: exit code %d, said %q", code, wrong)
+		t.Fatalf("restore: exit code %d, stderr %q", code, wrong)
 	}
 	conn = clitest.Dial(t, fresh.NATSURL())
 	for i := range 3 {
 		key := fmt.Sprint("k.", i)
 		if reply, err := conn.Request("kv.get."+key, nil, wait.Timeout); err != nil || string(reply.Data) != key {
-			t.Errorf("%s is %v, %v", key, reply, err)
+			t.Errorf("get %s = %v, %v; want the key's name as its value", key, reply, err)
 		}
 	}
 }
@@ -195,7 +195,7 @@ func TestBackupBadInput(t *testing.T) {
 	revision := putKey(t, conn, "k", "v")
 	good := filepath.Join(broken, "good")
 	if code, _, wrong := clitest.Run(t, "backup", good, "--http", addr); code != cli.OK {
-		t.Fatalf("backup: exit code %d, said %q", code, wrong)
+		t.Fatalf("backup: exit code %d, stderr %q", code, wrong)
 	}
 	whole, err := os.ReadFile(good)
 	if err != nil {
@@ -253,7 +253,7 @@ func TestBackupBadInput(t *testing.T) {
 				t.Errorf("exit code %d, want %d", code, c.code)
 			}
 			if strings.Count(said, "\n") != 1 || !strings.HasPrefix(said, "node "+c.args[0]+": ") || !regexp.MustCompile(c.want).MatchString(said) {
-				t.Errorf("said %q; want one line with %q", said, c.want)
+				t.Errorf("stderr %q; want one line with %q", said, c.want)
 			}
 			wantFiles(t, dir)
 		})
@@ -281,11 +281,11 @@ func TestBackupReplacesOnlyFiles(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			code, _, said := clitest.Run(t, "backup", "--force", c.file, "--http", n.HTTPAddr())
 			if code != cli.Failed || strings.Count(said, "\n") != 1 || !strings.Contains(said, c.want) {
-				t.Errorf("exit code %d, said %q; want %d and one line with %q", code, said, cli.Failed, c.want)
+				t.Errorf("exit code %d, stderr %q; want %d and one line with %q", code, said, cli.Failed, c.want)
 			}
 			wantFiles(t, dir, "socket")
 			if info, err := os.Lstat(socket); err != nil || info.Mode()&os.ModeSocket == 0 {
-				t.Fatalf("the socket is gone: %v, %v", info, err)
+				t.Fatalf("the socket was removed or replaced: %v, %v", info, err)
 			}
 		})
 	}
@@ -309,10 +309,10 @@ func TestBackupKeepsConcurrentlyCreatedFile(t *testing.T) {
 	t.Cleanup(meanwhile.Close)
 	code, _, said := clitest.Run(t, "backup", file, "--http", meanwhile.Listener.Addr().String())
 	if code != cli.Failed || said != "node backup: "+file+" exists; pass another name, or --force to replace it\n" {
-		t.Errorf("exit code %d, said %q", code, said)
+		t.Errorf("exit code %d, stderr %q; want advice to pass --force", code, said)
 	}
 	if now, err := os.ReadFile(file); err != nil || string(now) != "another" {
-		t.Errorf("the file has %q, %v; want what it had", now, err)
+		t.Errorf("the file contains %q, %v; want it unchanged", now, err)
 	}
 	wantFiles(t, dir, "state.backup")
 }

@@ -74,7 +74,7 @@ func TestMinimalClusterCommand(t *testing.T) {
 				resp.Body.Close()
 			}
 			if (err != nil) != c.encrypted {
-				t.Errorf("response at the Raft address without the secret: %v", err)
+				t.Errorf("a request to the Raft address without the secret returned %v, want an error only if Raft is encrypted", err)
 			}
 
 			if !c.encrypted {
@@ -86,14 +86,14 @@ func TestMinimalClusterCommand(t *testing.T) {
 			stranger.AwaitStderr(`it has a different cluster secret`)
 			nodes[0].AwaitStderr(`refused a connection to the Raft address: it has a different cluster secret, or is not a node`)
 			if _, said := clitest.MustRun(t, nil, cli.Failed, "health", "--http", hosts[2]+":8080"); !strings.Contains(said, "no leader") {
-				t.Errorf("a node with another secret is ready: %q", said)
+				t.Errorf("health of a node with another secret printed %q, want no leader", said)
 			}
 			clitest.PutSome(t, clitest.Dial(t, "nats://"+hosts[0]+":4222"), "others-go-on", 1)
 			stranger.Kill()
 			start(2, secret).AwaitReady()
 			for _, n := range append(nodes[:], stranger) {
 				if said := n.Stdout.String() + n.Stderr.String(); strings.Contains(said, secret) {
-					t.Error("the log has the secret")
+					t.Error("the log contains the secret")
 				}
 			}
 		})
@@ -122,7 +122,7 @@ func TestMinimalJoinCommand(t *testing.T) {
 			if certified {
 				dir := t.TempDir()
 				if code, _, said := call(t, "certs", dir, "--peers", "n1="+first+",n2="+hosts[1]); code != cli.OK {
-					t.Fatalf("exit code %d, said %q", code, said)
+					t.Fatalf("certs: exit code %d, stderr %q", code, said)
 				}
 				env[0] = append(env[0], "WATCHCAST_CERTS="+dir+"/n1")
 				env[1] = append(env[1], "WATCHCAST_CERTS="+dir+"/n2")

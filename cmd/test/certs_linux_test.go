@@ -24,7 +24,7 @@ func TestCertsCommand(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
 	out, _ := clitest.MustRun(t, nil, cli.OK, "certs", dir, "--peers", "n1=10.0.0.1:7000,n2=n2.example.com")
 	if !regexp.MustCompile(`n1  created, for n1 at 10\.0\.0\.1\n.*n2  created, for n2 at n2\.example\.com\n`).MatchString(out) {
-		t.Errorf("printed %q", out)
+		t.Errorf("printed %q, want certificates created for n1 and n2", out)
 	}
 	files := map[string]os.FileMode{"ca.key": 0o600, "ca.pem": 0o644, "n1/node.key": 0o600, "n1/node.pem": 0o644, "n1/ca.pem": 0o644, "n2/node.key": 0o600}
 	before := make(map[string]string)
@@ -52,7 +52,7 @@ func TestCertsCommand(t *testing.T) {
 	}
 	out, _ = clitest.MustRun(t, nil, cli.OK, "certs", dir, "--peers", "n1=10.0.0.1,n3=10.0.0.3")
 	if !strings.Contains(out, "n1  already exists") || !strings.Contains(out, "n3  created") {
-		t.Errorf("printed %q", out)
+		t.Errorf("printed %q, want n1 kept and n3 created", out)
 	}
 	unchanged()
 	for _, c := range []struct {
@@ -66,7 +66,7 @@ func TestCertsCommand(t *testing.T) {
 	} {
 		_, said := clitest.MustRun(t, nil, c.code, "certs", dir, "--peers", c.peers)
 		if strings.Count(said, "\n") != 1 || !regexp.MustCompile(c.want).MatchString(said) {
-			t.Errorf("%s: said %q; want one line with %q", c.name, said, c.want)
+			t.Errorf("%s: stderr %q; want one line with %q", c.name, said, c.want)
 		}
 	}
 	wantFiles(t, dir, "ca.key", "ca.pem", "n1", "n2", "n3")
@@ -79,7 +79,7 @@ func TestCertsCommand(t *testing.T) {
 		}
 	}
 	if _, said := clitest.MustRun(t, nil, cli.Failed, "certs", dir, "--peers", "n4=10.0.0.4"); !strings.Contains(said, "contains node certificates but not their CA; restore its ca.pem and ca.key") {
-		t.Errorf("without the CA: said %q", said)
+		t.Errorf("without the CA: stderr %q, want advice to restore it", said)
 	}
 	wantFiles(t, dir, "n1", "n2", "n3")
 }
@@ -105,7 +105,7 @@ func TestRenewCommand(t *testing.T) {
 	} {
 		out, _ := clitest.MustRun(t, nil, cli.OK, append([]string{"certs", dir, "--renew"}, c.args...)...)
 		if !strings.Contains(out, "n2  renewed, for n2 at "+c.hosts["n2"]+"\n") || !strings.Contains(out, "No restart is needed") {
-			t.Errorf("%s: printed %q", c.name, out)
+			t.Errorf("%s: printed %q, want n2 renewed without a restart", c.name, out)
 		}
 		for id, host := range c.hosts {
 			cert, err := certs.ReadNode(filepath.Join(dir, id))
@@ -119,7 +119,7 @@ func TestRenewCommand(t *testing.T) {
 					t.Fatal(err)
 				}
 				if before.Leaf.Equal(cert.Leaf) {
-					t.Errorf("%s: %s has its old certificate", c.name, id)
+					t.Errorf("%s: %s still has its old certificate", c.name, id)
 				}
 				certificates = append(certificates, before.Leaf)
 			}
@@ -133,7 +133,7 @@ func TestRenewCommand(t *testing.T) {
 				}
 				for _, one := range certificates {
 					if _, err := one.Verify(x509.VerifyOptions{Roots: pool}); err != nil {
-						t.Errorf("%s: %s with the CA of %s: %v", c.name, id, ca, err)
+						t.Errorf("%s: verify %s against the CA of %s: %v", c.name, id, ca, err)
 					}
 				}
 			}
@@ -142,7 +142,7 @@ func TestRenewCommand(t *testing.T) {
 	wantFiles(t, dir, "ca.key", "ca.pem", "n1", "n1.old", "n2", "n3")
 	wantFiles(t, filepath.Join(dir, "n1"), "ca.pem", "node.key", "node.pem")
 	if cert, err := certs.ReadNode(kept); err != nil || cert.Leaf.Subject.CommonName != "n1" {
-		t.Errorf("the copy of old files was renewed, too: %v", err)
+		t.Errorf("the copy of the old files was also changed: %v", err)
 	}
 
 	if err := os.MkdirAll(filepath.Join(dir, "n1", "node.pem.new", "in the way"), 0o700); err != nil {
@@ -150,13 +150,13 @@ func TestRenewCommand(t *testing.T) {
 	}
 	clitest.MustRun(t, nil, cli.Failed, "certs", dir, "--renew")
 	if _, err := certs.ReadNode(filepath.Join(dir, "n1")); err != nil {
-		t.Errorf("after a renewal that has failed, key and certificate do not fit: %v", err)
+		t.Errorf("after a failed renewal, the key does not match the certificate: %v", err)
 	}
 
 	empty := t.TempDir()
 	for _, args := range [][]string{{"certs", empty, "--renew"}, {"certs", empty, "--renew", "--peers", "n1=10.0.0.1"}} {
 		if _, said := clitest.MustRun(t, nil, cli.Failed, args...); strings.Count(said, "\n") != 1 || !regexp.MustCompile(` (has|contains) no `).MatchString(said) {
-			t.Errorf("%v: said %q", args, said)
+			t.Errorf("%v: stderr %q, want one line that reports what is missing", args, said)
 		}
 	}
 	wantFiles(t, empty)
@@ -174,7 +174,7 @@ func TestCertsCluster(t *testing.T) {
 	ours, theirs := filepath.Join(t.TempDir(), "ours"), filepath.Join(t.TempDir(), "theirs")
 	for _, dir := range []string{ours, theirs} {
 		if code, _, said := call(t, "certs", dir, "--peers", peers); code != cli.OK {
-			t.Fatalf("exit code %d, said %q", code, said)
+			t.Fatalf("certs: exit code %d, stderr %q", code, said)
 		}
 	}
 	env := []string{dns.env(), "WATCHCAST_ELECTION_TIMEOUT=1s"}
@@ -201,16 +201,16 @@ func TestCertsCluster(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "state")
 	for _, args := range [][]string{{"status"}, {"health"}, {"members"}, {"backup", "--stale", file}} {
 		if code, _, said := call(t, append(args, own, "--http", hosts[0]+":8080")...); code != cli.OK {
-			t.Errorf("node %v: exit code %d, said %q", args, code, said)
+			t.Errorf("node %v: exit code %d, stderr %q", args, code, said)
 		}
 	}
 	ca := filepath.Join(ours, "ca.pem")
 	clitest.MustRun(t, env, cli.OK, "health", "--http", "https://n1.certs.test:8080", "--http-ca", ca)
 	if _, said := clitest.MustRun(t, env, cli.Failed, "status", "--http", "https://n1.certs.test:8080", "--http-ca", ca); !strings.Contains(said, "requires a valid token; pass its --http-token-file, or its --certs") {
-		t.Errorf("without a certificate: said %q", said)
+		t.Errorf("without a certificate: stderr %q, want advice to pass a token or --certs", said)
 	}
 	if code, _, said := call(t, "status", other, "--http", hosts[0]+":8080"); code != cli.Failed || !strings.Contains(said, "is not trusted") {
-		t.Errorf("with a certificate of another cluster: said %q", said)
+		t.Errorf("with another cluster's certificate: stderr %q, want an error that it is not trusted", said)
 	}
 
 	nodes[2].Kill()

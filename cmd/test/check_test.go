@@ -82,25 +82,25 @@ func TestCheck(t *testing.T) {
 			}
 			out, said := clitest.MustRun(t, c.env, code, append([]string{"--check"}, c.args...)...)
 			if (out == "the configuration is valid\n") != (code == cli.OK) {
-				t.Errorf("printed %q", out)
+				t.Errorf("stdout %q contradicts the exit code", out)
 			}
 			lines := strings.Split(strings.TrimSuffix(said, "\n"), "\n")
 			if code == cli.OK {
 				lines = nil
 			}
 			if len(lines) != len(c.want) {
-				t.Errorf("said %d lines, want %d:\n%s", len(lines), len(c.want), said)
+				t.Errorf("stderr has %d lines, want %d:\n%s", len(lines), len(c.want), said)
 			}
 			for _, pattern := range c.want {
 				if !regexp.MustCompile(`(?m)^node: .*` + pattern).MatchString(said) {
-					t.Errorf("did not say %q:\n%s", pattern, said)
+					t.Errorf("stderr does not match %q:\n%s", pattern, said)
 				}
 			}
 		})
 	}
 	t.Cleanup(func() { // after all subtests
 		if _, err := os.Stat(filepath.Dir(missing)); err == nil {
-			t.Error("a directory was made")
+			t.Error("the check created a directory")
 		}
 	})
 }
@@ -125,7 +125,7 @@ func TestDocumentedSettings(t *testing.T) {
 		}
 	}
 	if found < 2 {
-		t.Errorf("the documentation has %d settings files; are they still found?", found)
+		t.Errorf("found %d config files in the docs, want at least 2", found)
 	}
 }
 

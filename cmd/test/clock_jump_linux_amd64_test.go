@@ -59,7 +59,7 @@ func expiryOf(t *testing.T, conn *natsgo.Conn, key string) (at func() time.Time)
 		case at := <-expired:
 			return at
 		case <-wait.Bounded(t).Done():
-			t.Fatalf("%s does not expire", key)
+			t.Fatalf("%s did not expire", key)
 			panic("unreachable")
 		}
 	}
@@ -107,7 +107,7 @@ func TestWallClockJumps(t *testing.T) {
 				return
 			}
 		}
-		t.Fatalf("the change is of %v, which is none of %v hours from now: the clock did not jump", at, hours)
+		t.Fatalf("the change's time is %v, want one of %v hours from now: the clock did not jump", at, hours)
 	}
 
 	const short, middle = time.Second, 4 * time.Second
@@ -151,7 +151,7 @@ func TestWallClockJumps(t *testing.T) {
 	last := uint64(0)
 	for _, key := range []string{"before.4", "jump0.0", "jump1.0", "jump2.0", "jump3.0", "jump4.0", "elected.0", "back.0", "after.0"} {
 		if acknowledged[key] <= last {
-			t.Errorf("%s is at revision %d; an earlier change at %d", key, acknowledged[key], last)
+			t.Errorf("%s is at revision %d, want it above the earlier change at %d", key, acknowledged[key], last)
 		}
 		last = acknowledged[key]
 	}

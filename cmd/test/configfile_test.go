@@ -36,12 +36,12 @@ func TestCommandsReadNodeSettings(t *testing.T) {
 		"a variable": {"health"},
 	} {
 		if _, said := clitest.MustRun(t, append(beside, "WATCHCAST_HTTP=127.0.0.1:1"), cli.Failed, args...); !strings.Contains(said, "cannot reach a node at 127.0.0.1:1") {
-			t.Errorf("with %s it says %q", name, said)
+			t.Errorf("with %s: stderr %q, want the address from the environment", name, said)
 		}
 	}
 	unreadable := write("m.yaml", "http: "+n.HTTPAddr()+"\nhttp-token-file: "+token+".gone\n")
 	clitest.MustRun(t, nil, cli.OK, "health", "--config", unreadable)
 	if _, said := clitest.MustRun(t, nil, cli.Usage, "status", "--config", settings+".gone"); !strings.Contains(said, "no such file") {
-		t.Errorf("without the file it says %q", said)
+		t.Errorf("with a missing config file: stderr %q, want no such file", said)
 	}
 }

@@ -150,7 +150,7 @@ func testCrash(t *testing.T, size int, flags []string) {
 	}
 	for revision := range after.events {
 		if revision <= recorded {
-			t.Errorf("revision %d was published again, but the record had %d", revision, recorded)
+			t.Errorf("revision %d was published again, although revision %d was recorded as published", revision, recorded)
 		}
 	}
 	t.Logf("%d acknowledged, record at %d, %d published before and %d after the crash, resets %v",
@@ -186,7 +186,7 @@ func TestCrashWithoutRecord(t *testing.T) {
 			}
 			first.Signal(os.Interrupt)
 			if code := first.Wait(); code != cli.OK {
-				t.Fatalf("exit code %d", code)
+				t.Fatalf("exit code %d, want 0", code)
 			}
 			if err := spoil(filepath.Join(dir, "announced")); err != nil {
 				t.Fatal(err)
@@ -214,13 +214,13 @@ func TestCrashWithoutRecord(t *testing.T) {
 			// The new record is valid: another restart announces no loss.
 			second.Signal(os.Interrupt)
 			if code := second.Wait(); code != cli.OK {
-				t.Fatalf("exit code %d", code)
+				t.Fatalf("exit code %d, want 0", code)
 			}
 			third := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
 			conn = clitest.Dial(t, third.NATSURL())
 			third.AwaitReady()
 			if again := resetOfBeacon(t, conn); again != nil {
-				t.Errorf("reset %v again", again)
+				t.Errorf("the reset %v was announced again", again)
 			}
 		})
 	}
@@ -237,7 +237,7 @@ func TestLogEndsBelowRecord(t *testing.T) {
 	}
 	first.Signal(os.Interrupt)
 	if code := first.Wait(); code != cli.OK {
-		t.Fatalf("exit code %d", code)
+		t.Fatalf("exit code %d, want 0", code)
 	}
 	path := filepath.Join(dir, "announced")
 	data, err := os.ReadFile(path)
@@ -260,7 +260,7 @@ func TestLogEndsBelowRecord(t *testing.T) {
 		t.Errorf("exit code %d, want %d", code, cli.Failed)
 	}
 	if said := second.Stderr.String(); strings.Count(said, "\n") != 1 || !strings.Contains(said, "changes up to 1099511627776 were published; delete") {
-		t.Errorf("said %q", said)
+		t.Errorf("stderr %q, want one line with the published revision and the remedy", said)
 	}
 }
 

@@ -103,7 +103,7 @@ func (c *changeover) restart(name string, nodes []int, settings func(i int) []st
 	for _, i := range nodes {
 		c.Nodes[i].Signal(syscall.SIGTERM)
 		if code := c.Nodes[i].Wait(); code != cli.OK {
-			c.T.Fatalf("%s: n%d ends with exit code %d", name, i+1, code)
+			c.T.Fatalf("%s: n%d exited with code %d, want 0", name, i+1, code)
 		}
 		clitest.PutSome(c.T, c.Dial(), "without", 1) // the other two still trust each other, so there is no outage
 		c.Nodes[i] = clitest.StartProcess(c.T, c.Env, append(c.Args[i], settings(i)...)...)
@@ -214,7 +214,7 @@ func threeCertificates(t *testing.T) (settings func(i int) []string) {
 	t.Helper()
 	dir := t.TempDir()
 	if code, _, said := call(t, "certs", dir, "--peers", "n1=n1.change.test,n2=n2.change.test,n3=n3.change.test"); code != cli.OK {
-		t.Fatalf("exit code %d, said %q", code, said)
+		t.Fatalf("certs: exit code %d, stderr %q", code, said)
 	}
 	return func(i int) []string { return []string{"--certs", filepath.Join(dir, fmt.Sprintf("n%d", i+1))} }
 }
@@ -227,7 +227,7 @@ func TestRenewCertificates(t *testing.T) {
 	const peers = "n1=n1.change.test,n2=n2.change.test,n3=n3.change.test"
 	for _, args := range [][]string{{"certs", ours, "--peers", peers}, {"certs", others, "--peers", peers}} {
 		if code, _, said := call(t, args...); code != cli.OK {
-			t.Fatalf("%v: exit code %d, said %q", args, code, said)
+			t.Fatalf("%v: exit code %d, stderr %q", args, code, said)
 		}
 	}
 	own := [3]string{t.TempDir(), t.TempDir(), t.TempDir()} // directories on the machines of the nodes
@@ -252,7 +252,7 @@ func TestRenewCertificates(t *testing.T) {
 	c := startChangeover(t, func(_ *changeover, i int) []string { return certs(i) })
 
 	if code, _, said := call(t, "certs", ours, "--renew"); code != cli.OK {
-		t.Fatalf("exit code %d, said %q", code, said)
+		t.Fatalf("certs --renew: exit code %d, stderr %q", code, said)
 	}
 	give(ours, []int{0}, "node.key", "node.pem", "ca.pem")
 	c.restart("renewed", []int{0}, certs)

@@ -32,7 +32,7 @@ func nextCount(t *testing.T, w *witness) int {
 			}
 			return count
 		case <-ctx.Done():
-			t.Fatal("demo.count does not change")
+			t.Fatal("demo.count did not change")
 		}
 	}
 }
@@ -76,14 +76,14 @@ func TestDemoCommand(t *testing.T) {
 		next = nextCount(t, w)
 	}
 	if following := nextCount(t, w); following != next && following != next+1 {
-		t.Errorf("demo.count goes from %d to %d", next, following)
+		t.Errorf("demo.count jumped from %d to %d", next, following)
 	}
 	writer.Signal(syscall.SIGTERM)
 	if code := writer.Wait(); code != cli.OK {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit code %d, want 0", code)
 	}
 	if said := writer.Stderr.String(); !strings.Contains(said, "node demo: disconnected") || !strings.Contains(said, "node demo: reconnected to nats://"+addr) {
-		t.Errorf("said %q", said)
+		t.Errorf("stderr %q, want the disconnect and the reconnect", said)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestSubjectRoots(t *testing.T) {
 		t.Error(err)
 	}
 	if _, said := clitest.MustRun(t, nil, cli.Usage, "demo", "--kv-root", "a b"); !strings.HasPrefix(said, `node demo: --kv-root: `) || !strings.Contains(said, `"a b"`) {
-		t.Errorf("said %q", said)
+		t.Errorf("stderr %q, want an error with the flag and its value", said)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestDemoCommandWithoutNode(t *testing.T) {
 		{"", `--server is empty; pass the URL of a server; see node demo --help`, cli.Usage},
 	} {
 		if _, said := clitest.MustRun(t, nil, c.code, "demo", "-s", c.server); !regexp.MustCompile(`^node demo: `+c.want+`\n$`).MatchString(said) || strings.Contains(said, "secret") {
-			t.Errorf("%q: said %q", c.server, said)
+			t.Errorf("demo -s %q: stderr %q, want one line with the reason and no password", c.server, said)
 		}
 	}
 }
@@ -145,7 +145,7 @@ func TestDemoCommandRefused(t *testing.T) {
 	} {
 		_, said := clitest.MustRun(t, c.env, cli.Failed, "demo", "-s", url)
 		if !regexp.MustCompile(c.want).MatchString(said) || strings.Count(said, "\n") != 1 || strings.Contains(said, "wrong") {
-			t.Errorf("said %q; want %q", said, c.want)
+			t.Errorf("stderr %q; want %q", said, c.want)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func TestDiskFull(t *testing.T) {
 	}
 	p.WantErrorLine(`cannot write to the data directory ` + regexp.QuoteMeta(dir) + `: append to the Raft log: .*file too large; free up disk space, or raise the limit, then restart the node; no acknowledged write is lost`)
 	if strings.Contains(p.Stderr.String(), "goroutine ") {
-		t.Error("it panicked")
+		t.Error("the node panicked")
 	}
 
 	again := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
@@ -62,7 +62,7 @@ func fill(t *testing.T, conn *natsgo.Conn, size int) map[string]uint64 {
 		}
 		if code := reply.Header.Get("Nats-Service-Error-Code"); code != "" {
 			if code != "504" && code != "503" {
-				t.Errorf("the write that does not fit is answered %s %s; want 504 or 503", code, reply.Header.Get("Nats-Service-Error"))
+				t.Errorf("the write that does not fit returned %s %s; want 504 or 503", code, reply.Header.Get("Nats-Service-Error"))
 			}
 			return acknowledged
 		}
@@ -114,7 +114,7 @@ func TestNoRoomToStart(t *testing.T) {
 	second.AwaitReady()
 	got, err := clitest.Dial(t, second.NATSURL()).Request("kv.get.k", nil, wait.Timeout)
 	if err != nil || string(got.Data) != "v" {
-		t.Fatalf("what was written before: %v, %v", got, err)
+		t.Fatalf("get of the earlier write = %v, %v; want v", got, err)
 	}
 }
 

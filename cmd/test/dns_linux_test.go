@@ -54,7 +54,7 @@ func TestNameDoesNotResolve(t *testing.T) {
 		}
 	}
 	if periods := 1 + int(time.Since(began)/(10*time.Second)); complaints > periods*2*3 { // for votes, heartbeats and entries, on two nodes
-		t.Errorf("%d lines say that %s does not resolve; want at most three per node in ten seconds", complaints, name)
+		t.Errorf("%d log lines report that %s does not resolve; want at most three per node in ten seconds", complaints, name)
 	}
 
 	dns.set(name, [4]byte{127, 0, 0, 1})

@@ -30,16 +30,16 @@ func TestExternalNATSOutlivesNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m, err := events.NextMsgWithContext(wait.Bounded(t)); err != nil || string(m.Data) != "v" {
-		t.Errorf("the event: %v, %v", m, err)
+		t.Errorf("event = %v, %v; want the value v", m, err)
 	}
 	if err := n.Cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
 	if code := n.Wait(); code != cli.OK {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit code %d, want 0", code)
 	}
 	if !conn.IsConnected() {
-		t.Error("the broker has gone with the node")
+		t.Error("the connection to the external NATS server closed when the node stopped")
 	}
 }
 

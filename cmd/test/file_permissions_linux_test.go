@@ -103,6 +103,6 @@ func TestForbiddenDirectory(t *testing.T) {
 	second.AwaitReady()
 	got, err := clitest.Dial(t, second.NATSURL()).Request("kv.get.k", nil, wait.Timeout)
 	if err != nil || string(got.Data) != "v" {
-		t.Fatalf("what was written before: %v, %v", got, err)
+		t.Fatalf("get of the earlier write = %v, %v; want v", got, err)
 	}
 }

@@ -124,7 +124,7 @@ func TestBadInput(t *testing.T) {
 				t.Errorf("exit code %d, want %d", code, c.code)
 			}
 			if strings.Count(said, "\n") != 1 || !strings.HasPrefix(said, "node: ") || !regexp.MustCompile(c.want).MatchString(said) {
-				t.Errorf("said %q; want one line that begins with node: and has %q", said, c.want)
+				t.Errorf("stderr %q; want one line that starts with node: and contains %q", said, c.want)
 			}
 		})
 	}
@@ -155,11 +155,11 @@ func TestSettingsPrecedence(t *testing.T) {
 			p := clitest.StartProcess(t, c.env, append([]string{"--config", file}, c.args...)...)
 			p.AwaitStdout(`Watchcast ` + c.want + ` is ready, everything in memory`)
 			if strings.Contains(p.Stdout.String(), "HTTP") {
-				t.Error("HTTP is on, though the file says off")
+				t.Error("HTTP is enabled, although the config file turns it off")
 			}
 			p.Signal(syscall.SIGTERM)
 			if code := p.Wait(); code != cli.OK {
-				t.Errorf("exit code %d", code)
+				t.Errorf("exit code %d, want 0", code)
 			}
 		})
 	}
@@ -184,6 +184,6 @@ func TestMisspeltVariable(t *testing.T) {
 	slices.Sort(named)
 	want := []string{"WATCHCAST_DATADIR WATCHCAST_DATA", "WATCHCAST_ELECTION_TIMEOT WATCHCAST_ELECTION_TIMEOUT", "WATCHCAST_NODE_ID WATCHCAST_ID"}
 	if !slices.Equal(named, want) {
-		t.Errorf("named %q; want %q", named, want)
+		t.Errorf("the node's name is %q; want %q", named, want)
 	}
 }

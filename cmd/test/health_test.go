@@ -41,10 +41,10 @@ func TestHealth(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			p := clitest.StartProcess(t, c.env, append([]string{"health"}, c.args...)...)
 			if code := p.Wait(); code != cli.OK {
-				t.Errorf("exit code %d, said %q", code, p.Stderr)
+				t.Errorf("exit code %d, want 0; stderr %q", code, p.Stderr)
 			}
 			if got := p.Stdout.String(); got != "ready\n" {
-				t.Errorf("printed %q", got)
+				t.Errorf("printed %q, want ready", got)
 			}
 		})
 	}
@@ -58,7 +58,7 @@ func TestNotHealthy(t *testing.T) {
 		"--peers", "node-1=127.0.0.1:1,gone=127.0.0.1:2,gone-too=127.0.0.1:3")
 	awaitUnready(t, waiting, "waiting to bootstrap")
 	if _, said := clitest.MustRun(t, nil, cli.OK, "members", "--http", waiting); !strings.Contains(said, "is not ready: waiting to bootstrap") || strings.Contains(said, "Voters") {
-		t.Errorf("members of no cluster: said %q; want why there is none", said)
+		t.Errorf("members before bootstrap: stderr %q; want the reason that there is no cluster", said)
 	}
 
 	stranger := httptest.NewServer(http.NotFoundHandler())
@@ -94,7 +94,7 @@ func TestNotHealthy(t *testing.T) {
 			}
 			said := p.Stderr.String()
 			if strings.Count(said, "\n") != 1 || !strings.HasPrefix(said, "node health: ") || !regexp.MustCompile(c.want).MatchString(said) {
-				t.Errorf("said %q; want one line that begins with node health: and has %q", said, c.want)
+				t.Errorf("stderr %q; want one line that starts with node health: and contains %q", said, c.want)
 			}
 		})
 	}

@@ -62,7 +62,7 @@ func TestOtherClustersDirectory(t *testing.T) {
 	intruder := clitest.StartProcess(t, c.Env, other.Args[wrong]...)
 	turnedAway(intruder)
 	if said := c.Nodes[0].Stderr.String() + c.Nodes[1].Stderr.String(); !strings.Contains(said, "rejected a node from another cluster; start it with its data directory for this cluster") || !strings.Contains(said, "peer=n3") {
-		t.Errorf("the others do not log the refused node:\n%s", said)
+		t.Errorf("the other nodes did not log the rejected node:\n%s", said)
 	}
 	for key, revision := range clitest.PutSome(t, c.Dial(), "later", 20) {
 		acknowledged[key] = revision
@@ -88,7 +88,7 @@ func TestOtherClustersDirectory(t *testing.T) {
 	conn := c.Dial()
 	for key := range foreign {
 		if reply, err := conn.Request("kv.get."+key, nil, wait.Timeout); err != nil || reply.Header.Get("Nats-Service-Error-Code") != "404" {
-			t.Fatalf("%s, of the other cluster, is here: %+v, %v", key, reply, err)
+			t.Fatalf("get of the other cluster's key %s = %+v, %v; want 404", key, reply, err)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func TestClonedDataDirectory(t *testing.T) {
 	refused(second, original)
 	c.Nodes[i].AwaitStderr(`rejected another process that is running on a copy of this node's data directory.* address=` + address(args))
 	if strings.Contains(second.Stderr.String(), "msg=leading") {
-		t.Error("the copy has led")
+		t.Error("the copy became the leader")
 	}
 
 	c.Nodes[i].Kill()
@@ -230,10 +230,10 @@ func TestSecondProcess(t *testing.T) {
 		t.Errorf("exit code %d, want %d", code, cli.Failed)
 	}
 	if said := second.Stderr.String(); !regexp.MustCompile(`^node: data directory .*another process is using it; stop that process.*\n$`).MatchString(said) {
-		t.Errorf("said %q", said)
+		t.Errorf("stderr %q, want one line that the data directory is in use", said)
 	}
 	reply, err := clitest.Dial(t, first.NATSURL()).Request("kv.put.k", []byte("v"), wait.Timeout)
 	if err != nil || reply.Header.Get(protocol.HeaderRev) == "" {
-		t.Fatalf("the first process does not go on: %v", err)
+		t.Fatalf("the first process stopped accepting writes: %v", err)
 	}
 }

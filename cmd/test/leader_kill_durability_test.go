@@ -139,7 +139,7 @@ func TestKilledLeaders(t *testing.T) {
 	if text := os.Getenv(killsVariable); text != "" {
 		var err error
 		if kills, err = strconv.Atoi(text); err != nil {
-			t.Fatalf("%s is %q; give a number", killsVariable, text)
+			t.Fatalf("%s = %q, want a number", killsVariable, text)
 		}
 	}
 	c := clitest.StartCluster(t, 3, nil)

@@ -142,12 +142,12 @@ func (p *rawWatcher) end(l *ledger) tally {
 		} else {
 			missed++
 			if missed < 5 {
-				p.t.Errorf("%s, from revision %d to %d, missed %v without a word; interruptions %d, up to %d, resets %v", p.name, p.from, p.last, c, p.breaks, p.missed, p.resets)
+				p.t.Errorf("%s, between revisions %d and %d, silently missed %v; interruptions %d, up to %d, resets %v", p.name, p.from, p.last, c, p.breaks, p.missed, p.resets)
 			}
 		}
 	}
 	if told > len(p.seen)/5 {
-		p.t.Errorf("%s has seen %d changes, and of %d was only told that they are lost: %v", p.name, len(p.seen), told, p.resets)
+		p.t.Errorf("%s received %d changes, and %d more were only reported as lost; want at most a fifth of that. Resets: %v", p.name, len(p.seen), told, p.resets)
 	}
 	return tally{len(p.seen), int(p.watch.Stats().Repeats), len(p.resets), p.breaks}
 }

@@ -45,7 +45,7 @@ func TestMembersCommands(t *testing.T) {
 	awaitMembers(t, addr, `^ID +RAFT +ROLE +HEARD +LOG\nn1 +127\.0\.0\.1:\d+ +leader *\nn2 +127\.0\.0\.1:\d+ +voter +\d+(ms|s) ago +\d+\nn3 +127\.0\.0\.1:\d+ +non-voter +\S+ ago +\d+\n$`)
 	awaitMembers(t, third.HTTPAddr(), `(?m)^n1 .* leader *$\n^n2 .* voter +\S+ ago +\d+$\n^n3 .* non-voter +\S+ ago +\d+$`)
 	if _, said := clitest.MustRun(t, nil, cli.OK, "members", "--http", addr); said != "Voters: 2. Quorum: 2. Log format: 4.\n" {
-		t.Errorf("node members said %q", said)
+		t.Errorf("node members: stderr %q, want 2 voters and a quorum of 2", said)
 	}
 
 	for _, c := range []struct {
@@ -65,7 +65,7 @@ func TestMembersCommands(t *testing.T) {
 	}
 	third.AwaitStderr(`level=ERROR msg="this node was removed from its cluster; stop it`)
 	if _, said := clitest.MustRun(t, nil, cli.Failed, "health", "--http", third.HTTPAddr()); !strings.Contains(said, "removed from its cluster") {
-		t.Errorf("node health said %q", said)
+		t.Errorf("node health: stderr %q, want an error that the node was removed", said)
 	}
 	raft := third.Cmd.Args[slices.Index(third.Cmd.Args, "--raft")+1]
 	if out, _ := clitest.MustRun(t, nil, cli.OK, "add", "n3", raft, "--http", addr); !strings.HasPrefix(out, "n3 is now a member") {
@@ -77,7 +77,7 @@ func TestMembersCommands(t *testing.T) {
 	}
 	third.Signal(syscall.SIGTERM)
 	if code := third.Wait(); code != cli.OK {
-		t.Errorf("a removed node ends with exit code %d", code)
+		t.Errorf("the removed node exited with code %d, want 0", code)
 	}
 	// The leader leaves. The environment variable has its address, as on the node's machine.
 	if out, _ := clitest.MustRun(t, []string{"WATCHCAST_HTTP=" + addr}, cli.OK, "leave"); out != "n1 is no longer a member\n" {
@@ -98,7 +98,7 @@ func TestAddRemovedWhileStopped(t *testing.T) {
 	stop := func(p *clitest.Process) {
 		p.Signal(syscall.SIGTERM)
 		if code := p.Wait(); code != cli.OK {
-			t.Errorf("exit code %d", code)
+			t.Errorf("exit code %d, want 0", code)
 		}
 	}
 	second := clitest.StartProcess(t, nil, args...)
@@ -116,7 +116,7 @@ func TestAddRemovedWhileStopped(t *testing.T) {
 	clitest.StartProcess(t, nil, args...).AwaitReady()
 	awaitMembers(t, addr, `(?m)^n2 .* non-voter +\S+ ago`)
 	if out, _ := clitest.MustRun(t, nil, cli.OK, "add", "n2", raft, "--http", addr); strings.Contains(out, "restart") {
-		t.Errorf("after the restart node add printed %q", out)
+		t.Errorf("after the restart, node add printed %q; want no advice to restart", out)
 	}
 }
 
@@ -163,7 +163,7 @@ func TestMembersCommandsRejected(t *testing.T) {
 				t.Errorf("exit code %d, want %d", code, c.code)
 			}
 			if strings.Count(said, "\n") != 1 || !regexp.MustCompile(`^`+c.want).MatchString(said) {
-				t.Errorf("said %q; want one line that begins with %q", said, c.want)
+				t.Errorf("stderr %q; want one line that starts with %q", said, c.want)
 			}
 		})
 	}
@@ -193,13 +193,13 @@ func TestMembersCommandsInterrupted(t *testing.T) {
 		}
 		p.Signal(os.Interrupt)
 		if code, said := p.Wait(), p.Stderr.String(); code != cli.Failed || said != c.want {
-			t.Errorf("exit code %d, said %q; want %d and %q", code, said, cli.Failed, c.want)
+			t.Errorf("exit code %d, stderr %q; want %d and %q", code, said, cli.Failed, c.want)
 		}
 		conn.Close()
 	}
 	_, said := clitest.MustRun(t, nil, cli.Failed, "members", "--http", mute.Addr().String(), "--timeout", "50ms")
 	if want := "node members: the node at " + mute.Addr().String() + " did not respond within 50ms\n"; said != want {
-		t.Errorf("said %q; want %q", said, want)
+		t.Errorf("stderr %q; want %q", said, want)
 	}
 }
 
@@ -220,7 +220,7 @@ func TestNodeHangsUp(t *testing.T) {
 		_, said := clitest.MustRun(t, nil, cli.Failed, append(words, "--http", s.URL)...)
 		want = "node " + words[0] + ": the node at " + s.URL + " hung up before it responded; has it exited? see its log" + want + "\n"
 		if said != want {
-			t.Errorf("said %q; want %q", said, want)
+			t.Errorf("stderr %q; want %q", said, want)
 		}
 	}
 }
@@ -235,7 +235,7 @@ func TestMembersWithoutLeader(t *testing.T) {
 		defer s.Close()
 		code, out, said := call(t, "members", "--http", strings.TrimPrefix(s.URL, "http://"))
 		if code != cli.OK || !strings.Contains(out, "n2") || strings.Contains(said, "There is no leader") != want {
-			t.Errorf("leader %q: exit code %d, printed %q, said %q", leader, code, out, said)
+			t.Errorf("leader %q: exit code %d, stdout %q, stderr %q", leader, code, out, said)
 		}
 	}
 }

@@ -57,6 +57,6 @@ func TestStoppedBeforeReady(t *testing.T) {
 	}
 	p.WantErrorLine(`^node: data directory .*: a newer version of watchcast wrote the log entry: it has format 9, and this binary supports format 1; use the newer version\n$`)
 	if said := p.Stderr.String(); strings.Count(said, "\n") > 5 || strings.Contains(said, "waiting for a leader") {
-		t.Errorf("said %q; want a few lines", said)
+		t.Errorf("stderr %q; want only a few lines", said)
 	}
 }

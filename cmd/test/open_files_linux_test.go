@@ -53,10 +53,10 @@ func TestMoreClientsThanFiles(t *testing.T) {
 	}
 	// nats.go writes before it reads the refusal, and that write may fail first.
 	if said := saysFirst(t, strings.TrimPrefix(p.NATSURL(), "nats://")); !strings.Contains(said, "-ERR 'maximum connections exceeded'") {
-		t.Errorf("a refused client receives %q", said)
+		t.Errorf("a refused client received %q, want the maximum connections error", said)
 	}
 	if len(guests) < files/4 || len(guests) > files*3/4 {
-		t.Errorf("%d of %d clients are accepted", len(guests), files)
+		t.Errorf("%d clients were accepted with %d open files, want between a quarter and three quarters", len(guests), files)
 	}
 	var readers []net.Conn
 	for range files {
@@ -65,7 +65,7 @@ func TestMoreClientsThanFiles(t *testing.T) {
 		}
 	}
 	if len(readers) < 8 || len(readers) > files/4 {
-		t.Errorf("%d of %d HTTP connections stay open", len(readers), files)
+		t.Errorf("%d HTTP connections stayed open with %d open files, want between 8 and a quarter", len(readers), files)
 	}
 
 	pushed := make(chan struct{})
@@ -95,14 +95,14 @@ func TestMoreClientsThanFiles(t *testing.T) {
 	}
 	after := statusOf(t, p)
 	if after.Term != before.Term || after.Leader != before.Leader || after.Log.Snapshot == 0 {
-		t.Errorf("leader %s of term %d, snapshot of %d bytes; it led in term %d", after.Leader, after.Term, after.Log.Snapshot, before.Term)
+		t.Errorf("leader %s, term %d, snapshot of %d bytes; want the same leader, a snapshot and term %d", after.Leader, after.Term, after.Log.Snapshot, before.Term)
 	}
 	if after.Clients.Limit != len(guests)+1 || after.Clients.Connected != after.Clients.Limit {
-		t.Errorf("the status has %+v; want %d and the writer", after.Clients, len(guests))
+		t.Errorf("the status reports %+v; want %d and the writer", after.Clients, len(guests))
 	}
 	p.AwaitStderr(`maximum connections exceeded`)
 	if lines := strings.Count(p.Stderr.String(), "\n"); lines > 50 {
-		t.Errorf("the log has %d lines", lines)
+		t.Errorf("the log has %d lines, want at most 50", lines)
 	}
 	for _, conn := range guests {
 		conn.Close()
@@ -144,7 +144,7 @@ func ask(t *testing.T, addr, path string) net.Conn {
 	defer resp.Body.Close()
 	if resp.Close {
 		if resp.StatusCode != http.StatusServiceUnavailable {
-			t.Errorf("%s, and the connection is closed", resp.Status)
+			t.Errorf("status %s on a connection that is being closed, want 503", resp.Status)
 		}
 		return nil
 	}
@@ -219,6 +219,6 @@ func TestTemporaryFileExhaustion(t *testing.T) {
 	limitFiles(&most, nil)
 	wait.Within(t, "the writer", func() struct{} { return <-written })
 	if after := statusOf(t, p); after.Term != before.Term {
-		t.Errorf("term %d, was %d", after.Term, before.Term)
+		t.Errorf("term = %d, want still %d", after.Term, before.Term)
 	}
 }

@@ -26,7 +26,7 @@ func TestStop(t *testing.T) {
 		}
 		p.Signal(s)
 		if code := p.Wait(); code != cli.OK {
-			t.Fatalf("%v: exit code %d", s, code)
+			t.Fatalf("%v: exit code %d, want 0", s, code)
 		}
 	}
 	p := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
@@ -35,7 +35,7 @@ func TestStop(t *testing.T) {
 	for _, s := range []os.Signal{os.Interrupt, syscall.SIGTERM} {
 		got, err := conn.Request("kv.get."+s.String(), nil, wait.Timeout)
 		if err != nil || string(got.Data) != "kept" {
-			t.Fatalf("%v: %v, %q", s, err, got.Data)
+			t.Fatalf("get after %v = %v, %q; want kept", s, err, got.Data)
 		}
 	}
 }
@@ -57,7 +57,7 @@ func TestNodeSurvivesClosedLogPipe(t *testing.T) {
 	write.Close()
 	for lines := bufio.NewScanner(read); ; {
 		if !lines.Scan() {
-			t.Fatalf("the node ended: %v", lines.Err())
+			t.Fatalf("the node exited: %v", lines.Err())
 		}
 		if strings.HasPrefix(lines.Text(), "Ctrl-C stops") {
 			break
@@ -66,7 +66,7 @@ func TestNodeSurvivesClosedLogPipe(t *testing.T) {
 	read.Close()
 	cmd.Process.Signal(syscall.SIGTERM) // the node writes a log line for it
 	if err := cmd.Wait(); err != nil {
-		t.Errorf("the node ended with %v; want exit code %d", err, cli.OK)
+		t.Errorf("the node exited with %v; want exit code %d", err, cli.OK)
 	}
 }
 
@@ -80,6 +80,6 @@ func TestHangup(t *testing.T) {
 	putKey(t, clitest.Dial(t, p.NATSURL()), "k", "v")
 	p.Signal(syscall.SIGTERM)
 	if code := p.Wait(); code != cli.OK {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit code %d, want 0", code)
 	}
 }

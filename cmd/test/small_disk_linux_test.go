@@ -36,13 +36,13 @@ func TestSmallDisk(t *testing.T) {
 	}
 	p.WantErrorLine(`cannot write to the data directory ` + regexp.QuoteMeta(dir) + `: append to the Raft log: .*no space left on device; free up disk space, or raise the limit, then restart the node; no acknowledged write is lost`)
 	if strings.Contains(p.Stderr.String(), "goroutine ") {
-		t.Error("it panicked")
+		t.Error("the node panicked")
 	}
 
 	disk.Fill(0)
 	full := clitest.StartProcess(t, nil, clitest.NodeArgs(dir)...)
 	if code := full.Wait(); code != cli.Failed {
-		t.Errorf("without room: exit code %d, want %d", code, cli.Failed)
+		t.Errorf("on a full disk: exit code %d, want %d", code, cli.Failed)
 	}
 	full.WantErrorLine(`data directory ` + regexp.QuoteMeta(dir) + `: .* cannot be written.*; free up disk space, or raise the limit: [^;]*no space left on device\n$`)
 
@@ -75,7 +75,7 @@ func TestBackupOnFullDisk(t *testing.T) {
 	disk := smalldisk.New(t, 4*mib)
 	file := filepath.Join(disk.Dir, "state.backup")
 	if code, _, wrong := clitest.Run(t, "backup", file, "--http", n.HTTPAddr()); code != cli.OK {
-		t.Fatalf("exit code %d, said %q", code, wrong)
+		t.Fatalf("backup: exit code %d, stderr %q", code, wrong)
 	}
 	before, err := os.ReadFile(file)
 	if err != nil {
@@ -96,22 +96,22 @@ func TestBackupOnFullDisk(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			code, said, wrong := clitest.Run(t, append(c.args, "--http", n.HTTPAddr())...)
 			if code != cli.Failed || said != "" || !regexp.MustCompile(`^node backup: .*no space left on device\n$`).MatchString(wrong) {
-				t.Errorf("exit code %d, printed %q, said %q", code, said, wrong)
+				t.Errorf("backup to a full disk: exit code %d, stdout %q, stderr %q; want no space left", code, said, wrong)
 			}
 			wantFiles(t, disk.Dir, c.left...)
 			if now, err := os.ReadFile(file); err != nil || string(now) != string(before) {
-				t.Errorf("the file that was there has %d bytes, %v; had %d", len(now), err, len(before))
+				t.Errorf("the existing file has %d bytes, %v; want still %d", len(now), err, len(before))
 			}
 		})
 	}
 	disk.MakeRoom()
 	if code, _, wrong := clitest.Run(t, "backup", "--force", file, "--http", n.HTTPAddr()); code != cli.OK {
-		t.Errorf("with room: exit code %d, said %q", code, wrong)
+		t.Errorf("with enough space: exit code %d, stderr %q", code, wrong)
 	}
 	n.Kill()
 	code, _, wrong := clitest.Run(t, "backup", "--force", file, "--data", data) // the copy of its log needs 64 MiB
 	if code != cli.Failed || !strings.HasPrefix(wrong, "node backup: "+disk.Dir+" does not have enough space for a copy of "+data) || strings.Count(wrong, "\n") != 1 {
-		t.Errorf("of a stopped node: exit code %d, said %q", code, wrong)
+		t.Errorf("backup of a stopped node: exit code %d, stderr %q; want one line about the lack of space", code, wrong)
 	}
 	wantFiles(t, disk.Dir, "state.backup")
 }

@@ -37,7 +37,7 @@ func TestSystemdIsNotified(t *testing.T) {
 	said := make([]byte, 100)
 	n, err := systemd.Read(said)
 	if err != nil || string(said[:n]) != "READY=1" {
-		t.Fatalf("systemd received %q, %v", said[:n], err)
+		t.Fatalf("systemd received %q, %v; want READY=1", said[:n], err)
 	}
 	if out := p.Stdout.String(); out != "" {
 		t.Fatalf("the node has a leader without the other initial member: %s", out)
@@ -62,10 +62,10 @@ func TestServiceRestartsOnlyAfterCrash(t *testing.T) {
 	ends := setting("RestartPreventExitStatus")
 	for _, args := range [][]string{{"--natz=x"}, {"--dev", "--nats=nowhere"}} {
 		if code := clitest.StartProcess(t, []string{setting("Environment")}, args...).Wait(); strconv.Itoa(code) != ends || code == 2 {
-			t.Errorf("%s: exit code %d; the unit has %s", args, code, ends)
+			t.Errorf("%s: exit code %d, want the unit's %s", args, code, ends)
 		}
 		if code := clitest.StartProcess(t, nil, args...).Wait(); code != 2 {
-			t.Errorf("%s: exit code %d without the unit", args, code)
+			t.Errorf("%s: exit code %d without the unit's environment, want 2", args, code)
 		}
 	}
 }

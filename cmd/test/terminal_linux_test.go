@@ -33,6 +33,6 @@ func TestTerminalCloses(t *testing.T) {
 		t.Fatal(err)
 	}
 	if code := p.Wait(); code != cli.OK {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit code %d, want 0", code)
 	}
 }

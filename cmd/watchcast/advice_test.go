@@ -50,16 +50,16 @@ func TestAdvice(t *testing.T) {
 		{"get|k|--timeout=-1s", cli.Usage, `--timeout is -1s; use a positive duration`},
 	} {
 		if code, _, said := typed(strings.Split(c.args, "|")...); code != c.code || !strings.Contains(said, c.want) {
-			t.Errorf("%s: exit code %d, said %q; want %d, %q", c.args, code, said, c.code, c.want)
+			t.Errorf("%s: exit code %d, stderr %q; want %d, %q", c.args, code, said, c.code, c.want)
 		}
 	}
 	w := clitest.Start(t, watch.Watch, os.Getenv("NATS_URL"), "app", "app.color")
 	w.AwaitStderr(`there is no key "app", but there are app.color`)
 	w.Stop()
 	if code, _, said := typed("put", "--ttl", "1h", "--", "-k", "-5"); code != cli.OK {
-		t.Errorf("what the advice says does not work: %s", said)
+		t.Errorf("the suggested command failed: %s", said)
 	}
 	if _, out, _ := typed("get", "--", "-k"); out != "-5" {
-		t.Errorf("the value is %q", out)
+		t.Errorf("value = %q, want -5", out)
 	}
 }

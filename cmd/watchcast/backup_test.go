@@ -34,7 +34,7 @@ func TestReadBackup(t *testing.T) {
 		words := strings.Fields(args)
 		want, _ := program(t, cli.OK, append(words, at...)...)
 		if got, _ := program(t, cli.OK, append(append(words, "--backup", file), nowhere...)...); got != want {
-			t.Errorf("%s: from the backup %q, from the cluster %q", args, got, want)
+			t.Errorf("%s printed %q from the backup, want %q as from the cluster", args, got, want)
 		}
 	}
 	for _, args := range []string{"list none", "get none"} {
@@ -43,11 +43,11 @@ func TestReadBackup(t *testing.T) {
 			code = cli.NotFound
 		}
 		if out, said := program(t, code, append(append(strings.Fields(args), "--backup", file), nowhere...)...); out != "" || !strings.Contains(said, `there is no key "none" in `+file) {
-			t.Errorf("%s printed %q and said %q", args, out, said)
+			t.Errorf("%s: stdout %q, stderr %q; want an error that the backup has no such key", args, out, said)
 		}
 	}
 	if _, said := program(t, cli.Failed, append([]string{"list", "--backup", ""}, nowhere...)...); !strings.Contains(said, "the file name is empty") {
-		t.Errorf("without a name: %q", said)
+		t.Errorf("with an empty file name: stderr %q, want an error that says so", said)
 	}
 }
 
@@ -104,14 +104,14 @@ func TestRestoreOnly(t *testing.T) {
 			shown += "\n" + after
 		}
 		if shown != want || !strings.Contains(said, "TTL has expired: 1\n") {
-			t.Errorf("%q printed %q and said %q; want %q", flags, out, said, want)
+			t.Errorf("%q: stdout %q, stderr %q; want %q", flags, out, said, want)
 		}
 	}
 	restore("~ app.changed  new → 1\n+ app.gone  2\n+ app.hour  4\n+ app.raw  \"\\xff\"\n", "--dry-run")
 	restore("+ app.gone  2\n+ app.hour  4\n+ app.raw  \"\\xff\"\n", "--dry-run", "--missing")
 	restore("~ app.changed  new → 1\n+ app.gone  2\n+ app.hour  4\n- app.later  7\n+ app.raw  \"\\xff\"\n", "--dry-run", "--delete")
 	if now := leader.Revision(); now < last || now > last+1 { // the cluster's time may have advanced
-		t.Errorf("after previews the revision is %d, and was %d", now, last)
+		t.Errorf("after the dry runs the revision is %d, want still %d", now, last)
 	}
 
 	if _, err := other.Get(ctx, "others", node.Stale(last)); err != nil { // then it has applied all of the above
@@ -136,7 +136,7 @@ func TestRestoreOnly(t *testing.T) {
 	}
 	e, err := leader.Get(ctx, "app.hour")
 	if ttl, _ := leader.Remaining(e); err != nil || ttl > 30*time.Minute || ttl < 29*time.Minute-time.Since(began) {
-		t.Errorf("app.hour has %v to live, %v; want the half hour that was left", ttl, err)
+		t.Errorf("app.hour has a TTL of %v, %v; want the half hour that was left", ttl, err)
 	}
 	restore("0 keys written, 0 deleted, 5 unchanged\n")
 	restore("0 keys written, 1 deleted, 5 unchanged\n", "--delete")
@@ -146,7 +146,7 @@ func TestRestoreOnly(t *testing.T) {
 			code = cli.NotFound
 		}
 		if _, said := program(t, code, "restore", file, "--http", other.HTTPURL(), "--only", only); !strings.Contains(said, want) {
-			t.Errorf("--only %q: said %q; want %q", only, said, want)
+			t.Errorf("--only %q: stderr %q; want %q", only, said, want)
 		}
 	}
 }

@@ -247,7 +247,7 @@ func TestStartWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 3)
 	h.put("green")
-	wait.Eventually(t, "the first node has the change", func() bool {
+	wait.Eventually(t, "the first node applies the change", func() bool {
 		_, value, _ := clitest.Run(t, "get", "--stale", "--server", h.NATS[0], "app.color")
 		return value == "green\n"
 	})
@@ -268,7 +268,7 @@ func TestStartWithoutQuorum(t *testing.T) {
 	following.AwaitStderr("may be newer")
 	for _, p := range syncs {
 		if code := p.Wait(); code != cli.OK {
-			t.Errorf("%q: exit code %d", p.Cmd.Args, code)
+			t.Errorf("%q: exit code %d, want 0", p.Cmd.Args, code)
 		}
 	}
 

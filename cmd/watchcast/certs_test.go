@@ -34,9 +34,9 @@ func TestCertsForClients(t *testing.T) {
 	n := nodetest.Start(t, func(c *node.Config) { c.NATSConfig = config })
 	typed(cli.OK, "put k v --certs "+dir+"/n1 --server "+n.NATSURL())
 	if out, _ := typed(cli.OK, "get k --certs "+dir+"/n1 --server "+n.NATSURL()); out != "v" {
-		t.Errorf("read %q", out)
+		t.Errorf("get printed %q, want v", out)
 	}
 	if _, said := typed(cli.Failed, "get k --server "+n.NATSURL()); !strings.Contains(said, "see --certs") {
-		t.Errorf("without a certificate: said %q", said)
+		t.Errorf("without a certificate: stderr %q, want a pointer to --certs", said)
 	}
 }

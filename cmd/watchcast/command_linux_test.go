@@ -94,10 +94,10 @@ func TestCommandEndsWithItsWatch(t *testing.T) {
 			}
 			watch.Process.Signal(stop)
 			if err := watch.Wait(); err != nil {
-				t.Errorf("the watch ended with %v", err)
+				t.Errorf("watch exited with %v, want success", err)
 			}
 			if left := running(t, group, command, false); len(left) > 0 {
-				t.Errorf("the processes %v still run", left)
+				t.Errorf("the processes %v are still running", left)
 				syscall.Kill(-command, syscall.SIGKILL)
 			}
 		})
@@ -115,12 +115,12 @@ func TestWatchAsFirstProcess(t *testing.T) {
 		}
 	})
 	children := func() []int { return running(t, parent, watch.Process.Pid, true) }
-	wait.Eventually(t, "the command has ended", func() bool { return wrote(dir, "out", "left")() && len(children()) == 1 })
+	wait.Eventually(t, "the command exits", func() bool { return wrote(dir, "out", "left")() && len(children()) == 1 })
 	left := children()[0]
 	if err := syscall.Kill(left, syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the process that was left behind is reaped", func() bool { return len(children()) == 0 })
+	wait.Eventually(t, "the orphaned process is reaped", func() bool { return len(children()) == 0 })
 }
 
 // TestWatchSurvivesClosedOutput: when nothing reads its output any longer, the watch and its commands keep
@@ -152,14 +152,14 @@ func TestCommandPromptsOnTerminal(t *testing.T) {
 	if _, err := keyboard.WriteString("secret\n"); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the command has the answer", wrote(dir, "out", "secret"))
+	wait.Eventually(t, "the command reads the input", wrote(dir, "out", "secret"))
 	if _, err := keyboard.WriteString("\x03"); err != nil {
 		t.Fatal(err)
 	}
 	if err := watch.Wait(); err != nil {
-		t.Errorf("the watch ended with %v", err)
+		t.Errorf("watch exited with %v, want success", err)
 	}
 	if left := running(t, session, watch.Process.Pid, false); len(left) > 0 {
-		t.Errorf("the processes %v still run", left)
+		t.Errorf("the processes %v are still running", left)
 	}
 }

@@ -80,7 +80,7 @@ func TestCompletionBadInput(t *testing.T) {
 		var stdout, stderr bytes.Buffer
 		code := dispatch(t.Context(), args, &stdout, &stderr)
 		if code != cli.Usage || stdout.Len() > 0 || !strings.Contains(stderr.String(), "pass bash, zsh or fish") {
-			t.Errorf("%q: exit code %d, printed %q, said %q", args, code, &stdout, &stderr)
+			t.Errorf("%q: exit code %d, stdout %q, stderr %q; want a usage error that lists the shells", args, code, &stdout, &stderr)
 		}
 	}
 }

@@ -123,20 +123,20 @@ func TestRecoverDeletedPrefix(t *testing.T) {
 
 	deleted := time.Now()
 	program(t, cli.OK, "delete", "--all", "app.>", "--server", servers)
-	wait.Eventually(t, "there is a backup without the keys, too", func() bool { return others[0].before(t, time.Now()) != others[0].before(t, deleted) })
+	wait.Eventually(t, "a backup is taken after the deletion", func() bool { return others[0].before(t, time.Now()) != others[0].before(t, deleted) })
 	file := others[0].before(t, deleted)
 	if out, _ := program(t, cli.OK, "restore", "--only", "app.>", "--dry-run", file, "--http", others[1].http); strings.Count(out, "+ app.") != 3 {
-		t.Errorf("the preview is %q", out)
+		t.Errorf("the dry run printed %q, want 3 added keys", out)
 	}
 	if out, _ := program(t, cli.OK, "restore", "--only", "app.>", file, "--http", others[1].http); out != "3 keys written, 0 deleted, 0 unchanged\n" {
-		t.Errorf("the restore printed %q", out)
+		t.Errorf("restore printed %q, want 3 keys written", out)
 	}
 	if out, _ := program(t, cli.OK, "list", "app.>", "--server", servers); out != settings {
-		t.Errorf("the keys are %q, and were %q", out, settings)
+		t.Errorf("keys = %q, want %q", out, settings)
 	}
 	close(stop)
 	last := <-wrote
-	wait.Eventually(t, "the watch has everything", func() bool {
+	wait.Eventually(t, "the watch receives all keys", func() bool {
 		order, _ := watched.Get("orders.last")
 		color, _ := watched.Get("app.color")
 		return string(order) == last && string(color) == "blue"

@@ -93,7 +93,7 @@ func TestLostLockKillsTheWholeJob(t *testing.T) {
 			next := startOwner(t, t.TempDir(), url, "lock", "jobs", "true")
 			next.exits(0)
 			if !gone(t, job)() || !wrote(dir, "out", "TERM")() {
-				t.Fatalf("stopping: %v: the job outlived its lock, or got no SIGTERM", stopping)
+				t.Fatalf("stopping = %v: the job outlived its lock, or got no SIGTERM", stopping)
 			}
 			p.Wait()
 		}
@@ -473,6 +473,6 @@ func TestSuspendedJobLosesItsLock(t *testing.T) {
 	press("fg\n")
 	wait.Eventually(t, "the job is killed", gone(t, job))
 	if wrote(dir, "out", "ran")() {
-		t.Error("the job ran after somebody else had the lock")
+		t.Error("the job ran after another process had acquired the lock")
 	}
 }

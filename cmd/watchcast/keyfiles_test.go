@@ -28,7 +28,7 @@ func program(t *testing.T, want int, args ...string) (stdout, stderr string) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if code := dispatch(ctx, args, &out, &said); code != want || code != cli.OK && strings.Count(said.String(), "\n") != 1 {
-		t.Fatalf("watchcast %q: exit code %d, want %d; said %q", args, code, want, &said)
+		t.Fatalf("watchcast %q: exit code %d, want %d; stderr %q", args, code, want, &said)
 	}
 	return out.String(), said.String()
 }
@@ -57,10 +57,10 @@ func TestManySettings(t *testing.T) {
 	path := clitest.TempFile(t, "many.yaml", yaml.String())
 	out, _ := program(t, cli.OK, "import", path, "--prefix", "app")
 	if revision, err := c.Revision(ctx); err != nil || revision > 50 || out != "2000 keys written, 0 deleted, 0 unchanged\n" {
-		t.Errorf("printed %q; the revision is %d, %v", out, revision, err)
+		t.Errorf("import printed %q and reached revision %d, %v; want 2000 keys written in at most 50 revisions", out, revision, err)
 	}
 	if out, _ := program(t, cli.OK, "import", path, "--prefix", "app"); out != "0 keys written, 0 deleted, 2000 unchanged\n" {
-		t.Errorf("again: %q", out)
+		t.Errorf("the second import printed %q, want all keys unchanged", out)
 	}
 
 	put := func(key, value string, ttl time.Duration) {
@@ -93,7 +93,7 @@ func TestManySettings(t *testing.T) {
 			}
 		}
 		if out, _ := program(t, cli.OK, "delete", "--all", "copy.>"); out != fmt.Sprintln(len(want)) {
-			t.Errorf("delete printed %q", out)
+			t.Errorf("delete printed %q, want the number of keys", out)
 		}
 	}
 }
@@ -127,22 +127,22 @@ func TestImportShowsDifferences(t *testing.T) {
 	path := clitest.TempFile(t, "app.env", "same=1\nother=2\nnew='a\nb'\n")
 	const kept = "+ app.new  \"a\\nb\"\n~ app.other  1 → 2\n"
 	if out, _ := program(t, cli.OK, "import", path, "--prefix", "app", "--dry-run"); out != kept {
-		t.Errorf("without --delete:\n%s", out)
+		t.Errorf("unexpected plan without --delete:\n%s", out)
 	}
 	if out, _ := program(t, cli.OK, "import", path, "--prefix", "app.>", "--dry-run", "--delete"); out != strings.Replace(kept, "~", "- app.old  1\n~", 1) {
-		t.Errorf("with --delete:\n%s", out)
+		t.Errorf("unexpected plan with --delete:\n%s", out)
 	}
 	if out, _ := program(t, cli.OK, "list", "app.new"); out != "" {
 		t.Errorf("a dry run wrote %s", out)
 	}
 	if out, _ := program(t, cli.OK, "import", path, "--prefix", "app", "--delete", "--json"); out != `{"written":2,"deleted":1,"unchanged":1}`+"\n" {
-		t.Errorf("the import printed %s", out)
+		t.Errorf("import printed %s, want 2 written, 1 deleted and 1 unchanged", out)
 	}
 	if out, said := program(t, cli.OK, "import", path, "--prefix", "app", "--delete", "--dry-run"); out != "" || said != "watchcast import: nothing would change; 3 keys unchanged\n" {
-		t.Errorf("a dry run without differences printed %q, said %q", out, said)
+		t.Errorf("a dry run without differences: stdout %q, stderr %q; want only a note that nothing would change", out, said)
 	}
 	if out, _ := program(t, cli.OK, "list", "--keys"); out != "app.new\napp.other\napp.same\napple\n" {
-		t.Errorf("after the import there are\n%s", out)
+		t.Errorf("unexpected keys after the import:\n%s", out)
 	}
 }
 
@@ -175,10 +175,10 @@ func TestDeleteLeavesLocksAlone(t *testing.T) {
 		program(t, cli.OK, "put", "app.door.lock.front", "no TTL, so no lock")
 		out, said := program(t, cli.OK, args...)
 		if !strings.Contains(out, "0 keys written, 2 deleted") || !strings.Contains(said, "skipping 1 key held by locks") || !strings.Contains(said, "app.web.1, which has a TTL") {
-			t.Errorf("%q printed %q and %q", args, out, said)
+			t.Errorf("%q: stdout %q, stderr %q; want 2 keys deleted, and notes on the lock and the key with a TTL", args, out, said)
 		}
 		if _, err := c.Batch(t.Context(), []nats.Operation{held.Held()}); err != nil {
-			t.Fatalf("%q took the lock: %v", args, err)
+			t.Fatalf("%q released the lock: %v", args, err)
 		}
 	}
 }
@@ -195,7 +195,7 @@ func TestFilesComeBackAsTheyWentIn(t *testing.T) {
 	} {
 		in, out := clitest.TempFile(t, "in."+format, text), filepath.Join(t.TempDir(), "out."+format)
 		if _, said := program(t, cli.OK, "import", in, "--prefix", format, "--typed"); !onlyUndo.MatchString(said) {
-			t.Errorf("%s: import said %q", format, said)
+			t.Errorf("%s: stderr of import = %q, want only the undo command", format, said)
 		}
 		program(t, cli.OK, "sync", format+".>", out, "--once", "--typed", "--keep-case")
 		exported, _ := program(t, cli.OK, "export", format+".>", "--format", format, "--typed", "--keep-case")
@@ -203,16 +203,16 @@ func TestFilesComeBackAsTheyWentIn(t *testing.T) {
 			t.Errorf("%s\nwas synced as\n%s\nand exported as\n%s\n%v", text, synced, exported, err)
 		}
 		if _, said := program(t, cli.OK, "import", in, "--prefix", "untyped."+format); strings.Contains(said, "pass --typed") == (format == "env") {
-			t.Errorf("%s: without --typed, import said %q", format, said)
+			t.Errorf("%s: without --typed, stderr of import = %q; want advice to pass it, except for env", format, said)
 		}
 	}
 	exported, _ := program(t, cli.OK, "export", "toml.>")
 	if _, said := program(t, cli.OK, "import", clitest.TempFile(t, "saved.json", exported)); !strings.Contains(said, "--prefix") {
-		t.Errorf("importing an export at the root said %q", said)
+		t.Errorf("importing an export at the root: stderr %q, want advice to pass --prefix", said)
 	}
 	program(t, cli.OK, "put", "env.password", `it's "x"`)
 	if _, said := program(t, cli.OK, "sync", "env.>", filepath.Join(t.TempDir(), ".env"), "--once", "--keep-case"); !strings.Contains(said, "the value of password is quoted for a shell") {
-		t.Errorf("sync said %q", said)
+		t.Errorf("stderr of sync = %q, want a warning about shell quoting", said)
 	}
 }
 
@@ -226,7 +226,7 @@ func TestImportNamesHiddenFiles(t *testing.T) {
 	program(t, cli.OK, "sync", "app.>", dir, "--once")
 	out, said := program(t, cli.OK, "import", dir, "--prefix", "copy")
 	if want := "watchcast import: skipped hidden files in " + dir + ": .htaccess; "; out != "1 key written, 0 deleted, 0 unchanged\n" || !strings.HasPrefix(said, want) || strings.Count(said, "skipped") != 1 {
-		t.Errorf("printed %q, said %q", out, said)
+		t.Errorf("stdout %q, stderr %q; want 1 key written and one note on the hidden files", out, said)
 	}
 }
 
@@ -243,7 +243,7 @@ func TestImportResumes(t *testing.T) {
 	tooLong := strings.Replace(text, "k00200=", "k00200="+strings.Repeat("x", 2<<20), 1)
 	_, said := program(t, cli.Usage, "import", clitest.TempFile(t, "a.env", tooLong))
 	if !strings.HasPrefix(said, "watchcast import: k00200: ") || !strings.HasSuffix(said, "; nothing was written\n") {
-		t.Errorf("after a value that is too long: %q", said)
+		t.Errorf("import of a value that is too large: stderr %q, want the key and that nothing was written", said)
 	}
 
 	ctx, interrupt := context.WithCancel(t.Context())
@@ -265,7 +265,7 @@ func TestImportResumes(t *testing.T) {
 	again, _ := program(t, cli.OK, "import", path)
 	var rest, unchanged int
 	if _, err := fmt.Sscanf(again, "%d keys written, 0 deleted, %d unchanged", &rest, &unchanged); err != nil || rest+unchanged != 20000 || unchanged < written || rest == 0 {
-		t.Errorf("the rest: %s, %v", again, err)
+		t.Errorf("the second import printed %s, %v; want it to write the remaining keys", again, err)
 	}
 }
 
@@ -306,18 +306,18 @@ func TestBadImportFiles(t *testing.T) {
 		{"delete --all app.> --if-rev 1", cli.Usage, "--if-rev applies to a single key"},
 	} {
 		if _, said := program(t, c.code, strings.Fields(c.args)...); !strings.Contains(said, c.said) {
-			t.Errorf("%s: said %q, want %q", c.args, said, c.said)
+			t.Errorf("%s: stderr %q, want %q", c.args, said, c.said)
 		}
 	}
 	program(t, cli.OK, "put", "app.db.host", "y")
 	if _, said := program(t, cli.Usage, "export", "app.>", dir+"/new.env"); !strings.Contains(said, "the keys db-host and db.host have the same name, DB_HOST") {
-		t.Errorf("two keys with one name: %q", said)
+		t.Errorf("export of two keys with one name: stderr %q, want both keys and the name", said)
 	}
 	if out, _ := program(t, cli.OK, "list", "--keys"); out != "app.db-host\napp.db.host\n" {
-		t.Errorf("there are\n%s", out)
+		t.Errorf("want only app.db-host and app.db.host, got:\n%s", out)
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) != 1 {
-		t.Errorf("%v was written, %v", files, err)
+		t.Errorf("the directory contains %v, %v; want no new file", files, err)
 	}
 }
 

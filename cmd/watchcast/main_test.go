@@ -71,7 +71,7 @@ func TestSession(t *testing.T) {
 			}
 			said := stderr.String()
 			if c.said != "" && !regexp.MustCompile(c.said).MatchString(said) || c.code != cli.OK && strings.Count(said, "\n") != 1 {
-				t.Errorf("said %q, want one line with %s", said, c.said)
+				t.Errorf("stderr %q, want one line with %s", said, c.said)
 			}
 		})
 	}
@@ -125,7 +125,7 @@ func TestContext(t *testing.T) {
 	} {
 		var stdout, stderr bytes.Buffer
 		if code := dispatch(t.Context(), strings.Fields(c.args), &stdout, &stderr); code != c.code || !regexp.MustCompile(c.said).MatchString(stderr.String()) {
-			t.Errorf("%s: exit code %d, said %q; want %d, %s", c.args, code, &stderr, c.code, c.said)
+			t.Errorf("%s: exit code %d, stderr %q; want %d, %s", c.args, code, &stderr, c.code, c.said)
 		}
 	}
 	for _, c := range []struct{ variable, value, flag string }{
@@ -134,7 +134,7 @@ func TestContext(t *testing.T) {
 	} {
 		t.Setenv(c.variable, c.value)
 		if code := dispatch(t.Context(), []string{"get", "k", c.flag}, io.Discard, t.Output()); code != cli.OK {
-			t.Errorf("with %s and %s the exit code is %d", c.variable, c.flag, code)
+			t.Errorf("with %s and %s: exit code %d, want 0", c.variable, c.flag, code)
 		}
 		os.Unsetenv(c.variable)
 	}

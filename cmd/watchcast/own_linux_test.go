@@ -61,7 +61,7 @@ func TestHold(t *testing.T) {
 	p.send(syscall.SIGTERM)
 	p.exits(7)
 	if v := value(); v != "" {
-		t.Errorf("after the program the key is %q", v)
+		t.Errorf("after the child exited the key is %q, want it deleted", v)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestHoldWithoutProgram(t *testing.T) {
 		p.send(s)
 		p.exits(cli.OK)
 		if _, err := c.Get(ctx, "svc.web"); !errors.Is(err, nats.ErrNotFound) {
-			t.Errorf("after %v the key is still there: %v", s, err)
+			t.Errorf("get after %v = %v, want ErrNotFound", s, err)
 		}
 	}
 }
@@ -106,7 +106,7 @@ func TestHoldReacquiresKey(t *testing.T) {
 	if _, err := c.Put(ctx, "svc.web", []byte("another client")); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the program notices", func() bool {
+	wait.Eventually(t, "the child is notified", func() bool {
 		text, err := os.ReadFile(said.Name())
 		return err == nil && strings.Contains(string(text), "another client changed svc.web")
 	})
@@ -128,7 +128,7 @@ func TestLock(t *testing.T) {
 		p.exits(5)
 	}
 	if text, err := os.ReadFile(filepath.Join(dir, "out")); err != nil || strings.Count(string(text), "begins") != len(all) {
-		t.Errorf("%d programs have written %q, %v", len(all), text, err)
+		t.Errorf("%d processes wrote %q, %v; want one start for each", len(all), text, err)
 	}
 }
 
@@ -149,7 +149,7 @@ func TestLockReportsWaiting(t *testing.T) {
 	}
 	t.Cleanup(func() { file.Close() })
 	p := &runner{startSelf(t, t.TempDir(), func(cmd *exec.Cmd) { cmd.Stderr = file }, "lock", "jobs", "--server", url, "--", "true"), t, t.TempDir()}
-	wait.Eventually(t, "it says that it waits", func() bool {
+	wait.Eventually(t, "lock logs that it is waiting", func() bool {
 		text, err := os.ReadFile(said)
 		return err == nil && string(text) == "watchcast lock: waiting for the lock jobs\n"
 	})
@@ -177,7 +177,7 @@ func TestHoldReportsRejection(t *testing.T) {
 	}
 	t.Cleanup(func() { said.Close() })
 	p := &runner{startSelf(t, dir, func(cmd *exec.Cmd) { cmd.Stderr = said }, "hold", "svc.web", strings.Repeat("x", 70_000), "--server", n.NATSURL(), "--", "sh", "-c", "while ! [ -e end ]; do sleep 0.1; done"), t, dir}
-	wait.Eventually(t, "it says that the key is not held", func() bool {
+	wait.Eventually(t, "hold logs that the key is not held", func() bool {
 		text, err := os.ReadFile(said.Name())
 		return err == nil && strings.Contains(string(text), "svc.web is not held: ")
 	})

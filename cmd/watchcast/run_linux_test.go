@@ -51,7 +51,7 @@ func (p *runner) exits(code int) {
 	p.t.Helper()
 	p.Wait()
 	if p.ProcessState.ExitCode() != code {
-		p.t.Errorf("it ended with %v; want exit code %d", p.ProcessState, code)
+		p.t.Errorf("run exited with %v; want exit code %d", p.ProcessState, code)
 	}
 }
 
@@ -87,17 +87,17 @@ func TestRunRestarts(t *testing.T) {
 		set(t, url, "first")
 	}
 	if wrote(p.dir, "out", "end of first")() {
-		t.Error("the same value again has restarted the program")
+		t.Error("a put of the same value restarted the child")
 	}
 	set(t, url, "second")
 	p.wrote("second runs as ")
 	if left := running(t, group, old, false); len(left) > 0 {
-		t.Errorf("the processes %v of the old program still run", left)
+		t.Errorf("the old child's processes %v are still running", left)
 	}
 	p.send(syscall.SIGTERM)
 	p.exits(0)
 	if text, err = os.ReadFile(filepath.Join(p.dir, "out")); err != nil || strings.Count(string(text), "runs") != 2 || !strings.HasSuffix(string(text), "end of second\n") {
-		t.Errorf("the program has written %q, %v", text, err)
+		t.Errorf("the child wrote %q, %v; want two runs", text, err)
 	}
 }
 
@@ -149,7 +149,7 @@ func TestRunForwardsSignals(t *testing.T) {
 	p.send(syscall.SIGINT)
 	p.exits(5)
 	if text, err := os.ReadFile(filepath.Join(p.dir, "out")); err != nil || string(text) != "started\nHUP\nUSR1\nQUIT\nUSR2\nINT\n" {
-		t.Errorf("the program has written %q, %v", text, err)
+		t.Errorf("the child wrote %q, %v; want each signal once, in order", text, err)
 	}
 }
 
@@ -194,7 +194,7 @@ func TestRunAtTheTerminal(t *testing.T) {
 	p.send(syscall.SIGTERM)
 	p.exits(5)
 	if text, err := os.ReadFile(filepath.Join(p.dir, "out")); err != nil || string(text) != "ready\nINT\n" {
-		t.Errorf("the program has written %q, %v", text, err)
+		t.Errorf("the child wrote %q, %v; want one INT", text, err)
 	}
 }
 
@@ -213,13 +213,13 @@ func TestRunAsFirstProcess(t *testing.T) {
 	})
 	p.wrote("left")
 	children := func() []int { return running(t, parent, p.Process.Pid, true) }
-	wait.Eventually(t, "it has the process that was left behind", func() bool { return len(children()) == 2 })
+	wait.Eventually(t, "run adopts the orphaned process", func() bool { return len(children()) == 2 })
 	for _, child := range children() {
 		if name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", child)); err == nil && string(name) == "sleep\n" {
 			syscall.Kill(child, syscall.SIGTERM)
 		}
 	}
-	wait.Eventually(t, "it reaps that", func() bool { return len(children()) == 1 })
+	wait.Eventually(t, "run reaps the orphaned process", func() bool { return len(children()) == 1 })
 	p.send(syscall.SIGTERM)
 	p.exits(5)
 }
@@ -255,9 +255,9 @@ func TestRunKeepsTheLastValues(t *testing.T) {
 	}, "--settle", "0s")
 	p.wrote("first\n")
 	program(t, cli.OK, "delete", "k", "--server", url)
-	wait.Eventually(t, "it says that it keeps running", wrote(p.dir, "said", `no keys match "k" any more; sh keeps its current values`))
+	wait.Eventually(t, "run logs that the child keeps its values", wrote(p.dir, "said", `no keys match "k" any more; sh keeps its current values`))
 	set(t, url, "first")
-	wait.Eventually(t, "it says that all is well again", wrote(p.dir, "said", "sh is up to date with the keys again"))
+	wait.Eventually(t, "run logs that the child is up to date again", wrote(p.dir, "said", "sh is up to date with the keys again"))
 	p.send(syscall.SIGTERM)
 	p.exits(128 + 15)
 }

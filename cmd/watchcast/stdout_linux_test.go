@@ -19,7 +19,7 @@ import (
 func TestWatchEndsWithItsReader(t *testing.T) {
 	url := startNode(t)
 	if code := dispatch(t.Context(), []string{"put", "k", "v", "--server", url}, &bytes.Buffer{}, &bytes.Buffer{}); code != cli.OK {
-		t.Fatalf("put: exit code %d", code)
+		t.Fatalf("put: exit code %d, want 0", code)
 	}
 	for _, args := range [][]string{{"watch", "k"}, {"watch", "k", "--json"}} {
 		t.Run(strings.Join(args, " "), func(t *testing.T) {
@@ -36,12 +36,12 @@ func TestWatchEndsWithItsReader(t *testing.T) {
 			}
 			w.Close()
 			if line, err := bufio.NewReader(r).ReadString('\n'); err != nil || !strings.Contains(line, "v") {
-				t.Errorf("printed %q, %v", line, err)
+				t.Errorf("printed %q, %v; want the value v", line, err)
 			}
 			r.Close()
 			wait.Within(t, "the watch", cmd.Wait) // ProcessState has the result
 			if status := cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != syscall.SIGPIPE || strings.Contains(stderr.String(), "print") {
-				t.Errorf("it ended with %v, and said %q; want SIGPIPE, and nothing about it", cmd.ProcessState, &stderr)
+				t.Errorf("watch exited with %v and stderr %q; want a silent SIGPIPE", cmd.ProcessState, &stderr)
 			}
 		})
 	}
@@ -51,7 +51,7 @@ func TestWatchEndsWithItsReader(t *testing.T) {
 func TestWatchOntoAFullDisk(t *testing.T) {
 	url := startNode(t)
 	if code := dispatch(t.Context(), []string{"put", "k", "v", "--server", url}, &bytes.Buffer{}, &bytes.Buffer{}); code != cli.OK {
-		t.Fatalf("put: exit code %d", code)
+		t.Fatalf("put: exit code %d, want 0", code)
 	}
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	if err != nil {
@@ -61,6 +61,6 @@ func TestWatchOntoAFullDisk(t *testing.T) {
 	var stderr bytes.Buffer
 	code := dispatch(t.Context(), []string{"watch", "k", "--server", url}, full, &stderr)
 	if want := "watchcast watch: cannot print: write /dev/full: no space left on device\n"; code != cli.Failed || !strings.HasSuffix(stderr.String(), want) {
-		t.Errorf("exit code %d, said %q; want %d, %q", code, &stderr, cli.Failed, want)
+		t.Errorf("exit code %d, stderr %q; want %d, %q", code, &stderr, cli.Failed, want)
 	}
 }

@@ -83,7 +83,7 @@ func TestSyncThroughFaults(t *testing.T) {
 	}
 	begin()
 	wait.Eventually(t, "the files match the keys", func() bool { return maps.Equal(files(), keys) })
-	wait.Eventually(t, "the command has seen them", func() bool {
+	wait.Eventually(t, "the command sees the files", func() bool {
 		data, err := os.ReadFile(seen)
 		for _, value := range keys {
 			if err != nil || !strings.Contains(string(data), value) {

@@ -22,7 +22,7 @@ func TestSyncRecoversFromACrashDuringACheck(t *testing.T) {
 	p.Process.Kill()
 	p.Wait()
 	startSelf(t, dir, nil, "sync", "k", "k.env", "--server", url, "--kv-root", "unserved")
-	wait.Eventually(t, "the good file is back", wrote(dir, "k.env", "K=good"))
+	wait.Eventually(t, "the last good file is restored", wrote(dir, "k.env", "K=good"))
 }
 
 func TestSyncReportsSIGHUP(t *testing.T) {
@@ -34,6 +34,6 @@ func TestSyncReportsSIGHUP(t *testing.T) {
 	p.send(syscall.SIGHUP)
 	p.exits(0)
 	if !strings.Contains(stderr.String(), "exiting on SIGHUP") {
-		t.Errorf("sync printed: %s", stderr)
+		t.Errorf("stderr %s, want a note that sync exits on SIGHUP", stderr)
 	}
 }

@@ -16,7 +16,7 @@ func TestTTL(t *testing.T) {
 		var stdout, stderr bytes.Buffer
 		code := dispatch(t.Context(), []string{"put", "k", "v", "--ttl=" + ttl}, &stdout, &stderr)
 		if code != want || code != cli.OK && !strings.Contains(stderr.String(), "--ttl is "+ttl+"; pass a time to live above 0") {
-			t.Errorf("--ttl=%s: exit code %d, said %q; want %d", ttl, code, &stderr, want)
+			t.Errorf("--ttl=%s: exit code %d, stderr %q; want %d", ttl, code, &stderr, want)
 		}
 	}
 }

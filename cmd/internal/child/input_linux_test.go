@@ -26,6 +26,6 @@ func TestUnreadInputDoesNotDelay(t *testing.T) {
 	}
 	wait.Eventually(t, "the background process finishes", func() bool { return !job.alive() })
 	if count, _ := os.ReadFile(filepath.Join(dir, "count")); job.Err() != nil || strings.TrimSpace(string(count)) != "1000000" {
-		t.Errorf("the job finished with %v, and %q bytes were read", job.Err(), count)
+		t.Errorf("job error = %v and bytes read = %q, want no error and 1000000", job.Err(), count)
 	}
 }

@@ -27,7 +27,7 @@ func TestZombiesAreNotAlive(t *testing.T) {
 		t.Error("a running process counts as a zombie")
 	}
 	in.Close()
-	wait.Eventually(t, "a process that has exited counts as a zombie", func() bool { return !tree.alive() })
+	wait.Eventually(t, "the exited process counts as a zombie", func() bool { return !tree.alive() })
 }
 
 // TestReusedGroupIDIsNotSignaled: the job remembers a group that has finished, and an unrelated process now has its ID.
@@ -48,7 +48,7 @@ func TestReusedGroupIDIsNotSignaled(t *testing.T) {
 			tree.signal(syscall.SIGKILL)
 			unrelated.Process.Signal(syscall.SIGTERM)
 			if err := unrelated.Wait(); err == nil || err.Error() != "signal: terminated" {
-				t.Errorf("a process in %s (ID of the command: %v) exited with %v, want the test's SIGTERM", where, wasCommand, err)
+				t.Errorf("a process in %s (has the command's ID: %v) exited with %v, want the test's SIGTERM", where, wasCommand, err)
 			}
 		}
 	}

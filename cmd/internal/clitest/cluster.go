@@ -162,7 +162,7 @@ func (c *Cluster) StopAll() {
 	}
 	for _, p := range c.Nodes {
 		if code := p.Wait(); code != cli.OK {
-			c.T.Errorf("exit code %d", code)
+			c.T.Errorf("exit code %d, want 0", code)
 		}
 	}
 }

@@ -97,7 +97,7 @@ func MustRun(t *testing.T, env []string, code int, args ...string) (stdout, stde
 	t.Helper()
 	p := StartProcess(t, env, args...)
 	if got := p.Wait(); got != code {
-		t.Fatalf("node %v: exit code %d, want %d; said %q", args, got, code, p.Stderr)
+		t.Fatalf("node %v: exit code %d, want %d; stderr %q", args, got, code, p.Stderr)
 	}
 	return p.Stdout.String(), p.Stderr.String()
 }

@@ -27,7 +27,7 @@ func TestAttemptTimeout(t *testing.T) {
 		{"a,b,c", time.Second, time.Second}, // not divided among the servers, because a distant one needs time
 	} {
 		if got := (&ServerFlags{Server: c.servers, ConnectTimeout: c.limit}).attemptTimeout(); got != c.want {
-			t.Errorf("with %s and %v an attempt takes %v; want %v", c.servers, c.limit, got, c.want)
+			t.Errorf("with %s and %v, the attempt timeout is %v; want %v", c.servers, c.limit, got, c.want)
 		}
 	}
 }
@@ -41,11 +41,11 @@ func TestHTTPPortIsDiagnosed(t *testing.T) {
 	at := web.Listener.Addr().String()
 	_, err := natsgo.Connect(at, natsgo.Timeout(50*time.Millisecond), natsgo.SetCustomDialer(new(net.Dialer))) // only the greeting can time out
 	if err == nil {
-		t.Fatal("connected to an HTTP server")
+		t.Fatal("connecting to an HTTP server succeeded, want an error")
 	}
 	for _, err := range []error{err, io.EOF} { // some servers hang up first
 		if got := new(ServerFlags).hint(nats.RedactError(at, err)); !strings.Contains(got, "it is not a NATS server") {
-			t.Errorf("the advice for %v is %q", err, got)
+			t.Errorf("advice for %v = %q, want it to report that this is not a NATS server", err, got)
 		}
 	}
 }

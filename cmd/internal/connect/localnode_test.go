@@ -25,7 +25,7 @@ func TestLocalNodeURL(t *testing.T) {
 		t.Setenv("WATCHCAST_CONFIG", path)
 		t.Setenv("WATCHCAST_NATS", c.variable)
 		if got := localNodeURL(); got != c.want {
-			t.Errorf("with WATCHCAST_NATS=%s and %q it is %s; want %s", c.variable, c.file, got, c.want)
+			t.Errorf("with WATCHCAST_NATS=%s and %q, the server is %s; want %s", c.variable, c.file, got, c.want)
 		}
 	}
 }

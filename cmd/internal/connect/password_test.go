@@ -114,7 +114,7 @@ func TestCommandsWithAnOldPasswordExit(t *testing.T) {
 	}
 	for _, s := range []*clitest.Command{c.run, c.holdProgram, c.holder} {
 		if code := s.Wait(); code != 128+15 {
-			t.Errorf("exit code = %d, want that of a program that ran until SIGTERM:\n%s", code, s.Stderr)
+			t.Errorf("exit code = %d, want the exit code of a process that ran until SIGTERM:\n%s", code, s.Stderr)
 		}
 	}
 }

@@ -44,7 +44,7 @@ func TestRejectionIsRepeatedEveryMinute(t *testing.T) {
 	}
 	r.failed(natsgo.ErrAuthorization, start.Add(2*time.Hour+rejectionTimeout))
 	if reason == nil {
-		t.Error("did not give up")
+		t.Error("did not give up after the rejection timeout")
 	}
 }
 

@@ -14,6 +14,6 @@ func TestFreshMessage(t *testing.T) {
 	reporter.PrintUpdate(nats.Update{Kind: nats.Fresh, Revision: 12})
 	reporter.PrintUpdate(nats.Update{Kind: nats.Fresh})
 	if want := "subscriber: up to date again, at revision 12\nsubscriber: receiving published changes again\n"; out.String() != want {
-		t.Errorf("said %q; want %q", out.String(), want)
+		t.Errorf("printed %q; want %q", out.String(), want)
 	}
 }

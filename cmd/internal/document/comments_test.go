@@ -12,7 +12,7 @@ func TestYAMLDistinguishesSlashCommentsFromGlobs(t *testing.T) {
 		"a: [1 // one\n  ]":                   false,
 	} {
 		if _, err := ParseYAML([]byte(text)); (err == nil) != valid {
-			t.Errorf("%q: got the error %v", text, err)
+			t.Errorf("ParseYAML(%q) accepted invalid input or rejected valid input: %v", text, err)
 		}
 	}
 }

@@ -63,7 +63,7 @@ func TestLargeListsAreRejectedEarly(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		allocated := (after.TotalAlloc - before.TotalAlloc) >> 20
 		if err == nil || !strings.Contains(err.Error(), "split") || allocated > 700 {
-			t.Errorf("%s: got %v after allocating %d MiB", name, err, allocated)
+			t.Errorf("%s: got %v after allocating %d MiB, want advice to split the file and at most 700 MiB", name, err, allocated)
 		}
 	}
 }

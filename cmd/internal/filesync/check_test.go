@@ -53,7 +53,7 @@ func TestCheckKeepsTheLastGoodFiles(t *testing.T) {
 			t.Fatalf("%s: the files are %s; b: %v, %v", checked, got, info, err)
 		}
 		if got := clitest.ReadFile(log); got != before || strings.Count(got, "reload") != 2 {
-			t.Errorf("%s: the commands that ran:\n%s", checked, got)
+			t.Errorf("%s: want two reloads and no further commands; the commands that ran:\n%s", checked, got)
 		}
 
 		clitest.Put(t, n, "app.a", "fixed")
@@ -104,7 +104,7 @@ func TestRejectedFilesAreCheckedAgain(t *testing.T) {
 	s := startSync(t, n.NATSURL(), "app.>", dir+"/conf/", "--check", fmt.Sprintf("cd '%s'; echo >> runs; test $(wc -l < runs) -ge 3", dir))
 	s.AwaitStderr("match the keys again")
 	if got := files(t, dir+"/conf"); got != "a=1 " || strings.Count(s.Stderr.String(), "rejected") != 1 {
-		t.Errorf("the files are %s, and sync printed:\n%s", got, s.Stderr)
+		t.Errorf("files = %s, want a=1 and one rejection in the log:\n%s", got, s.Stderr)
 	}
 }
 
@@ -130,7 +130,7 @@ func TestUnfinishedCheckRollsBack(t *testing.T) {
 	s.AwaitStderr("checking")
 	s.Stop()
 	if clitest.ReadFile(path) != "a=old\n" {
-		t.Errorf("after a stop the file contains %q", clitest.ReadFile(path))
+		t.Errorf("after a stop the file contains %q, want the old content", clitest.ReadFile(path))
 	}
 	if code, output := syncOnce(t, n, "app.>", path, "--check", "sleep 1000", "--command-timeout", "50ms"); code != cli.Failed || clitest.ReadFile(path) != "a=old\n" {
 		t.Errorf("after a timeout: exit code %d: %s; the file contains %q", code, output, clitest.ReadFile(path))
@@ -160,9 +160,9 @@ func TestSyncOwner(t *testing.T) {
 	}
 	if os.Geteuid() != 0 {
 		if code, output := syncOnce(t, n, "app.>", dir, "--owner", "root"); code != cli.Failed || !strings.Contains(output, "not permitted") {
-			t.Errorf("without the privilege: exit code %d: %s", code, output)
+			t.Errorf("--owner as an unprivileged user: exit code %d, want a permission error: %s", code, output)
 		}
-		return
+		t.Skip("only root can change a file's owner")
 	}
 	owners := func() (all string) {
 		for _, path := range []string{dir, dir + "a"} {
@@ -213,7 +213,7 @@ func TestRejectedKeyOwnsNoFile(t *testing.T) {
 		clitest.Delete(t, n, "app.extra")
 		mustSync(t, n, "app.>", dir, "--check", "true")
 		if files(t, dir) != "a=1 extra=mine " {
-			t.Errorf("the files are %s", files(t, dir))
+			t.Errorf("files = %s, want a=1 extra=mine", files(t, dir))
 		}
 	}
 }

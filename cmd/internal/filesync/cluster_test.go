@@ -71,7 +71,7 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 	clitest.Put(t, n, "app.c", "by hand")
 	w.Await("the new key", func() bool { return strings.Contains(w.Stdout.String(), "put app.c\n") })
 	if got := files(t, dir); got != "a=1 b=2 " {
-		t.Errorf("the directory contains %s", got)
+		t.Errorf("files = %s, want a=1 b=2", got)
 	}
 	if now := clitest.ReadFile(dir + ".watchcast-cluster"); now != id {
 		t.Errorf("the directory records cluster %q, although it keeps the files of %q", now, id)
@@ -86,7 +86,7 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 		return strings.Count(printed, "put app.a\n") == 2 && strings.Contains(printed, "delete app.c\n")
 	})
 	if got := w.Stdout.String(); strings.Contains(got, "delete app.a") || strings.Contains(got, "delete app.b") {
-		t.Errorf("the command ran for %s", got)
+		t.Errorf("the command ran for a deletion of the first cluster's keys:\n%s", got)
 	}
 	stop(n)
 
@@ -95,7 +95,7 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 	clitest.Put(t, n, "app.d", "5")
 	s.Await("the other cluster's keys", func() bool { return files(t, dir) == "a=4 c=by hand d=5 " })
 	if now := clitest.ReadFile(dir + ".watchcast-cluster"); now == id || now == "" {
-		t.Errorf("the directory records cluster %q, but has the files of another one", now)
+		t.Errorf("the directory records cluster %q, want the ID of the cluster whose files it now holds", now)
 	}
 	w.Await("the deletion", func() bool { return strings.Contains(w.Stdout.String(), "delete app.b") })
 	w.Stop()
@@ -133,7 +133,7 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 		return strings.Contains(output, "no node of the expected cluster replied within "+limit.String())
 	})
 	if got := files(t, dir); got != "a=1 b=1 c=1 " {
-		t.Errorf("the directory contains %s", got)
+		t.Errorf("files = %s, want a=1 b=1 c=1", got)
 	}
 	stop(n)
 
@@ -149,7 +149,7 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	}
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "c=2 d=2 " {
-		t.Errorf("without the ID of the first cluster, the directory contains %s", got)
+		t.Errorf("without the first cluster's ID, files = %s; want c=2 d=2", got)
 	}
 	other := clitest.ReadFile(dir + ".watchcast-cluster")
 	stop(n)
@@ -158,10 +158,10 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	clitest.Put(t, n, "app.d", "4")
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "a=3 b=1 c=1 d=4 " {
-		t.Errorf("with a cluster that has all keys, the directory contains %s", got)
+		t.Errorf("with a cluster that has all keys, files = %s; want a=3 b=1 c=1 d=4", got)
 	}
 	if now := clitest.ReadFile(dir + ".watchcast-cluster"); id == "" || other == id || now != id {
-		t.Errorf("the directory named the clusters %q, %q and %q", id, other, now)
+		t.Errorf("the recorded cluster IDs were %q, %q and %q; want the first, another, and the first again", id, other, now)
 	}
 	stop(n)
 }
@@ -186,7 +186,7 @@ func TestSyncKeepsFilesOfItsCluster(t *testing.T) {
 	}
 	s.AwaitStderr("are from another cluster, and this one lacks 2 of their 2 keys, so they were left unchanged")
 	if got := files(t, dir); got != "a=1 b=1 " {
-		t.Errorf("the directory contains %s", got)
+		t.Errorf("files = %s, want a=1 b=1", got)
 	}
 	stop(n)
 

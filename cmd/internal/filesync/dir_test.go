@@ -48,10 +48,10 @@ func TestSyncDirectory(t *testing.T) {
 	clitest.WriteFile(t, dir+".watchcast-tmp-X", "left by a killed process")
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "c.conf=4 own.conf=mine " {
-		t.Errorf("after a time without sync the directory contains %s", got)
+		t.Errorf("after sync restarted, files = %s; want c.conf=4 own.conf=mine", got)
 	}
 	if _, err := os.Stat(dir + ".watchcast-tmp-X"); err == nil {
-		t.Error("a temporary file of a killed process is still there")
+		t.Error("the temporary file of a killed process was not removed")
 	}
 }
 
@@ -86,14 +86,14 @@ func TestSyncKeepsForeignFiles(t *testing.T) {
 		t.Errorf("exit code %d, stderr %q", code, output)
 	}
 	if got := files(t, dir); got != "b=mine " {
-		t.Errorf("the directory contains %s", got)
+		t.Errorf("files = %s, want b=mine", got)
 	}
 	clitest.Put(t, n, "app.b", "mine")
 	mustSync(t, n, "app.>", dir)
 	clitest.Put(t, n, "app.b", "3")
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "a=1 b=3 " {
-		t.Errorf("the directory contains %s", got)
+		t.Errorf("files = %s, want a=1 b=3", got)
 	}
 	if code, output := syncOnce(t, n, ">", dir); code != cli.Usage || !strings.Contains(output, `holds the keys of "app.>"`) {
 		t.Errorf("with another pattern: exit code %d, stderr %q", code, output)
@@ -101,7 +101,7 @@ func TestSyncKeepsForeignFiles(t *testing.T) {
 	clitest.Put(t, n, "app.c.json", "4")
 	mustSync(t, n, "app.>", dir)
 	if code, output := syncOnce(t, n, ">", filepath.Join(dir, "c.json")); code != cli.Usage || !strings.Contains(output, "c.json is a key's file") {
-		t.Errorf("for the file of a key: exit code %d, stderr %q", code, output)
+		t.Errorf("syncing to a key's file: exit code %d, stderr %q; want a usage error", code, output)
 	}
 }
 
@@ -124,10 +124,10 @@ func TestSyncStaysInItsDirectory(t *testing.T) {
 	clitest.Put(t, n, "app.x", "worse")
 	mustSync(t, n, "app.>", dir)
 	if clitest.ReadFile(outside) != "safe" || clitest.ReadFile(filepath.Join(dir, "x")) != "worse" {
-		t.Errorf("outside of the directory is %q, inside %q", clitest.ReadFile(outside), clitest.ReadFile(filepath.Join(dir, "x")))
+		t.Errorf("the file outside the directory contains %q and the one inside %q; want safe and worse", clitest.ReadFile(outside), clitest.ReadFile(filepath.Join(dir, "x")))
 	}
 	if all, err := os.ReadDir(top); err != nil || len(all) != 2 {
-		t.Errorf("beside the directory are %v, %v", all, err)
+		t.Errorf("the parent directory contains %v, %v; want 2 entries", all, err)
 	}
 	if all, err := os.ReadDir(dir); err != nil || len(all) != 10 {
 		t.Errorf("the directory contains %v, %v; want 8 keys, the list and the ID of the cluster", all, err)
@@ -148,7 +148,7 @@ func TestSyncRenameThatChangesOnlyCase(t *testing.T) {
 	clitest.Put(t, n, "app.host", "2")
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "host=2 " {
-		t.Errorf("the directory contains %s", got)
+		t.Errorf("files = %s, want host=2", got)
 	}
 }
 
@@ -172,6 +172,6 @@ func TestSyncRetriesFailedDeletion(t *testing.T) {
 	}
 	mustSync(t, n, "app.>", dir)
 	if got := files(t, dir); got != "a=1 " {
-		t.Errorf("the directory contains %s", got)
+		t.Errorf("files = %s, want a=1", got)
 	}
 }

@@ -20,18 +20,18 @@ func TestSyncBacksUpHandwrittenFile(t *testing.T) {
 	clitest.WriteFile(t, file, mine)
 	clitest.Put(t, n, "app.db.host", "1")
 	if _, output := syncOnce(t, n, "app.>", file); !strings.Contains(output, file+" written (its previous content is now in "+kept+")") || strings.Count(output, "\n") != 1 {
-		t.Errorf("it printed %q", output)
+		t.Errorf("printed %q, want one line with the location of the previous content", output)
 	}
 	info, err := os.Stat(kept)
 	if err != nil || info.Mode() != 0o600 || clitest.ReadFile(kept) != mine || !strings.Contains(clitest.ReadFile(file), "DB_HOST=1\n") {
-		t.Errorf("the old text is %v, %v, %q; the file contains %q", info, err, clitest.ReadFile(kept), clitest.ReadFile(file))
+		t.Errorf("the saved copy is %v, %v, %q, and the file contains %q; want the previous content with mode 0600, and the keys", info, err, clitest.ReadFile(kept), clitest.ReadFile(file))
 	}
 	clitest.Put(t, n, "app.other", "1")
 	mustSync(t, n, "app.>", file)
 	clitest.Delete(t, n, "app.other")
 	mustSync(t, n, "app.>", file)
 	if clitest.ReadFile(kept) != mine {
-		t.Errorf("later the old text is %q", clitest.ReadFile(kept))
+		t.Errorf("after a second sync the saved copy contains %q, want it unchanged", clitest.ReadFile(kept))
 	}
 
 	for _, name := range []string{"own.env", "own.json", "own.yaml", "own.properties"} {
@@ -47,7 +47,7 @@ func TestSyncBacksUpHandwrittenFile(t *testing.T) {
 	s.Await("the key is gone", func() bool { return !strings.Contains(clitest.ReadFile(filepath.Join(dir, "own.env")), "LATE=1\n") })
 	s.Stop()
 	if all, err := filepath.Glob(filepath.Join(dir, oldPrefix+"own*")); err != nil || len(all) > 0 {
-		t.Errorf("the old text of sync itself is kept: %v, %v", all, err)
+		t.Errorf("sync saved a copy of its own output: %v, %v", all, err)
 	}
 }
 
@@ -61,7 +61,7 @@ func TestSyncRerunsStoppedCommand(t *testing.T) {
 	s.Stop()
 	mustSync(t, n, "app.>", dir+"/app.env", "--", "sh", "-c", `echo again > "$0"`, dir+"/out")
 	if got := clitest.ReadFile(dir + "/out"); got != "again\n" {
-		t.Errorf("the command has not run again: %q", got)
+		t.Errorf("the command's output = %q, want it to have run again", got)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestSyncRetriesCommandWithoutKeys(t *testing.T) {
 		t.Errorf("exit code %d, stderr %q", code, output)
 	}
 	if _, err := os.Stat(dir + "/ran"); err != nil {
-		t.Errorf("the command has not run: %v", err)
+		t.Errorf("the command did not run: %v", err)
 	}
 }
 

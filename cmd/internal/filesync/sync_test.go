@@ -75,7 +75,7 @@ func TestSyncReplacesFileAtomically(t *testing.T) {
 	clitest.Put(t, n, "app.db.host", "new")
 	mustSync(t, n, "app.>", link)
 	if was, err := io.ReadAll(old); err != nil || !strings.Contains(string(was), "HOME") {
-		t.Errorf("a program that reads the old file gets %q, %v", was, err)
+		t.Errorf("reading through the old descriptor = %q, %v; want the old content", was, err)
 	}
 	if info, err := os.Lstat(link); err != nil || info.Mode()&fs.ModeSymlink == 0 ||
 		stat().Mode() != 0o640 || !strings.Contains(clitest.ReadFile(file), "DB_HOST=new\n") {
@@ -83,7 +83,7 @@ func TestSyncReplacesFileAtomically(t *testing.T) {
 	}
 	mustSync(t, n, "app.>", "--mode", "644", filepath.Join(dir, "app.json"))
 	if info, err := os.Stat(filepath.Join(dir, "app.json")); err != nil || info.Mode() != 0o644 {
-		t.Errorf("with --mode the file is %v, %v", info, err)
+		t.Errorf("with --mode the file is %v, %v; want mode 0644", info, err)
 	}
 }
 
@@ -111,7 +111,7 @@ func TestSyncCoalescesChanges(t *testing.T) {
 	s.Await("the second run", func() bool { return strings.Count(clitest.ReadFile(runs), "\n") > 1 })
 	s.Stop()
 	if got := clitest.ReadFile(runs); got != "1\n10001\n" {
-		t.Errorf("the runs have seen %q keys", got)
+		t.Errorf("key counts seen by the command = %q, want 1 and 10001", got)
 	}
 }
 
@@ -143,13 +143,13 @@ func TestSyncRetriesCommand(t *testing.T) {
 		s.Await("a run after a change", func() bool { return strings.Count(s.Stderr.String(), "written") > 0 })
 		s.Stop()
 		if output := s.Stderr.String(); strings.Count(output, "succeeded") != 1 {
-			t.Errorf("it printed %s", output)
+			t.Errorf("want one success in the log:\n%s", output)
 		}
 		mustSync(t, n, args...)
 		before := clitest.ReadFile(runs)
 		mustSync(t, n, args...)
 		if clitest.ReadFile(runs) != before {
-			t.Error("the command runs without a change")
+			t.Error("the command ran although nothing changed")
 		}
 	}
 }
@@ -170,7 +170,7 @@ func TestSyncWithoutNode(t *testing.T) {
 	s := startSync(t, proxy.URL(), "app.>", dir)
 	s.AwaitStderr("waiting for a node")
 	if got := files(t, dir); got != "a=1 " {
-		t.Errorf("without a node the directory contains %s", got)
+		t.Errorf("without a node, files = %s; want a=1", got)
 	}
 	clitest.Put(t, n, "app.b", "2")
 	clitest.Delete(t, n, "app.a")
@@ -190,7 +190,7 @@ func TestSyncNameCollision(t *testing.T) {
 	clitest.Put(t, n, "app.db-host", "2")
 	s.AwaitStderr("the keys db-host and db.host have the same name, DB_HOST")
 	if !strings.Contains(clitest.ReadFile(file), "DB_HOST=1\n") {
-		t.Errorf("the file contains %s", clitest.ReadFile(file))
+		t.Errorf("the file contains %s, want DB_HOST=1", clitest.ReadFile(file))
 	}
 	clitest.Delete(t, n, "app.db.host")
 	s.Await("the other key", func() bool { return strings.Contains(clitest.ReadFile(file), "DB_HOST=2\n") })
@@ -271,7 +271,7 @@ func TestSyncEmptiesNothing(t *testing.T) {
 	clitest.Delete(t, n, "app.a")
 	s.AwaitStderr(`no key matches "app.>", so ` + conf + " is left unchanged")
 	if clitest.ReadFile(file) != "OLD=1\n" || files(t, conf) != "a=1 " || clitest.ReadFile(ran) == "" {
-		t.Errorf("the file contains %q, the directory %s, the command %q", clitest.ReadFile(file), files(t, conf), clitest.ReadFile(ran))
+		t.Errorf("file = %q, directory = %s, command output = %q; want the files unchanged and the command run", clitest.ReadFile(file), files(t, conf), clitest.ReadFile(ran))
 	}
 	clitest.Put(t, n, "app.b", "2")
 	s.Await("the next key", func() bool { return files(t, conf) == "b=2 " })
@@ -280,6 +280,6 @@ func TestSyncEmptiesNothing(t *testing.T) {
 	mustSync(t, n, "app.>", conf, "--allow-empty")
 	mustSync(t, n, "app.>", file, "--allow-empty")
 	if clitest.ReadFile(file) != "" || files(t, conf) != "" {
-		t.Errorf("with --allow-empty the file contains %q, the directory %s", clitest.ReadFile(file), files(t, conf))
+		t.Errorf("with --allow-empty, file = %q and directory = %s; want both empty", clitest.ReadFile(file), files(t, conf))
 	}
 }

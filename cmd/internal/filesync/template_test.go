@@ -30,7 +30,7 @@ func TestTemplate(t *testing.T) {
 		clitest.WriteFile(t, dir+"/tmpl", template)
 		mustSync(t, n, "app.>", path, "--template", dir+"/tmpl")
 		if got := clitest.ReadFile(path); got != want {
-			t.Errorf("%s gives %s; want %s", template, got, want)
+			t.Errorf("%s rendered %s; want %s", template, got, want)
 		}
 	}
 }

@@ -20,17 +20,17 @@ func TestSettle(t *testing.T) {
 			changed <- struct{}{}
 			time.Sleep(900 * time.Millisecond)
 			if len(notified) > 0 {
-				t.Fatal("told before it was quiet")
+				t.Fatal("notified before the settle time had passed")
 			}
 		}
 		time.Sleep(101 * time.Millisecond)
 		if len(notified) != 1 {
-			t.Fatal("not told when it was quiet")
+			t.Fatal("not notified after the settle time")
 		}
 		<-notified
 		for start := time.Now(); len(notified) == 0; time.Sleep(500 * time.Millisecond) {
 			if time.Since(start) > (maxSettles+1)*time.Second {
-				t.Fatal("not told while changes go on")
+				t.Fatal("never notified during continuous changes")
 			}
 			changed <- struct{}{}
 		}

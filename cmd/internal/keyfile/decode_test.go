@@ -138,6 +138,6 @@ func TestAliasesAreBounded(t *testing.T) {
 		text += fmt.Sprintf("a%d: &a%d [%s]\n", i+1, i+1, strings.TrimSuffix(strings.Repeat(fmt.Sprintf("*a%d, ", i), 10), ", "))
 	}
 	if _, err := Decode(YAML, []byte(text)); err == nil || !strings.Contains(err.Error(), "the aliases expand to more than 64 MiB") {
-		t.Errorf("error is %v", err)
+		t.Errorf("error = %v, want the limit on alias expansion", err)
 	}
 }

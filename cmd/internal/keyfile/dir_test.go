@@ -35,7 +35,7 @@ func TestDirectoryRoundTrip(t *testing.T) {
 		t.Errorf("nginx.conf contains %q, %v", value, err)
 	}
 	if err := WriteDir(dir, entries[:1]); err == nil || !strings.Contains(err.Error(), "would remain among the exported keys") {
-		t.Errorf("files of other keys are left: %v", err)
+		t.Errorf("WriteDir over the files of other keys = %v, want an error that they would remain", err)
 	}
 	if back, _, err := ReadDir(dir); err != nil || len(back) != len(entries) {
 		t.Errorf("after an error there are %d keys, %v", len(back), err)
@@ -49,13 +49,13 @@ func TestCaseInsensitiveFileSystem(t *testing.T) {
 	dir := t.TempDir()
 	err := WriteDir(dir, []Entry{{Key: "host"}, {Key: "Host"}})
 	if e := (*SameNameError)(nil); !errors.As(err, &e) || e.Keys != [2]string{"Host", "host"} {
-		t.Errorf("error is %v", err)
+		t.Errorf("error = %v, want a SameNameError for Host and host", err)
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) > 0 {
-		t.Errorf("%v was written, %v", files, err)
+		t.Errorf("the failed export left %v, %v; want no files", files, err)
 	}
 	if err := CheckFileNames(dir, []string{"host", "Host"}); err == nil {
-		t.Error("the names were accepted")
+		t.Error("CheckFileNames accepted names that differ only in case")
 	}
 }
 
@@ -74,12 +74,12 @@ func TestReadDirSkipsOrRejectsNonKeys(t *testing.T) {
 	}
 	write("100%25")
 	if _, _, err := ReadDir(dir); err == nil || !strings.Contains(err.Error(), "are the same key") {
-		t.Errorf("two files for one key: %v", err)
+		t.Errorf("ReadDir with two files for one key = %v, want an error that they are the same key", err)
 	}
 	if err := errors.Join(os.Remove(filepath.Join(dir, "100%25")), os.Mkdir(filepath.Join(dir, "sub"), 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	if _, _, err := ReadDir(dir); err == nil || !strings.Contains(err.Error(), "is not a regular file") {
-		t.Errorf("a directory inside: %v", err)
+		t.Errorf("ReadDir with a subdirectory = %v, want an error that it is not a regular file", err)
 	}
 }

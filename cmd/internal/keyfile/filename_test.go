@@ -34,7 +34,7 @@ func TestFileNames(t *testing.T) {
 	})
 	long := strings.Repeat("é", 400)
 	if a, b := FileName(long+"a"), FileName(long+"b"); a == b || len(a) > maxFileNameBytes {
-		t.Errorf("long keys have the names %q and %q", a, b)
+		t.Errorf("two long keys have the file names %q and %q, want distinct names within the length limit", a, b)
 	}
 }
 

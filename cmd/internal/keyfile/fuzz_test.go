@@ -19,7 +19,7 @@ func FuzzDecode(f *testing.F) {
 		entries, err := Decode(formats[int(format)%len(formats)], data)
 		if err != nil {
 			if text := err.Error(); slices.Contains([]byte(text), '\n') || text == "" {
-				t.Fatalf("the error has several lines: %q", text)
+				t.Fatalf("error = %q, want a single line", text)
 			}
 			return
 		}

@@ -50,7 +50,7 @@ func TestRoundTrip(t *testing.T) {
 				if i := slices.IndexFunc(entries, func(e Entry) bool {
 					return bytes.ContainsAny(e.Value, "\x00") || !bytes.Equal(e.Value, bytes.ToValidUTF8(e.Value, nil))
 				}); i < 0 || format != Env && format != Properties || !strings.Contains(err.Error(), "is not text") {
-					t.Fatalf("cannot be written: %v", err)
+					t.Fatalf("encoding failed unexpectedly: %v", err)
 				}
 				return
 			}
@@ -82,6 +82,6 @@ func TestFormatOf(t *testing.T) {
 func TestNameCollision(t *testing.T) {
 	_, err := Encode(Env, []Entry{{Key: "db.host"}, {Key: "x"}, {Key: "db-host"}})
 	if e := (*SameNameError)(nil); !errors.As(err, &e) || *e != (SameNameError{"DB_HOST", [2]string{"db.host", "db-host"}}) {
-		t.Errorf("error is %v", err)
+		t.Errorf("error = %v, want a SameNameError for DB_HOST", err)
 	}
 }

@@ -110,7 +110,7 @@ func TestErrorsDoNotQuoteValues(t *testing.T) {
 		for _, text := range texts {
 			_, err := Decode(format, []byte(text+"\n"))
 			if err == nil || strings.Contains(err.Error(), "hid") || strings.Contains(err.Error(), "777") {
-				t.Errorf("%s %q: got the error %v", format, text, err)
+				t.Errorf("%s %q: error = %v, want one that does not quote the input", format, text, err)
 			}
 		}
 	}

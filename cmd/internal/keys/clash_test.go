@@ -24,19 +24,19 @@ func TestTypedImportRejectsClashes(t *testing.T) {
 			importJSON(t, n, cli.OK, c.before, "--typed")
 			if c.want == "" {
 				if _, stderr := importJSON(t, n, cli.OK, c.after, "--typed"); strings.Contains(stderr, "both") {
-					t.Errorf("import printed %s", stderr)
+					t.Errorf("import reported a conflict, want none: %s", stderr)
 				}
 				return
 			}
 			for _, flags := range [][]string{{"--typed", "--dry-run"}, {"--typed"}} {
 				_, stderr := importJSON(t, n, cli.Usage, c.after, flags...)
 				if !strings.Contains(stderr, "app.db cannot be both") || !strings.Contains(stderr, c.want) {
-					t.Errorf("import %v printed %s", flags, stderr)
+					t.Errorf("import %v printed %s, want a warning about the conflict at app.db", flags, stderr)
 				}
 			}
 			importJSON(t, n, cli.OK, c.before, "--typed", "--delete", "--dry-run", "--exit-code") // nothing was written
 			if _, stderr := importJSON(t, n, cli.OK, c.after, "--dry-run"); !strings.Contains(stderr, c.want) {
-				t.Errorf("an untyped import printed %s", stderr)
+				t.Errorf("an untyped import printed %s, want a warning about the conflict", stderr)
 			}
 			importJSON(t, n, cli.OK, c.after, "--typed", "--delete")
 		})
@@ -48,10 +48,10 @@ func TestImportWarnsTypedReaders(t *testing.T) {
 	n := clitest.StartNode(t)
 	clitest.Put(t, n, "app", "x")
 	if _, stderr := importJSON(t, n, cli.OK, `{"pin": "1234"}`, "--typed"); !strings.Contains(stderr, "app cannot be both") {
-		t.Errorf("with a value at the prefix, import printed %s", stderr)
+		t.Errorf("with a value at the prefix, import printed %s; want a warning about the conflict", stderr)
 	}
 	if _, stderr := importJSON(t, n, cli.OK, `{"pin": "1234"}`); !strings.Contains(stderr, "app.pin changes from a quoted string to a number") {
-		t.Errorf("without --typed, import printed %s", stderr)
+		t.Errorf("without --typed, import printed %s; want a warning about the change of type", stderr)
 	}
 }
 

@@ -20,13 +20,13 @@ func TestDryRunAdvisesAtATerminal(t *testing.T) {
 	n := clitest.StartNode(t)
 	dryRun := func(out io.Writer) {
 		if code := Import(t.Context(), []string{"-s", n.NATSURL(), "-n", "-"}, strings.NewReader(`{"port": 1}`), out, out); code != cli.OK {
-			t.Errorf("exit code %d", code)
+			t.Errorf("exit code %d, want 0", code)
 		}
 	}
 	var captured clitest.Buffer
 	dryRun(&captured)
 	if captured.String() != "+ port  1\n" {
-		t.Errorf("a script gets %q", &captured)
+		t.Errorf("redirected output = %q, want the plain plan", &captured)
 	}
 
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)

@@ -32,7 +32,7 @@ func TestPlanShowsTheChangedLine(t *testing.T) {
 	clitest.Put(t, n, "app.site", filler+"return\n")
 	out, _ := importJSON(t, n, cli.OK, fmt.Sprintf(`{"site": %q, "new": %q}`, filler+"retrun\n", filler+"last\n"), "--dry-run")
 	if !strings.HasSuffix(out, "    +last\n~ app.site\n    @@ -98,4 +98,4 @@\n     same\n     same\n     same\n    -return\n    +retrun\n") {
-		t.Errorf("the plan is:\n%s", out)
+		t.Errorf("the plan does not end with the expected diff:\n%s", out)
 	}
 }
 
@@ -49,7 +49,7 @@ func TestPlanAsJSON(t *testing.T) {
 	}
 	const want = `[{"key":"app.a","action":"update","old_base64":"/w==","value":""},{"key":"app.b","action":"delete","old":"old"},{"key":"app.c","action":"create","value":"<new>"}]`
 	if err := json.Unmarshal([]byte(out), &plan); err != nil || string(plan.Changes) != want {
-		t.Fatalf("the plan is %s: %v", out, err)
+		t.Fatalf("unexpected JSON plan %s: %v", out, err)
 	}
 	importJSON(t, n, cli.OK, document, "--delete", "--if-rev", fmt.Sprint(plan.Revision))
 	importJSON(t, n, cli.OK, document, "--dry-run", "--exit-code", "--delete")
@@ -73,7 +73,7 @@ func TestImportKeepsHotfixes(t *testing.T) {
 	clitest.Delete(t, n, "app.deleted")
 	_, stderr := importJSON(t, n, cli.Conflict, document, "--delete", "--if-rev", revision)
 	if got := strings.Join(regexp.MustCompile(`app\.\w+`).FindAllString(stderr, -1), " "); got != "app.created app.deleted app.edited app.equal app.extra" {
-		t.Errorf("it reported: %s", stderr)
+		t.Errorf("want the five keys that changed since the plan; stderr: %s", stderr)
 	}
 	if e, err := n.Get(t.Context(), "app.planned"); err != nil || string(e.Value) != "1" {
 		t.Errorf("a rejected import wrote %q, %v", e.Value, err)
@@ -83,7 +83,7 @@ func TestImportKeepsHotfixes(t *testing.T) {
 	revision = plan()
 	clitest.Put(t, n, "app.untouched", "hotfix")
 	if out, _ := importJSON(t, n, cli.OK, document, "--if-rev", revision); !strings.HasPrefix(out, "6 keys written") {
-		t.Errorf("the import printed %s", out)
+		t.Errorf("import printed %s, want 6 keys written", out)
 	}
 }
 

@@ -25,6 +25,6 @@ func testProgress(t *testing.T) {
 	p.show("%d keys", 1)
 	p.end()
 	if out.Len() > 0 {
-		t.Errorf("without a terminal: %q", &out)
+		t.Errorf("printed %q without a terminal, want nothing", &out)
 	}
 }

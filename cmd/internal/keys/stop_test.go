@@ -27,7 +27,7 @@ func TestInterruptWhileReadingStdin(t *testing.T) {
 		}
 		s.Cancel()
 		if code := s.Wait(); code != cli.Failed || !strings.HasSuffix(s.Stderr.String(), ": interrupted\n") {
-			t.Errorf("exit code %d, printed %q", code, s.Stderr)
+			t.Errorf("exit code %d, stderr %q; want a failure that reports the interruption", code, s.Stderr)
 		}
 	}
 }

@@ -109,7 +109,7 @@ func TestSuggestedCommandsUndo(t *testing.T) {
 		bad := values(t, n)
 		redone := term.undo(term.undo(imported))
 		if values(t, n) != bad {
-			t.Fatal("undoing the revert did not bring the import back")
+			t.Fatal("undoing the revert did not restore the imported values")
 		}
 		term.undo(redone)
 		restored("the import")
@@ -154,7 +154,7 @@ func TestRevertToATime(t *testing.T) {
 	term.run(cli.OK, "revert", "app.k", "--to", then)
 	term.run(cli.OK, "revert", "new.>", "--to", then)
 	if now := values(t, n); now != "app.k=good " {
-		t.Errorf("the keys are %s", now)
+		t.Errorf("keys = %s, want app.k=good", now)
 	}
 }
 

@@ -22,6 +22,6 @@ func TestUnified(t *testing.T) {
 		}
 	}
 	if got := Unified("k\n1", "k 2", nil, []byte("x")); !strings.HasPrefix(got, "--- k\\n1\n+++ k 2\n@@") {
-		t.Errorf("with labels:\n%s", got)
+		t.Errorf("the diff header does not contain the escaped labels:\n%s", got)
 	}
 }

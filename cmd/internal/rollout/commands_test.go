@@ -170,7 +170,7 @@ func TestRunReports(t *testing.T) {
 	wantRollout(t, n, "--wait 1h", cli.OK)
 	clitest.Put(t, n, "cfg.a", "crash")
 	if code := c.Wait(); code != 9 {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit code %d, want 9", code)
 	}
 	wantRollout(t, n, "", cli.Failing, "rejected: sh exited with code 9")
 }
@@ -373,7 +373,7 @@ func TestHoldReportsItsHealth(t *testing.T) {
 		"--check-interval", "50ms", "--check-timeout", "1m")
 	o := observe(t, n)
 	if s := o.await(0, "failing"); s.rejected {
-		t.Error("a service that is still starting would end the wait")
+		t.Error("a service that is still starting counts as a rejection")
 	}
 	wantRollout(t, n, "", cli.Failing, "web  failing  unhealthy: exit status 1: no database")
 	clitest.WriteFile(t, health, "")

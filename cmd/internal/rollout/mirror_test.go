@@ -180,7 +180,7 @@ func TestRolloutAfterFailover(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s := observe(t, survivor).await(0, "behind current"); s.Consumers[0].Name != "frozen" || a.value.Load() != "1" {
-		t.Errorf("got %+v, and the application has %q", s.Consumers, a.value.Load())
+		t.Errorf("consumers = %+v and the application's value = %q; want the frozen consumer first, and 1", s.Consumers, a.value.Load())
 	}
 }
 
@@ -271,7 +271,7 @@ func TestIdleReportIsRenewedWithoutEvents(t *testing.T) {
 	wait.Eventually(t, "the report is renewed", func() bool {
 		e, err := client.Get(t.Context(), key)
 		if err != nil || e.Revision != first.Revision {
-			t.Fatalf("the report was at revision %d, and now: %+v, %v", first.Revision, e, err)
+			t.Fatalf("the report was at revision %d and is now %+v, %v; want the same revision", first.Revision, e, err)
 		}
 		lowest = min(lowest, e.TTL)
 		return e.TTL > lowest+renewalStep
@@ -318,7 +318,7 @@ func TestPatternMustNotCoverItsReport(t *testing.T) {
 	} {
 		m, err := nats.OpenMirror(t.Context(), client, pattern, nil, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: prefix}})
 		if errors.Is(err, fanout.ErrBadOption) != covers {
-			t.Errorf("%s: got %v", pattern, err)
+			t.Errorf("%s: error = %v, want ErrBadOption only if the pattern covers the reports", pattern, err)
 		}
 		if err == nil {
 			m.Close()

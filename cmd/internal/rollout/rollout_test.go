@@ -161,11 +161,11 @@ func TestExpiryOfAFrozenConsumerIsNoSuccess(t *testing.T) {
 	clitest.Delete(t, n, prefix+".stopped")
 	reportcases.Expire(t, n, "frozen")
 	if s := o.await(0, "gone current"); s.allCurrent() {
-		t.Error("all are current")
+		t.Error("allCurrent = true although a consumer is gone")
 	}
 	// These reports have no uptime, like those of release 0.5, so the later one may come from a replacement.
 	if o.await(2, "current").allCurrent() || !o.await(1, "current").allCurrent() {
-		t.Error("with --expect, the count must decide")
+		t.Error("allCurrent does not depend on the count passed with --expect")
 	}
 	wantRollout(t, n, "--expect 2", cli.Behind, "no report from 1 of the 2 expected\nthe report frozen expired at 2")
 }
@@ -286,7 +286,7 @@ func TestConsumerThatWasLostBeforeTheStart(t *testing.T) {
 
 			report("web3", time.Millisecond)
 			if out := wantRollout(t, n, "--json --expect 2", cli.OK); strings.Contains(out, "web2") {
-				t.Errorf("the replaced consumer is still named: %s", out)
+				t.Errorf("the replaced consumer is still listed: %s", out)
 			}
 		})
 	}
@@ -347,7 +347,7 @@ func TestReportFromABackupIsNotTrusted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s := o.await(0, "behind current"); s.Consumers[0].Name != "frozen" {
-		t.Errorf("got %+v", s.Consumers)
+		t.Errorf("consumers = %+v, want the frozen one first", s.Consumers)
 	}
 }
 

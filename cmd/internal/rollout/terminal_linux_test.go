@@ -25,6 +25,6 @@ func TestWaitShowsProgressAtATerminal(t *testing.T) {
 		wait.Eventually(t, "the terminal shows "+step[1], func() bool { return strings.Contains(screen.String(), step[1]) })
 	}
 	if got := wait.Within(t, "the command", func() int { return <-code }); got != cli.OK {
-		t.Errorf("exit code %d", got)
+		t.Errorf("exit code %d, want 0", got)
 	}
 }

@@ -119,7 +119,7 @@ func TestHoldWaitsForRoom(t *testing.T) {
 	clitest.Delete(t, n, "junk.1")
 	c.AwaitStderr("the held key was accepted: svc.web")
 	if !registered(t, n) || strings.Count(c.Stderr.String(), "\n") != 2 {
-		t.Errorf("registered: %v; hold printed:\n%s", registered(t, n), c.Stderr)
+		t.Errorf("registered = %v, want true and two lines on stderr:\n%s", registered(t, n), c.Stderr)
 	}
 	c.Cancel()
 	c.Wait()
@@ -161,7 +161,7 @@ func TestHoldDrains(t *testing.T) {
 		t.Fatal(err)
 	}
 	if code := c.Wait(); code != 7 {
-		t.Errorf("exit code %d; want the program's own", code)
+		t.Errorf("exit code %d; want the child's exit code", code)
 	}
 }
 

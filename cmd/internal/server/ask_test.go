@@ -19,14 +19,14 @@ import (
 func TestRedirectGetsNoToken(t *testing.T) {
 	t.Parallel()
 	elsewhere := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		t.Errorf("it was asked, with the header %q", r.Header.Get("Authorization"))
+		t.Errorf("the redirect was followed, with the Authorization header %q", r.Header.Get("Authorization"))
 	}))
 	t.Cleanup(elsewhere.Close)
 	s := httptest.NewServer(http.RedirectHandler(elsewhere.URL, http.StatusTemporaryRedirect))
 	t.Cleanup(s.Close)
 	f := httpFlags{HTTP: s.URL, TokenFile: clitest.TempFile(t, "token", "a-token-of-more-than-16-bytes")}
 	if err := askNode(t.Context(), http.MethodGet, f, "/v1/status", nil, nil); err == nil || !strings.Contains(err.Error(), "307 Temporary Redirect; is this a Watchcast node") {
-		t.Errorf("the error is %v", err)
+		t.Errorf("error = %v, want one that reports the redirect", err)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestHTTPAddress(t *testing.T) {
 		"https://[fd00::1]:8081/": "https://[fd00::1]:8081/",
 	} {
 		if got, err := (httpFlags{HTTP: text}).url("/"); got != want || err != nil {
-			t.Errorf("%s is asked at %s, %v; want %s", text, got, err, want)
+			t.Errorf("%s is queried at %s, %v; want %s", text, got, err, want)
 		}
 		var stdout, stderr strings.Builder
 		f, _, done := parseNode("node", nodeText, []string{"--http", text, "--certs", "dir"}, &stdout, &stderr)
@@ -175,6 +175,6 @@ func TestHTTPAddress(t *testing.T) {
 		}
 	}
 	if _, said := clitest.MustRun(t, nil, cli.Usage, "--dev", "--http", "https://127.0.0.1:0"); !strings.Contains(said, "there is no certificate; pass --certs, or --http-tls-cert") {
-		t.Errorf("https without a certificate: said %q", said)
+		t.Errorf("https without a certificate: stderr %q, want advice to pass one", said)
 	}
 }

@@ -43,6 +43,6 @@ func TestRejectedRestoreUploadsNothing(t *testing.T) {
 	}()
 	_, err = (&restoreFlags{File: file, httpFlags: httpFlags{HTTP: l.Addr().String()}}).run(t.Context())
 	if n, ok := <-sent; err == nil || !strings.Contains(err.Error(), "rejected the request: not leader") || n > 0 || !ok {
-		t.Errorf("%d bytes of the backup were sent, and the error is %v", n, err)
+		t.Errorf("sent %d bytes of the backup, with error %v; want none sent and the node's rejection", n, err)
 	}
 }

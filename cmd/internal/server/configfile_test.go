@@ -35,14 +35,14 @@ func inFile(t *testing.T, text string) *flags {
 // boolean.
 func TestTextInFile(t *testing.T) {
 	if f := inFile(t, "# only a remark\n"); f.ID != node.DefaultID {
-		t.Errorf("without settings the id is %q", f.ID)
+		t.Errorf("with an empty config file, ID = %q; want the default", f.ID)
 	}
 	f := inFile(t, "id: 012\ndata: 2026-11-29\ncluster-secret: 0123456789012345678\nhttp: 8081\nnats: 4333\nkv-root: yes\ndev: 1\nlog-level: WARN\n")
 	if f.ID != "012" || f.Data != "2026-11-29" || f.ClusterSecret != "0123456789012345678" || f.KVRoot != "yes" || !f.Dev || f.level() != slog.LevelWarn {
-		t.Errorf("read as %+v", f)
+		t.Errorf("the config file's values were not read verbatim: %+v", f)
 	}
 	if c := f.config(nil); c.HTTP != "127.0.0.1:8081" || c.NATS != "127.0.0.1:4333" {
-		t.Errorf("HTTP is at %s, and NATS at %s", c.HTTP, c.NATS)
+		t.Errorf("HTTP = %s and NATS = %s, want ports 8081 and 4333", c.HTTP, c.NATS)
 	}
 }
 
@@ -54,10 +54,10 @@ func TestNumbersInFile(t *testing.T) {
 		}
 	}
 	if f := settingsOf(t, "--max-clients", "0100"); f.MaxClients != 100 {
-		t.Errorf("--max-clients 0100 is read as %d", f.MaxClients)
+		t.Errorf("--max-clients 0100 is read as %d, want 100", f.MaxClients)
 	}
 	if f := inFile(t, "election-timeout: 300ms\nprogress-interval: 2000000000\n"); f.ElectionTimeout != 300*time.Millisecond || f.ProgressInterval != 2*time.Second {
-		t.Errorf("times are read as %v and %v", f.ElectionTimeout, f.ProgressInterval)
+		t.Errorf("durations are read as %v and %v, want 300ms and 2s", f.ElectionTimeout, f.ProgressInterval)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestWrongTypeInFile(t *testing.T) {
 	} {
 		code, _, said := clitest.Run(t, "--dev", "--config", clitest.TempFile(t, "config.yaml", text))
 		if code != cli.Usage || !strings.Contains(said, want) || strings.Count(said, "\n") != 1 || strings.Contains(said, "hidden") {
-			t.Errorf("%.80s: exit code %d, said %q; want %q", text, code, said, want)
+			t.Errorf("%.80s: exit code %d, stderr %q; want %q", text, code, said, want)
 		}
 	}
 }

@@ -40,12 +40,12 @@ func TestDemoRenewsRequestID(t *testing.T) {
 		remote{conn, name, say, same}.put(wait.Bounded(t), "demo.count", "7")
 
 		if len(ids) < 3 || !strings.HasSuffix(said.String(), "writes succeed again\n") {
-			t.Fatalf("%s: %d attempts, said %q", name, len(ids), &said)
+			t.Fatalf("%s: %d attempts, stderr %q; want at least 3, and a report of the recovery", name, len(ids), &said)
 		}
 		first, second := <-ids, <-ids
 		warned := strings.Contains(said.String(), "demo.count=7 was not acknowledged within "+same.String()) && strings.Contains(said.String(), "twice")
 		if want := name == "forgotten"; (first != second) != want || warned != want {
-			t.Errorf("%s: the request IDs are %s and %s, and it said %q", name, first, second, &said)
+			t.Errorf("%s: request IDs %s and %s, stderr %q; want a new ID and a warning only if the request was forgotten", name, first, second, &said)
 		}
 	}
 }

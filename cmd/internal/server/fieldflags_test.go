@@ -29,7 +29,7 @@ func TestFieldsHaveFlags(t *testing.T) {
 	for field, flags := range fieldFlags {
 		for _, name := range flag.FindAllString(flags, -1) {
 			if !slices.Contains(known, name) {
-				t.Errorf("fieldFlags has %[2]s for %[1]s, which --help does not have", field, name)
+				t.Errorf("fieldFlags maps %[2]s to %[1]s, but --help does not list that flag", field, name)
 			}
 		}
 	}
@@ -45,11 +45,11 @@ func TestFieldsHaveFlags(t *testing.T) {
 // TestConfigErrorsNameFlags: configuration errors mention flags instead of fields. Other errors are unchanged.
 func TestConfigErrorsNameFlags(t *testing.T) {
 	if got := explain(errors.New("node: NATS is down")); got != "NATS is down" {
-		t.Errorf("another error: %q", got)
+		t.Errorf("explain of an unrelated error = %q, want it unchanged apart from the prefix", got)
 	}
 	_, err := node.Start(t.Context(), node.Config{InMemory: true, DataDir: "ID"})
 	if got, want := explain(fmt.Errorf("start: %w", err)), `--dev and --data "ID" are mutually exclusive`; got != want {
-		t.Errorf("%q; want %q, of: %v", got, want, err)
+		t.Errorf("got %q, want %q; the original error is %v", got, want, err)
 	}
 }
 
@@ -74,7 +74,7 @@ func TestMessagesNameNoConfigFields(t *testing.T) {
 			if s, ok := n.(*ast.BasicLit); ok && strings.Contains(s.Value, " ") {
 				messages++
 				if goName.MatchString(s.Value) {
-					t.Errorf("%s: %s", path, s.Value)
+					t.Errorf("%s: the message %s contains a Go name", path, s.Value)
 				}
 			}
 		}

@@ -22,12 +22,12 @@ func TestMembersAtRemovedNode(t *testing.T) {
 	want := "node members: the node at " + second.HTTPAddr() + " was removed from its cluster, so it cannot list " +
 		"the members; pass the --http of another node\n"
 	if out != "" || said != want {
-		t.Errorf("node members printed %q and said %q; want %q", out, said, want)
+		t.Errorf("node members: stdout %q, stderr %q; want %q", out, said, want)
 	}
 	restarts := false
 	f := httpFlags{HTTP: second.HTTPAddr()}
 	f.inTurn(wait.Bounded(t), func(error) {}, func() error { restarts = true; return errors.New("no restart") })
 	if !restarts {
-		t.Error("it waits for its turn to restart, although the cluster does not need it")
+		t.Error("a node that the cluster does not need waited for its turn to restart")
 	}
 }

@@ -29,7 +29,7 @@ func TestStatusShowsQuotaUsage(t *testing.T) {
 	}
 	Program("node").status(t.Context(), []string{"--http", n.HTTPURL()}, &out, &out)
 	if !regexp.MustCompile(`(?m)^data +1.0 KiB of 4.0 KiB \(25%\), including 256 B reserved for history$`).MatchString(out.String()) {
-		t.Errorf("status prints:\n%s", &out)
+		t.Errorf("status does not show the expected data line:\n%s", &out)
 	}
 	if text := dataText(node.DataSize{}); !strings.Contains(text, "not reported") {
 		t.Errorf("for an older node, status prints %q", text)

@@ -41,7 +41,7 @@ func TestSimultaneousRestartsTakeTurns(t *testing.T) {
 	first, second := &turn{httpFlags: httpFlags{HTTP: web[0]}, token: "1"}, &turn{httpFlags: httpFlags{HTTP: web[0]}, token: "2"}
 	wait.Eventually(t, "all nodes are current, and n1 gets its turn", func() bool { return first.take(t.Context()) == nil })
 	if err := second.take(wait.Bounded(t)); err == nil || !strings.Contains(err.Error(), "n1 restarts") {
-		t.Errorf("a second command for the same node: %v", err)
+		t.Errorf("a second command for the same node returned %v, want an error that n1 is restarting", err)
 	}
 	first.release(t.Context())
 	var commands sync.WaitGroup
@@ -52,7 +52,7 @@ func TestSimultaneousRestartsTakeTurns(t *testing.T) {
 			say := func(err error) { t.Logf("n%d: %v", i+1, err) }
 			if err := (httpFlags{HTTP: web[i]}).inTurn(t.Context(), say, func() error {
 				if down.Add(1) > 1 {
-					t.Error("two nodes restart at the same time")
+					t.Error("two nodes restarted simultaneously")
 				}
 				defer down.Add(-1)
 				begin <- i
@@ -70,7 +70,7 @@ func TestSimultaneousRestartsTakeTurns(t *testing.T) {
 		select {
 		case i = <-begin:
 		case <-wait.Bounded(t).Done():
-			t.Fatalf("%d nodes have restarted", restarted)
+			t.Fatalf("timed out after %d nodes had restarted", restarted)
 		}
 		c.Nodes[i].Signal(syscall.SIGTERM)
 		c.Nodes[i].Wait()
@@ -164,7 +164,7 @@ func TestTurnInFailingCluster(t *testing.T) {
 		err := c.do(httpFlags{HTTP: s.URL})
 		c.node.mu.Lock()
 		if !strings.Contains(fmt.Sprint(err), c.want) || c.node.holder != c.holder {
-			t.Errorf("%s: %v, and %q has the turn; want %s, and %q", c.name, err, c.node.holder, c.want, c.holder)
+			t.Errorf("%s: %v, and the turn belongs to %q; want %s and %q", c.name, err, c.node.holder, c.want, c.holder)
 		}
 		c.node.mu.Unlock()
 	}
@@ -173,7 +173,7 @@ func TestTurnInFailingCluster(t *testing.T) {
 // TestNotReadyAfterRestart: a node whose process has been missing for two minutes is given up on. One that
 // responds may take longer.
 func TestNotReadyAfterRestart(t *testing.T) {
-	refused, busy := fmt.Errorf("no answer: %w", syscall.ECONNREFUSED), errors.New("it is not ready")
+	refused, busy := fmt.Errorf("no response: %w", syscall.ECONNREFUSED), errors.New("it is not ready")
 	for _, c := range []struct {
 		err   error
 		after time.Duration
@@ -181,7 +181,7 @@ func TestNotReadyAfterRestart(t *testing.T) {
 	}{{refused, turnTTL - 1, true}, {refused, turnTTL, false}, {busy, time.Hour, true}} {
 		err := notReadyError(c.err, c.after)
 		if _, waits := errors.AsType[notYet](err); waits != c.waits {
-			t.Errorf("%v after %v: %v", c.err, c.after, err)
+			t.Errorf("error %v after %v: wrong decision whether to keep waiting: %v", c.err, c.after, err)
 		}
 	}
 }
@@ -209,7 +209,7 @@ func TestUnhealthyVoters(t *testing.T) {
 		{"a non-voter restarts", []node.Member{{ID: "self"}, leader, voter("b", 5, 9000), down}, ""},
 	} {
 		if missing := strings.Join(unhealthyVoters(c.members, "self", 0), " "); missing != c.missing {
-			t.Errorf("%s: misses %q; want %q", c.name, missing, c.missing)
+			t.Errorf("%s: missing = %q; want %q", c.name, missing, c.missing)
 		}
 	}
 }
@@ -233,13 +233,13 @@ func TestRestartCommand(t *testing.T) {
 	} {
 		code, _, said := clitest.Run(t, append([]string{"restart"}, c.args...)...)
 		if code != c.code || strings.Count(said, "\n") != 1 || !strings.Contains(said, c.want) {
-			t.Errorf("restart %q: exit code %d, said %q; want %d, %q", c.args, code, said, c.code, c.want)
+			t.Errorf("restart %q: exit code %d, stderr %q; want %d, %q", c.args, code, said, c.code, c.want)
 		}
 	}
 	f := httpFlags{HTTP: n.HTTPAddr()}
 	f.inTurn(t.Context(), func(error) {}, func() error {
 		if err := (&turn{httpFlags: f}).send(t.Context(), http.MethodGet, turnPath, "", "", "", nil); err == nil {
-			t.Error("a node without others writes a key")
+			t.Error("a single node wrote the restart key, want no key")
 		}
 		return errors.New("no restart")
 	})

@@ -71,7 +71,7 @@ func testSkipsChangedKeys(t *testing.T, overNATS bool) {
 		t.Fatal(err)
 	}
 	if len(d.Changes) != len(keys)-len(skipped) || !strings.Contains(said.String(), "changed during the restore: 3;") {
-		t.Errorf("%d changes were made, and it said %q", len(d.Changes), &said)
+		t.Errorf("applied %d changes and printed %q; want 3 keys skipped and reported", len(d.Changes), &said)
 	}
 	for _, key := range keys {
 		want := "old"
@@ -95,7 +95,7 @@ func TestRestoreOnlyValueTooLarge(t *testing.T) {
 	}
 	err := f.write(t.Context(), d, t.Logf)
 	if err == nil || !strings.HasPrefix(err.Error(), "app.2: ") || !strings.Contains(err.Error(), "; 2 of 4 changes were made;") {
-		t.Errorf("the error is %v", err)
+		t.Errorf("error = %v, want the failed key and the number of applied changes", err)
 	}
 }
 
@@ -111,7 +111,7 @@ func TestRestoreOnlyKeepsExpired(t *testing.T) {
 	f := &restoreFlags{httpFlags: httpFlags{HTTP: n.HTTPURL()}, onlyFlags: onlyFlags{Only: new(">"), Delete: true}}
 	d, err := f.compare(t.Context(), nil, map[string]bool{"expired": true})
 	if err != nil || len(d.Changes) != 1 || d.Changes[0].Key != "later" {
-		t.Errorf("it would change %+v, %v; want to delete later", d.Changes, err)
+		t.Errorf("planned changes = %+v, %v; want the deletion of the key later", d.Changes, err)
 	}
 }
 
@@ -124,6 +124,6 @@ func TestAgeOfBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	if made, err := takenAt(file); err != nil || !made.Equal(time.Date(2026, 12, 21, 9, 0, 0, 0, time.UTC)) {
-		t.Errorf("it was made at %v, %v", made, err)
+		t.Errorf("takenAt = %v, %v; want 2026-12-21 09:00 UTC", made, err)
 	}
 }

@@ -16,7 +16,7 @@ import (
 func TestStatusOfBackup(t *testing.T) {
 	b := &node.Backups{File: "x.backup", Saved: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}
 	if text := backupText(b); !strings.HasSuffix(text, "includes every change until 2026-01-02 03:04:04 UTC") {
-		t.Errorf("the status is %q", text)
+		t.Errorf("backup status = %q, want it to end with the time of the last check", text)
 	}
 }
 
@@ -33,7 +33,7 @@ func TestPrintOntoAFullDisk(t *testing.T) {
 	for _, args := range []string{"status", "status --json", "members"} {
 		words, said := strings.Fields(args+" --http "+n.HTTPURL()), &strings.Builder{}
 		if code := Program("node").Command(words[0])(t.Context(), words[1:], full, said); code != cli.Failed || !strings.Contains(said.String(), ": write "+os.DevNull) {
-			t.Errorf("%s: exit code %d, said %q", args, code, said)
+			t.Errorf("%s: exit code %d, stderr %q; want a write error", args, code, said)
 		}
 	}
 }

@@ -29,7 +29,7 @@ func TestNodeCommandRaisesTimerSlack(t *testing.T) {
 			want = threadTimerSlack(t)
 		}
 		if code := Watchcast(stopped, clitest.NodeArgs(t.TempDir()), io.Discard, io.Discard); code != cli.OK {
-			t.Fatalf("exit code %d", code)
+			t.Fatalf("exit code %d, want 0", code)
 		}
 		const threads = 32
 		var locked, done sync.WaitGroup
@@ -41,7 +41,7 @@ func TestNodeCommandRaisesTimerSlack(t *testing.T) {
 				locked.Done()
 				locked.Wait() // every goroutine now has its own thread
 				if got := threadTimerSlack(t); got != want {
-					t.Errorf("started with a slack of %v, a thread has %v, want %v", before, got, want)
+					t.Errorf("started with a timer slack of %v: a thread's slack is %v, want %v", before, got, want)
 				}
 			})
 		}

@@ -31,7 +31,7 @@ func TestRejectedLoginIsReportedOnce(t *testing.T) {
 	for turn := 1; turn <= 2; turn++ {
 		stop()
 		broker, stop = serve("another")
-		wait.Eventually(t, "it tries", func() bool {
+		wait.Eventually(t, "the subscriber tries to connect", func() bool {
 			v, err := broker.Varz(nil)
 			return err == nil && v.TotalConnections > 3
 		})
@@ -39,7 +39,7 @@ func TestRejectedLoginIsReportedOnce(t *testing.T) {
 		_, stop = serve("p")
 		wait.Eventually(t, "the subscriber reconnects", func() bool { return strings.Count(s.stderr.String(), "reconnected") == turn })
 		if n := strings.Count(s.stderr.String(), natsgo.ErrAuthorization.Error()); n != turn {
-			t.Errorf("turn %d: it was reported %d times:\n%s", turn, n, s.stderr)
+			t.Errorf("round %d: the authorization error was reported %d times, want once per round:\n%s", turn, n, s.stderr)
 		}
 	}
 }
@@ -57,10 +57,10 @@ func TestSilentFallbackToLeader(t *testing.T) {
 	clitest.Put(t, n, "app.color", "blue")
 	s := startSubscriber(t, "-s", n.NATSURL(), "--user", "app", "--password", "secret", "--state", "app.color")
 	if got := s.line(); !strings.HasSuffix(got, "  blue") {
-		t.Errorf("printed %q", got)
+		t.Errorf("printed %q, want the value blue", got)
 	}
 	s.awaitStderr("subscriber: at revision ")
 	if output := s.stderr.String(); strings.Contains(strings.ToLower(output), "violation") {
-		t.Errorf("stderr: %s", output)
+		t.Errorf("stderr reports a permissions violation: %s", output)
 	}
 }

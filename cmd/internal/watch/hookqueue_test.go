@@ -72,7 +72,7 @@ func TestHangingCommand(t *testing.T) {
 	h.slow = time.Millisecond
 	ctx, stop := context.WithCancel(t.Context())
 	h.start(ctx)
-	wait.Eventually(t, "it reports the waiting key", func() bool {
+	wait.Eventually(t, "watch reports the pending key", func() bool {
 		return stderr.String() == "watch: sh is still running for a, and a changed key is waiting for it; set --command-timeout to limit it\n"
 	})
 	stop()
@@ -115,7 +115,7 @@ func TestNestedWatchHidesOuterChange(t *testing.T) {
 	h := newHookQueue([]string{"env"}, 0, io.Discard, connect.NewReporter("watch", io.Discard))
 	for _, line := range h.commandFor(&fanout.Event{Key: "k", Value: []byte("a\x00b")}).Env {
 		if strings.HasPrefix(line, "WATCHCAST_VALUE=") {
-			t.Errorf("the environment has %s, but the value cannot be a variable", line)
+			t.Errorf("the environment contains %s, although the value cannot be passed in a variable", line)
 		}
 	}
 }

@@ -77,6 +77,6 @@ func TestStatsDoNotOverwriteMessages(t *testing.T) {
 	m.change(nats.Update{Kind: nats.Changed, Asked: true})
 	figures()
 	if n := len(terminal.rows); n != 2*rows+1 || terminal.rows[rows] != "subscriber: a loss" || !strings.HasPrefix(terminal.rows[rows+1], "changes   1,") {
-		t.Errorf("the terminal shows\n%s", strings.Join(terminal.rows, "\n"))
+		t.Errorf("want the loss reported between two tables; the terminal shows\n%s", strings.Join(terminal.rows, "\n"))
 	}
 }

@@ -37,14 +37,14 @@ func TestState(t *testing.T) {
 	clitest.Put(t, n, "other", "y")
 	clitest.Put(t, n, "app.color", "red")
 	if got := s.line(); !strings.HasSuffix(got, "  red") {
-		t.Errorf("printed %q", got)
+		t.Errorf("printed %q, want the value red", got)
 	}
 	s.cancel()
 	if code := s.exit(); code != cli.OK {
 		t.Errorf("exit code %d: %s", code, s.stderr)
 	}
 	if len(s.lines) > 0 {
-		t.Errorf("printed %q too", <-s.lines)
+		t.Errorf("printed the extra line %q", <-s.lines)
 	}
 }
 
@@ -56,14 +56,14 @@ func TestTooManyKeys(t *testing.T) {
 	}
 	s := startSubscriber(t, "-s", n.NATSURL(), "--state", "--max-keys", "2", ">")
 	if code := s.exit(); code != cli.Failed {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit code %d, want 1", code)
 	}
 	s.awaitStderr("subscriber: more than 2 keys match a pattern; raise --max-keys (each key takes about 200 bytes of memory), or watch fewer keys\n")
 	s = startSubscriber(t, "-s", n.NATSURL(), "--state", "--max-keys", "3", ">")
 	s.awaitStderr("subscriber: at revision ")
 	s.cancel()
 	if code := s.exit(); code != cli.OK {
-		t.Errorf("with room for all: exit code %d: %s", code, s.stderr)
+		t.Errorf("with a sufficient --max-keys: exit code %d: %s", code, s.stderr)
 	}
 }
 
@@ -114,7 +114,7 @@ func TestMeter(t *testing.T) {
 	}
 	again := out.String()[drawn:]
 	if !strings.HasPrefix(again, "\x1b[4A\x1b[2Kchanges   101, 0/s\n") || !strings.Contains(again, "p50 -, p99 -, max -\n") {
-		t.Errorf("printed %q", again)
+		t.Errorf("printed %q, want the table redrawn with 101 changes and no latencies", again)
 	}
 }
 

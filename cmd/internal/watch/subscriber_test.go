@@ -84,7 +84,7 @@ func (s *subscriber) exit() int {
 	case code := <-s.code:
 		return code
 	case <-time.After(clitest.Timeout):
-		s.t.Fatalf("did not end within %v", clitest.Timeout)
+		s.t.Fatalf("did not exit within %v", clitest.Timeout)
 		return 0
 	}
 }
@@ -132,7 +132,7 @@ func TestLineOutput(t *testing.T) {
 	first := s.publishUntilPrinted(conn, &fanout.Event{Op: fanout.Put, Key: "app.color", Value: []byte("blue"), Revision: 5, Time: at})
 	clock := at.Local().Format("15:04:05.000")
 	if !regexp.MustCompile(`^` + clock + `  put     app\.color  rev \d+  blue$`).MatchString(first) {
-		t.Errorf("printed %q", first)
+		t.Errorf("printed %q, want the put of app.color", first)
 	}
 	for _, c := range []struct {
 		event *fanout.Event
@@ -153,7 +153,7 @@ func TestLineOutput(t *testing.T) {
 	}
 	s.cancel()
 	if code := s.exit(); code != cli.OK {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit code %d, want 0", code)
 	}
 }
 
@@ -189,7 +189,7 @@ func TestCount(t *testing.T) {
 		publish(t, conn, &fanout.Event{Op: fanout.Put, Key: "k", Revision: revision, Time: at})
 	}
 	if code := s.exit(); code != cli.OK {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit code %d, want 0", code)
 	}
 	if got := len(s.lines); got != 3 {
 		t.Errorf("printed %d lines, want 3", got)
@@ -216,7 +216,7 @@ func TestLossIsReported(t *testing.T) {
 	}
 	publish(t, conn, &fanout.Event{Op: fanout.Put, Key: "k", Value: []byte("on"), Revision: 1000, PrevRevision: 900, Time: at})
 	if got := s.line(); !strings.HasSuffix(got, "rev 1000  on") {
-		t.Errorf("printed %q", got)
+		t.Errorf("printed %q, want the value on at revision 1000", got)
 	}
 	for _, want := range []string{
 		"changes may have been missed from revision 7 to 9: the leader may not have published everything\n",
@@ -297,7 +297,7 @@ func TestBadInput(t *testing.T) {
 func TestHelp(t *testing.T) {
 	var stdout bytes.Buffer
 	if code := Subscriber(t.Context(), []string{"--help"}, &stdout, io.Discard); code != cli.OK {
-		t.Fatalf("exit code %d", code)
+		t.Fatalf("--help: exit code %d, want 0", code)
 	}
 	for _, want := range []string{"subscriber mykey", "--json", fmt.Sprintf("Exit codes: %d stopped", cli.OK)} {
 		if !strings.Contains(stdout.String(), want) {

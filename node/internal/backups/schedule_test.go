@@ -22,12 +22,12 @@ func TestBackupScheduleHungDisk(t *testing.T) {
 		}()
 		time.Sleep(time.Hour - 1)
 		if s.Failing(time.Now()) {
-			t.Error("it counts as hung before a period is over")
+			t.Error("the backup counts as hung before one period has passed")
 		}
 		time.Sleep(time.Nanosecond)
 		synctest.Wait()
 		if !s.Failing(time.Now()) || !strings.Contains(s.Status().Error, "check whether its disk is hung") {
-			t.Errorf("after a period the status is %+v", s.Status())
+			t.Errorf("status after one period = %+v, want a failure that suspects a hung disk", s.Status())
 		}
 		cancel()
 		<-ended

@@ -36,7 +36,7 @@ func TestConfigVariablesAndIncludes(t *testing.T) {
 		t.Fatal(err)
 	}
 	if u := natsOptions(c).Users; len(u) != 1 || u[0].Username != "app" || u[0].Password != "of an included file" || u[0].Permissions.Subscribe.Allow[0] != "of-a-variable" {
-		t.Fatalf("the users are %+v", u)
+		t.Fatalf("users = %+v, want app with the included password and the variable's permission", u)
 	}
 }
 
@@ -57,7 +57,7 @@ func TestConfigEncodings(t *testing.T) {
 		if err != nil {
 			t.Errorf("%s: %v", how, err)
 		} else if u := natsOptions(c).Users; len(u) != 1 || u[0].Username != "app" || u[0].Password != "s€cret" {
-			t.Errorf("%s: the users are %+v", how, u)
+			t.Errorf("%s: users = %+v, want app with its password intact", how, u)
 		}
 	}
 	for how, c := range map[string]struct{ saved, says string }{

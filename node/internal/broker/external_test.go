@@ -38,7 +38,7 @@ func TestSeparatePublisherCredentials(t *testing.T) {
 				err = errors.Join(err, option(&o))
 			}
 			if err != nil || urls != want || strings.Contains(urls, "@") && o.Nkey != "" {
-				t.Errorf("%s: %s connects to %q, with a file: %t, %v; want %q", c.name, user, urls, o.Nkey != "", err, want)
+				t.Errorf("%s: %s connects to %q (credentials file: %t), %v; want %q", c.name, user, urls, o.Nkey != "", err, want)
 			}
 		}
 	}

@@ -92,7 +92,7 @@ func TestSharedWarningIsOneLine(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := c.Warnings(nats.Subjects{}); len(got) != 1 || !strings.HasPrefix(got[0], `users "a", "b", "c" and 2 more: `) {
-		t.Errorf("warnings %q", got)
+		t.Errorf("warnings = %q, want one that lists three users and counts the rest", got)
 	}
 }
 

@@ -34,7 +34,7 @@ func TestServerLogIsLimited(t *testing.T) {
 		out.Reset()
 		b.Errorf(format, syscall.ECONNREFUSED)
 		if !strings.Contains(out.String(), "level=WARN") || !strings.Contains(out.String(), "refused") {
-			t.Errorf("said %q", &out)
+			t.Errorf("logged %q, want a warning about the refusal", &out)
 		}
 	}
 }

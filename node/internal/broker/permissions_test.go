@@ -45,11 +45,11 @@ func TestKeysLimitTheUser(t *testing.T) {
 		for _, p := range grants(natsOptions(c)) {
 			if p := *p; p == nil || !slices.Contains(p.Publish.Allow, "store.batch.shop") || slices.Contains(p.Publish.Allow, ">") ||
 				!slices.Contains(p.Subscribe.Allow, "events.shop.>") || len(p.Publish.Deny)+len(p.Subscribe.Deny) > 0 {
-				t.Errorf("%s: the permissions are %+v", text, p)
+				t.Errorf("%s: permissions = %+v, want events.shop.> allowed and nothing denied", text, p)
 			}
 		}
 		if got := c.Warnings(roots); got != nil {
-			t.Errorf("%s: warnings %q", text, got)
+			t.Errorf("%s: warnings = %q, want none", text, got)
 		}
 	}
 }
@@ -85,6 +85,6 @@ func TestDenyRuleUnderKeysIsAudited(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := c.Warnings(nats.Subjects{}); len(got) != 1 || !strings.Contains(got[0], "through kv.batch") {
-		t.Errorf("warnings %q", got)
+		t.Errorf("warnings = %q, want one about kv.batch", got)
 	}
 }

@@ -24,7 +24,7 @@ func TestCheckIntervalIgnoresOneSlowCheck(t *testing.T) {
 		{20 * time.Millisecond, 0, 0}, // the first one
 	} {
 		if rest := nextCheckAfter(c.took, c.before); rest != c.rest {
-			t.Errorf("after checks of %v and %v it pauses for %v; want %v", c.before, c.took, rest, c.rest)
+			t.Errorf("after checks that took %v and %v, the pause is %v; want %v", c.before, c.took, rest, c.rest)
 		}
 	}
 }
@@ -50,7 +50,7 @@ func slowServer(t *testing.T, maxPayload int) *Broker {
 	go s.Start()
 	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
 	if !s.ReadyForConnections(wait.Timeout) {
-		t.Fatalf("the broker was not ready within %v", wait.Timeout)
+		t.Fatalf("the NATS server was not ready within %v", wait.Timeout)
 	}
 	return &Broker{
 		Server: s, Publisher: natstest.Connect(t, s.ClientURL()), Service: natstest.Connect(t, s.ClientURL()),
@@ -100,13 +100,13 @@ func TestSlowClientIsDisconnected(t *testing.T) {
 		}
 	}
 	late := waitingFor(t, b, slowPending)
-	wait.Eventually(t, "it is cut off", func() bool { return len(connections(t, b, server.ConnClosed)) > 0 })
+	wait.Eventually(t, "the slow client is disconnected", func() bool { return len(connections(t, b, server.ConnClosed)) > 0 })
 	if took := time.Since(began); took < slowTime {
-		t.Errorf("it was cut off after %v; want %v", took, slowTime)
+		t.Errorf("the client was disconnected after %v; want %v", took, slowTime)
 	}
 	closed := connections(t, b, server.ConnClosed)
 	if len(closed) != 1 || closed[0].Cid != late[0] || closed[0].Reason != server.Kicked.String() || b.SlowClients() != 1 {
-		t.Errorf("%d were cut off: %+v", b.SlowClients(), closed)
+		t.Errorf("%d clients were disconnected: %+v; want only the slow one", b.SlowClients(), closed)
 	}
 }
 
@@ -120,9 +120,9 @@ func TestLargeMessageDisconnectsNoClient(t *testing.T) {
 	if err := natstest.Connect(t, b.Server.ClientURL()).Publish("watch.long", make([]byte, longest)); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "it waits", func() bool { return len(waitingFor(t, b, slowPending)) == 1 })
+	wait.Eventually(t, "the client has a backlog", func() bool { return len(waitingFor(t, b, slowPending)) == 1 })
 	late, _ := limits(longest)
 	if slow := clientsWith(b, late); len(slow) > 0 {
-		t.Errorf("a client that is sent %d bytes is cut off for %d that wait", longest, slow[0].Pending)
+		t.Errorf("a client that is sent one message of %d bytes counts as slow with %d bytes pending", longest, slow[0].Pending)
 	}
 }

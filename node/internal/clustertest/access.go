@@ -44,7 +44,7 @@ func WantRefusal(t *testing.T, refused <-chan error, action, subject string) {
 			t.Fatalf("%s to %s: %v; want a permissions violation", action, subject, err)
 		}
 	case <-wait.Bounded(t).Done():
-		t.Fatalf("%s to %s was not refused", action, subject)
+		t.Fatalf("%s to %s was not rejected", action, subject)
 	}
 }
 
@@ -55,7 +55,7 @@ func Receive(t *testing.T, messages <-chan *natsgo.Msg) *natsgo.Msg {
 	case m := <-messages:
 		return m
 	case <-wait.Bounded(t).Done():
-		t.Fatal("no message came")
+		t.Fatal("no message arrived")
 		panic("unreachable")
 	}
 }
@@ -102,7 +102,7 @@ func WantClientRules(t *testing.T, n *node.Node, url string, options ...natsgo.O
 			t.Fatal(err)
 		}
 		if reply := Request(t, conn, "kv.stale.get.heard", nil); string(reply.Data) != value {
-			t.Fatalf("a stale read is answered with %v %q, want %q", reply.Header, reply.Data, value)
+			t.Fatalf("a stale read returned %v %q, want %q", reply.Header, reply.Data, value)
 		}
 	}
 	wantForgesNothing(t, n, conn, everything)
@@ -156,18 +156,18 @@ func wantForgesNothing(t *testing.T, n *node.Node, conn *natsgo.Conn, everything
 		t.Fatal(err)
 	}
 	if reply := Request(t, conn, "kv.get.victim", nil); reply.Header.Get("Nats-Service-Error-Code") != "404" {
-		t.Fatalf("the node was made to write: %v %q", reply.Header, reply.Data)
+		t.Fatalf("a forged message made the node write: %v %q", reply.Header, reply.Data)
 	}
 	for m := Receive(t, everything); m.Subject != "watch.last"; m = Receive(t, everything) {
 		switch root, _, _ := strings.Cut(m.Subject, "."); {
 		case root == "kv":
 			t.Fatalf("a client received the request %s", m.Subject)
 		case root == "watch" && (m.Header.Get("Watch-Op") == "" || m.Subject == "watch.victim"):
-			t.Fatalf("the node was made to publish %v %q on %s", m.Header, m.Data, m.Subject)
+			t.Fatalf("a forged message made the node publish %v %q on %s", m.Header, m.Data, m.Subject)
 		case root == "_watch" && m.Subject != "_watch.beacon" && m.Subject != "_watch.ack":
-			t.Fatalf("the node was made to publish %v %q on %s", m.Header, m.Data, m.Subject)
+			t.Fatalf("a forged message made the node publish %v %q on %s", m.Header, m.Data, m.Subject)
 		case root == "_watch" && !strings.HasPrefix(string(m.Data), "{"):
-			t.Fatalf("the node was made to publish %q on %s", m.Data, m.Subject)
+			t.Fatalf("a forged message made the node publish %q on %s", m.Data, m.Subject)
 		}
 	}
 }
@@ -197,7 +197,7 @@ func WantOnlyApp(t *testing.T, n *node.Node, app *natsgo.Conn, refused <-chan er
 		t.Fatal(err)
 	}
 	if m, err := events.NextMsgWithContext(wait.Bounded(t)); err != nil || m.Subject != "watch.app.color" {
-		t.Fatalf("its event is %v, %v", m, err)
+		t.Fatalf("event = %v, %v; want one on watch.app.color", m, err)
 	}
 	for _, subject := range []string{"kv.get.app.color", "kv.stale.get.app.color"} {
 		if reply := Request(t, app, subject, nil); string(reply.Data) != "blue" {
@@ -226,7 +226,7 @@ func WantOnlyApp(t *testing.T, n *node.Node, app *natsgo.Conn, refused <-chan er
 	// The permission to list covers the prefix in the subject, whatever the payload requests.
 	reply := Request(t, app, "kv.list.app", []byte(">"))
 	if code := reply.Header.Get("Nats-Service-Error-Code"); code != "400" {
-		t.Errorf("a list of everything in the scope of a prefix is answered with %q: %q", code, reply.Data)
+		t.Errorf("a list of all keys through a prefix's scope returned %q: %q; want 400", code, reply.Data)
 	}
 	c, err := nats.NewClient(nats.ClientOptions{Conn: app})
 	if err != nil {

@@ -38,7 +38,7 @@ func StartCluster(t testing.TB, size int, adjust ...func(*node.Config)) []*node.
 		return true
 	})
 	// A node's first beacon may disconnect its subscribers, which then move to another node.
-	wait.Eventually(t, "the brokers are connected and pass on beacons", func() bool {
+	wait.Eventually(t, "the NATS servers are connected and forward beacons", func() bool {
 		for _, n := range nodes {
 			if s := Inside(n).Broker.Server; s != nil && s.NumRemotes() < size-1 || !Inside(n).Publishing.HearsLeader() {
 				return false
@@ -145,7 +145,7 @@ func AwaitLeader(t *testing.T, nodes []*node.Node) *node.Node {
 	t.Helper()
 	var leader *node.Node
 	hasten := time.Now().Add(50 * time.Millisecond)
-	wait.Eventually(t, "one leads", func() bool {
+	wait.Eventually(t, "a node is the leader", func() bool {
 		for _, n := range nodes {
 			if Inside(n).Leads() {
 				leader = n
@@ -234,7 +234,7 @@ func Join(t *testing.T, c node.Config) *node.Node {
 		return err == nil || !strings.Contains(err.Error(), context.DeadlineExceeded.Error())
 	})
 	if err != nil {
-		t.Fatalf("%s does not join: %v", c.ID, err)
+		t.Fatalf("%s failed to join: %v", c.ID, err)
 	}
 	t.Cleanup(func() { Shutdown(t, n) })
 	return n

@@ -92,7 +92,7 @@ func WatchHTTP(t *testing.T, url, lastID string) *EventStream {
 		t.Fatal(err)
 	}
 	if kind := resp.Header.Get("Content-Type"); resp.StatusCode != http.StatusOK || kind != "text/event-stream" {
-		t.Fatalf("%s: %d, %s", url, resp.StatusCode, kind)
+		t.Fatalf("%s returned %d with content type %s, want 200 and an event stream", url, resp.StatusCode, kind)
 	}
 	t.Cleanup(func() { cancel(); resp.Body.Close() })
 	events := make(chan sse.Event, 1024)
@@ -121,12 +121,12 @@ func (s *EventStream) Wants(wants ...string) {
 	for _, want := range wants {
 		e, err, ok := s.Next()
 		if !ok {
-			s.t.Fatalf("the stream ended, %v; want %s", err, want)
+			s.t.Fatalf("the stream ended with %v; want %s", err, want)
 		}
 		// An id without an event only updates the position.
 		for s.ID = e.LastEventID; ok && e.Type == "" && e.Data == ""; s.ID = e.LastEventID {
 			if e, err, ok = s.Next(); !ok {
-				s.t.Fatalf("the stream ended, %v; want %s", err, want)
+				s.t.Fatalf("the stream ended with %v; want %s", err, want)
 			}
 		}
 		got := e.Type

@@ -81,7 +81,7 @@ func Next(t *testing.T, w *fanout.Watcher) *fanout.Event {
 func WantEntry(t *testing.T, n *node.Node, key, value string) {
 	t.Helper()
 	if e, err := n.Get(wait.Bounded(t), key, node.Stale(0)); err != nil || string(e.Value) != value {
-		t.Errorf("%s has %q of %s, %v; want %q", n.ID(), e.Value, key, err, value)
+		t.Errorf("%s returns %q for %s, %v; want %q", n.ID(), e.Value, key, err, value)
 	}
 }
 

@@ -80,7 +80,7 @@ func (m *Mirror) update(u nats.Update) {
 	e := u.Event
 	m.changes++
 	if e.Revision <= m.revision[e.Key] && !m.Back {
-		m.t.Errorf("%s %s at revision %d came after %d", e.Op, e.Key, e.Revision, m.revision[e.Key])
+		m.t.Errorf("%s %s at revision %d arrived out of order, after %d", e.Op, e.Key, e.Revision, m.revision[e.Key])
 	}
 	m.revision[e.Key] = e.Revision
 	if e.Op == fanout.Put {

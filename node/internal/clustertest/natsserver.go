@@ -111,11 +111,11 @@ func SampleConfig(t *testing.T, name string, replace ...string) string {
 	_, text, ok := strings.Cut(string(docs), "```conf\n# "+name+"\n")
 	text, _, end := strings.Cut(text, "```\n")
 	if !ok || !end {
-		t.Fatalf("docs/%s has no %s", page, name)
+		t.Fatalf("docs/%s does not contain %s", page, name)
 	}
 	for i := 0; i < len(replace); i += 2 {
 		if !strings.Contains(text, replace[i]) {
-			t.Fatalf("%s has no %q", name, replace[i])
+			t.Fatalf("%s does not contain %q", name, replace[i])
 		}
 		text = strings.ReplaceAll(text, replace[i], replace[i+1])
 	}

@@ -69,8 +69,8 @@ func Stop(t testing.TB, n *node.Node) {
 func Shutdown(t testing.TB, n *node.Node) {
 	t.Helper()
 	if !Inside(n).Life.Closing() {
-		if err := wait.Within(t, "the end of Raft", Inside(n).Consensus.Shutdown); err != nil {
-			t.Errorf("end Raft of %s: %v", n.ID(), err)
+		if err := wait.Within(t, "Raft's shutdown", Inside(n).Consensus.Shutdown); err != nil {
+			t.Errorf("shut down Raft of %s: %v", n.ID(), err)
 		}
 		wait.Eventually(t, n.ID()+" has noticed", func() bool { return !Inside(n).Publishing.Active() })
 	}
@@ -92,7 +92,7 @@ func Kill(t *testing.T, n, next *node.Node) {
 				return false // on a busy machine, an election may take longer than a transfer
 			}
 			if err != nil {
-				t.Logf("%s no longer leads, so it cannot choose the next leader: %v", n.ID(), err)
+				t.Logf("%s is no longer the leader, so it cannot choose its successor: %v", n.ID(), err)
 			}
 			return true
 		})

@@ -55,7 +55,7 @@ func (g Impersonator) Append(to *node.Node, term uint64, behind raft.Log, n int)
 		request.Entries = append(request.Entries, &raft.Log{Index: behind.Index + 1 + uint64(i), Term: term, Type: raft.LogNoop})
 	}
 	if !g.Send(to, request) {
-		g.t.Fatalf("%d entries after %d of term %d are refused", n, behind.Index, behind.Term)
+		g.t.Fatalf("%d entries after index %d of term %d were rejected", n, behind.Index, behind.Term)
 	}
 }
 
@@ -117,7 +117,7 @@ func (g Impersonator) Depose(leader *node.Node, entry uint64) {
 	g.t.Helper()
 	wait.Eventually(g.t, fmt.Sprintf("%s has entry %d", leader.ID(), entry), func() bool { return Inside(leader).Consensus.Raft.LastIndex() >= entry })
 	if g.Votes(leader, Inside(leader).Consensus.Raft.CurrentTerm()+1, raft.Log{}) {
-		g.t.Errorf("%s votes for a node without a log", leader.ID())
+		g.t.Errorf("%s voted for a node with an empty log", leader.ID())
 	}
 	// A node that closes while it still publishes waits for acknowledgements.
 	wait.Eventually(g.t, leader.ID()+" has noticed", func() bool { return !Inside(leader).Publishing.Active() })
@@ -128,7 +128,7 @@ func NewestSnapshot(t *testing.T, n *node.Node) (*raft.SnapshotMeta, io.ReadClos
 	t.Helper()
 	list, err := Inside(n).Consensus.Store.Snapshots().List()
 	if err != nil || len(list) == 0 {
-		t.Fatalf("%d snapshots, %v", len(list), err)
+		t.Fatalf("found %d snapshots, %v; want at least one", len(list), err)
 	}
 	meta, data, err := Inside(n).Consensus.Store.Snapshots().Open(list[0].ID)
 	if err != nil {
@@ -172,7 +172,7 @@ func Participant(t *testing.T) (*consensus.Participant, raft.Transport) {
 func NewPeerAuthFor(t *testing.T, id string) *transport.PeerAuth {
 	t.Helper()
 	self := datadir.NewIdentityFile(datadir.Identity{Node: id, Directory: uuid.NewString()})
-	return transport.NewPeerAuth(self, transport.MinRecent, wait.Logger(t), func(err error) { t.Errorf("%s stops: %v", id, err) }, func(string, bool) {})
+	return transport.NewPeerAuth(self, transport.MinRecent, wait.Logger(t), func(err error) { t.Errorf("%s stopped with %v", id, err) }, func(string, bool) {})
 }
 
 // Stranger returns the Raft stream layer of a node from another cluster.

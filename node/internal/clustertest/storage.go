@@ -185,7 +185,7 @@ func (files Image) WantUnchanged(t *testing.T, dir, except string) {
 	}
 	for name := range now {
 		if _, ok := files[name]; !ok && name != "LOCK" {
-			t.Errorf("%s is new", name)
+			t.Errorf("the file %s was created", name)
 		}
 	}
 	for name, data := range files {
@@ -193,7 +193,7 @@ func (files Image) WantUnchanged(t *testing.T, dir, except string) {
 			continue
 		}
 		if got, ok := now[name]; !ok || !bytes.Equal(trim(name, got), trim(name, data)) {
-			t.Errorf("%s was changed (still there: %v)", name, ok)
+			t.Errorf("the file %s was changed (exists: %v)", name, ok)
 		}
 	}
 }

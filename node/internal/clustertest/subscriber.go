@@ -193,7 +193,7 @@ func (s *Subscriber) SilentUntilBeacon() {
 	s.Lock()
 	defer s.Unlock()
 	if len(s.Events) > 0 {
-		s.t.Fatalf("%+v was published", s.Events[0])
+		s.t.Fatalf("%+v was published, want no events", s.Events[0])
 	}
 }
 

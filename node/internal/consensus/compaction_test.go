@@ -78,7 +78,7 @@ func (w *growingLog) grow(entries int, size int64) (due bool) {
 func (w *growingLog) wantDue(due, want bool, when string) {
 	w.t.Helper()
 	if due != want {
-		w.t.Fatalf("%s: a snapshot is due: %v; want %v; the log has %d bytes, the snapshot %d", when, due, want, w.logBytes, w.snapshotSize)
+		w.t.Fatalf("%s: snapshot due = %v, want %v; the log has %d bytes, the snapshot %d", when, due, want, w.logBytes, w.snapshotSize)
 	}
 }
 
@@ -103,7 +103,7 @@ func TestCompactionIsDue(t *testing.T) {
 	w.wantDue(w.grow(1000, kib), false, "after the first snapshot was due, but not taken")
 	w.wantDue(w.grow(24, kib), true, "when the log has grown by the limit again")
 	if got := w.trailing(); got != 512 {
-		t.Errorf("%d entries stay in the log; want 512, which have half of the limit", got)
+		t.Errorf("%d entries remain in the log; want 512, which is half of the limit", got)
 	}
 	s, err := w.Snapshot()
 	if err != nil {
@@ -129,7 +129,7 @@ func TestCompactionIsDue(t *testing.T) {
 	}
 	w.refuse = errors.New("no record")
 	if err := w.persist(s); !errors.Is(err, w.refuse) || len(w.complete()) != 1 || !w.isDue() {
-		t.Errorf("error is %v, there are %d complete snapshots, and one is due: %v; want %v, 1 and true", err, len(w.complete()), w.isDue(), w.refuse)
+		t.Errorf("error = %v, complete snapshots = %d, due = %v; want %v, 1 and true", err, len(w.complete()), w.isDue(), w.refuse)
 	}
 	w.refuse = nil
 
@@ -145,14 +145,14 @@ func TestCompactionIsDue(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := w.persist(s); !errors.Is(err, ErrReplaced) || len(w.complete()) != 1 || w.isDue() {
-		t.Errorf("error is %v, there are %d complete snapshots, and one is due: %v; want %v, 1 and false", err, len(w.complete()), w.isDue(), ErrReplaced)
+		t.Errorf("error = %v, complete snapshots = %d, due = %v; want %v, 1 and false", err, len(w.complete()), w.isDue(), ErrReplaced)
 	}
 	w.snapshotSize = MinLogBytes
 	w.dueAt = w.limit()
 	w.wantDue(w.grow(8, 256*kib-1), false, "below twice the size of the snapshot")
 	w.wantDue(w.grow(1, entryOverhead), true, "at twice the size of the snapshot")
 	if got := w.trailing(); got != MinTrailing {
-		t.Errorf("%d entries stay in the log; want the minimum, %d", got, MinTrailing)
+		t.Errorf("%d entries remain in the log; want the minimum, %d", got, MinTrailing)
 	}
 }
 
@@ -177,7 +177,7 @@ func TestRestoreWaitsForASnapshot(t *testing.T) {
 			w.completing.Unlock()
 		}
 		if free == held {
-			t.Errorf("%s: a restore has to wait: %v; want %v", when, !free, held)
+			t.Errorf("%s: restore must wait = %v; want %v", when, !free, held)
 		}
 	}
 	held(false, "before the snapshot is complete")

@@ -29,7 +29,7 @@ func TestFailedStartShutsDownRaft(t *testing.T) {
 		t.Errorf("start: %v; want %v", err, errs.ErrDataDir)
 	}
 	if state := p.Raft.State(); state != raft.Shutdown {
-		t.Errorf("Raft is a %v", state)
+		t.Errorf("Raft state = %v, want Shutdown", state)
 	}
 }
 

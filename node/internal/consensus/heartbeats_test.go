@@ -54,10 +54,10 @@ func TestProveRejectsEarlierTerm(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "it leads", func() bool { return p.LeadsIn(p.Raft.CurrentTerm()) })
+	wait.Eventually(t, "the node is the leader", func() bool { return p.LeadsIn(p.Raft.CurrentTerm()) })
 	term := p.Raft.CurrentTerm()
 	if err := p.Prove(term, nil); err != nil {
-		t.Errorf("in its term: %v", err)
+		t.Errorf("Prove in the current term: %v", err)
 	}
 	if err := p.Prove(term-1, nil); !errors.Is(err, errs.ErrNotLeader) {
 		t.Errorf("for an earlier term: %v; want %v", err, errs.ErrNotLeader)
@@ -83,17 +83,17 @@ func TestLateHeartbeatResponseIsIgnored(t *testing.T) {
 	}
 	h.Note("b", Heartbeat{Term: 2, Begun: first, Heard: time.Now()})
 	if k, ok := h.Of("b", 2); !ok || k.Begun != second || k.Begun < proof {
-		t.Errorf("a late answer has replaced a newer one: %+v", k)
+		t.Errorf("a late response replaced a newer one: %+v", k)
 	}
 	if _, ok := h.Of("b", 3); ok {
 		t.Error("a heartbeat of term 2 counts in term 3")
 	}
 	h.Note("b", Heartbeat{Term: 1, Begun: h.begin()})
 	if k, ok := h.Of("b", 2); !ok || k.Begun != second {
-		t.Errorf("a heartbeat of term 1 has replaced one of term 2: %+v", k)
+		t.Errorf("a heartbeat of term 1 replaced one of term 2: %+v", k)
 	}
 	if _, ok := h.Of("c", 2); ok {
-		t.Error("a node that has never answered has a confirmed heartbeat")
+		t.Error("a node that never responded has a confirmed heartbeat")
 	}
 	h.Retain(func(id raft.ServerID) bool { return id != "b" })
 	if _, ok := h.Of("b", 2); ok {

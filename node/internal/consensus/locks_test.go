@@ -22,7 +22,7 @@ func TestGate(t *testing.T) {
 	go func() { closed <- g.Close(wait.Bounded(t)) }()
 	wait.Eventually(t, "the gate closes", g.IsClosed)
 	if g.Enter() {
-		t.Error("a write has entered a closed gate")
+		t.Error("a write entered a closed gate")
 	}
 	g.Leave()
 	select {
@@ -41,7 +41,7 @@ func TestGate(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := g.Close(ended); !errors.Is(err, context.Canceled) || g.IsClosed() {
-		t.Errorf("Close with an ended context: error %v, closed %v; want context canceled, and false", err, g.IsClosed())
+		t.Errorf("Close with a canceled context: error %v, closed %v; want context canceled and false", err, g.IsClosed())
 	}
 	g.Leave()
 }
@@ -58,7 +58,7 @@ func TestGateAllowsConcurrentClose(t *testing.T) {
 		}
 		synctest.Wait()
 		if len(closed) > 0 {
-			t.Error("Close has returned while a write was inside")
+			t.Error("Close returned while a write was inside")
 		}
 		g.Leave()
 		for range 2 {

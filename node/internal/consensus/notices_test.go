@@ -60,13 +60,13 @@ func TestDeposedLeaderCommitsNothing(t *testing.T) {
 	})
 	c.commit(5)
 	if r := <-sent; r.LeaderCommitIndex != 5 {
-		t.Errorf("the notice has commit index %d; want 5, as when the node still led", r.LeaderCommitIndex)
+		t.Errorf("the notice has commit index %d; want 5, as when the node was still the leader", r.LeaderCommitIndex)
 	}
 
 	follower, silent := noticesTo(t, func(uint64) bool { return false })
 	follower.commit(5)
 	follower.Close()
 	if len(silent) > 0 {
-		t.Errorf("a node that does not lead has sent a notice: %+v", <-silent)
+		t.Errorf("a follower sent a notice: %+v", <-silent)
 	}
 }

@@ -15,7 +15,7 @@ func TestInflightTimeoutAndShutdown(t *testing.T) {
 		enter := func(want time.Duration, when string) {
 			t.Helper()
 			if timeout, ok := calls.Enter(); !ok || timeout != want {
-				t.Fatalf("%s: timeout %v, let in %v; want %v, true", when, timeout, ok, want)
+				t.Fatalf("%s: timeout = %v, admitted = %v; want %v, true", when, timeout, ok, want)
 			}
 		}
 		for range FreeWrites {
@@ -32,19 +32,19 @@ func TestInflightTimeoutAndShutdown(t *testing.T) {
 		}()
 		synctest.Wait()
 		if _, ok := calls.Enter(); ok {
-			t.Error("a call was let in after end was called")
+			t.Error("a call was admitted after end was called")
 		}
 		for range FreeWrites - 1 {
 			calls.Leave()
 		}
 		time.Sleep(time.Minute)
 		if ended.Load() {
-			t.Error("end returned while a call was under way")
+			t.Error("end returned while a call was in flight")
 		}
 		calls.Leave()
 		time.Sleep(time.Second)
 		if !ended.Load() {
-			t.Error("end did not return after all calls were answered")
+			t.Error("end did not return after all calls had completed")
 		}
 	})
 }

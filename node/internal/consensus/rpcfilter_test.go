@@ -28,13 +28,13 @@ func TestRequestsWaitForSnapshot(t *testing.T) {
 		synctest.Wait()
 		select {
 		case from <- next:
-			t.Error("the filter has read another request before the snapshot was installed")
+			t.Error("the filter read another request before the snapshot was installed")
 		default:
 		}
 		want := &raft.InstallSnapshotResponse{Success: true}
 		snapshot.Respond(want, nil)
 		if answer := <-answers; answer.Response != want {
-			t.Errorf("the answer is %+v; want the one of Raft, %+v", answer, want)
+			t.Errorf("response = %+v; want Raft's response, %+v", answer, want)
 		}
 		from <- next
 		if rpc := <-f.rpcs; rpc.Command != next.Command {
@@ -104,7 +104,7 @@ func TestShutdownReleasesPendingRequests(t *testing.T) {
 	select {
 	case <-ended:
 	case <-time.After(wait.Timeout):
-		t.Error("a request still waits for Raft")
+		t.Error("a request is still waiting for Raft")
 	}
 }
 

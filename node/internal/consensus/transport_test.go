@@ -48,10 +48,10 @@ func TestTimeoutDoesNotCountAsContact(t *testing.T) {
 		ended <- unanswered{start: time.Now()} // fails together with the previous one
 		synctest.Wait()
 		if len(p.Consumer()) > 0 {
-			t.Fatal("Raft gets a request after a timeout")
+			t.Fatal("Raft received a request after the timeout")
 		}
 		if _, err := p.AppendEntries(&raft.AppendEntriesRequest{}, new(raft.AppendEntriesResponse)); err == nil {
-			t.Error("the next request succeeds")
+			t.Error("the next request succeeded, want an error")
 		}
 	})
 }

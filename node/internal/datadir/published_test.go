@@ -43,11 +43,11 @@ func TestPublishedPositionOnlyAdvances(t *testing.T) {
 	} {
 		a.Note(c.note)
 		if got, _ := a.Get(); got != c.want {
-			t.Errorf("after %+v known is %+v; want %+v", c.note, got, c.want)
+			t.Errorf("after %+v the record is %+v; want %+v", c.note, got, c.want)
 		}
 	}
 	a.Forget()
 	if got, ok := a.Get(); ok {
-		t.Errorf("%+v is known after all was forgotten", got)
+		t.Errorf("the record is %+v after Forget, want none", got)
 	}
 }

@@ -190,7 +190,7 @@ func TestHungLeaderWithALostLink(t *testing.T) {
 		for i, v := range verdicts {
 			at := time.Duration(i+1) * tick
 			if early, late := at <= minTolerance+calmInterval, at >= 3*time.Second; v.Resign && (early || !reachesN3) || !v.Resign && late && reachesN3 {
-				t.Fatalf("n2 reaches n3: %v; after %v, Resign = %v", reachesN3, at, v.Resign)
+				t.Fatalf("with n2 reaching n3 = %v, the verdict after %v has the wrong Resign = %v", reachesN3, at, v.Resign)
 			}
 		}
 	}
@@ -216,7 +216,7 @@ func TestWithdrawsForItsDiskOnlyIfAnotherNodeServes(t *testing.T) {
 		s := newScene("n2")
 		s.n2.Serving, s.n3.Serving, s.Writing = false, serving, time.Minute
 		if v := s.run(tick, nil)[0]; !v.Disk || v.Withdraw != serving {
-			t.Errorf("another node serves: %v; the verdict is %+v", serving, v)
+			t.Errorf("with another node serving = %v, verdict = %+v; want a disk fault, and Withdraw only if another node serves", serving, v)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func TestTokensAsSaved(t *testing.T) {
 		t.Errorf("the first of %d tokens is %q, %v; want %q", len(all), first, err, tokenOne)
 	}
 	if _, _, err := readTokens(tokenFile(t, tokenOne+"\xfc")); err == nil || !strings.Contains(err.Error(), "save it as UTF-8") {
-		t.Errorf("a token in a code page: %v", err)
+		t.Errorf("a token that is not UTF-8: %v; want advice to save it as UTF-8", err)
 	}
 }
 
@@ -61,7 +61,7 @@ func TestOnlyWrongCredentialsAreThrottled(t *testing.T) {
 				}
 			}
 			if took := time.Since(start); (took > 0) != (authorization != "") {
-				t.Errorf("300 requests with the authorization %q took %v", authorization, took)
+				t.Errorf("300 requests with the authorization %q took %v, want a delay only for wrong credentials", authorization, took)
 			}
 		}
 	})

@@ -61,7 +61,7 @@ func TestRestoreStalls(t *testing.T) {
 		client := serveBackups(t, "PUT /v1/backup HTTP/1.1\r\nHost: localhost\r\nContent-Length: 5\r\n\r\nbac")
 		resp, err := http.ReadResponse(bufio.NewReader(client), nil)
 		if err != nil || resp.StatusCode != http.StatusBadRequest {
-			t.Errorf("the answer is %v, %v", resp, err)
+			t.Errorf("response = %v, %v; want 400", resp, err)
 		}
 	})
 }
@@ -72,7 +72,7 @@ func TestBackupStalls(t *testing.T) {
 		client := serveBackups(t, "GET /v1/backup HTTP/1.1\r\nHost: localhost\r\n\r\n")
 		time.Sleep(2 * backupStall)
 		if text, err := io.ReadAll(client); len(text) > 0 || err != nil {
-			t.Errorf("the connection is still there: %q, %v", text, err)
+			t.Errorf("read = %q, %v; want a closed connection", text, err)
 		}
 	})
 }

@@ -65,7 +65,7 @@ func TestRevocationAbortsTransfers(t *testing.T) {
 			wait.Eventually(t, "the handler returns", ended.Load)
 			upload.Close()
 			if _, err := io.Copy(io.Discard, resp.Body); err == nil {
-				t.Error("the response looks complete")
+				t.Error("the response ended cleanly, want it to be interrupted")
 			}
 		})
 	}

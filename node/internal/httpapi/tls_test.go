@@ -16,6 +16,6 @@ func TestCertificateIsGone(t *testing.T) {
 	gone := filepath.Join(t.TempDir(), "gone.pem")
 	_, err := Start(Options{Listen: "127.0.0.1:0", TLS: TLS{Cert: gone, Key: gone}, Logger: slog.New(slog.DiscardHandler)}, nil)
 	if !errors.Is(err, errs.ErrConfig) {
-		t.Errorf("start without the certificate: %v", err)
+		t.Errorf("start with a missing certificate = %v, want ErrConfig", err)
 	}
 }

@@ -33,22 +33,22 @@ func TestLongBodiesAreBounded(t *testing.T) {
 		synctest.Wait()
 		long := strings.Repeat("v", smallBody+1)
 		if said := put(strings.NewReader(long)); !strings.Contains(said, "too many requests with large bodies") {
-			t.Errorf("one more: %s", said)
+			t.Errorf("another large body: %s; want it rejected as one too many", said)
 		}
 		for range ends { // those that are rejected take no room
 			if said := put(io.MultiReader(strings.NewReader(long))); !strings.Contains(said, "too many requests with large bodies") {
-				t.Errorf("one of unknown length: %s", said)
+				t.Errorf("a body of unknown length: %s; want it rejected as one too many", said)
 			}
 		}
 		if said := put(strings.NewReader("short")); !strings.Contains(said, "unknown parameter") {
-			t.Errorf("a short one: %s", said)
+			t.Errorf("a small body: %s; want it to reach the handler", said)
 		}
 		for _, w := range ends {
 			w.CloseWithError(io.ErrUnexpectedEOF)
 		}
 		synctest.Wait()
 		if said := put(strings.NewReader(long)); !strings.Contains(said, "unknown parameter") {
-			t.Errorf("when there is room again: %s", said)
+			t.Errorf("a large body after capacity was freed: %s; want it to reach the handler", said)
 		}
 	})
 }
@@ -68,7 +68,7 @@ func TestBodyStalls(t *testing.T) {
 			t.Fatal(err)
 		}
 		if text, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusBadRequest || !strings.Contains(string(text), "did not arrive within") {
-			t.Errorf("the response is %s: %s", resp.Status, text)
+			t.Errorf("response = %s: %s; want 400 for the timeout", resp.Status, text)
 		}
 	})
 }
@@ -85,7 +85,7 @@ func TestResponseStalls(t *testing.T) {
 		}
 		time.Sleep(2 * stallTimeout)
 		if text, err := io.ReadAll(conn); len(text) > 0 || err != nil {
-			t.Errorf("the connection is still there: %q, %v", text, err)
+			t.Errorf("read = %q, %v; want a closed connection", text, err)
 		}
 	})
 }

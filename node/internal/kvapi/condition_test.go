@@ -92,12 +92,12 @@ func TestConditionBesideOthers(t *testing.T) {
 			revision, err := write(t.Context())
 			if c.lose {
 				if !errors.Is(err, unknown) {
-					t.Fatalf("the first attempt: %d, %v", revision, err)
+					t.Fatalf("the first attempt = %d, %v; want an unknown outcome", revision, err)
 				}
 				revision, err = write(t.Context())
 			}
 			if revision != c.revision || !errors.Is(err, c.err) {
-				t.Errorf("%d, %v; want %d, %v", revision, err, c.revision, c.err)
+				t.Errorf("got %d, %v; want %d, %v", revision, err, c.revision, c.err)
 			}
 			// The client or another node repeats the request. That must not change the key again, and a
 			// write that took effect must not be reported as rejected.
@@ -106,7 +106,7 @@ func TestConditionBesideOthers(t *testing.T) {
 				want = conflict
 			}
 			if again, err := (&Handler{store: store}).writeIf(protocol.Operation{Key: "k"}, c.condition, "id")(t.Context()); !errors.Is(err, want) || store.revision != now {
-				t.Errorf("the request once more: %d, %v; the key is at %d and was at %d", again, err, store.revision, now)
+				t.Errorf("the retry = %d, %v; the key is at revision %d, want still %d", again, err, store.revision, now)
 			}
 		})
 	}

@@ -75,7 +75,7 @@ func ask(t *testing.T, client *http.Client, method, path string) (status int, bo
 	defer resp.Body.Close()
 	data, err := io.ReadAll(resp.Body)
 	if err != nil {
-		t.Errorf("%s %s breaks off after %d bytes: %v", method, path, len(data), err)
+		t.Errorf("%s %s was interrupted after %d bytes: %v", method, path, len(data), err)
 	}
 	return resp.StatusCode, string(data)
 }
@@ -93,7 +93,7 @@ func TestSlowResponseThroughFollower(t *testing.T) {
 			}
 		}))
 		if _, body := ask(t, client, "GET", "/v1/kv/k"); strings.Count(body, "\n") != lines {
-			t.Errorf("%d of %d lines have arrived", strings.Count(body, "\n"), lines)
+			t.Errorf("%d of %d lines arrived", strings.Count(body, "\n"), lines)
 		}
 	})
 }
@@ -124,7 +124,7 @@ func TestForwardingIsOptIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := through(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the request was forwarded") }))
 		if status, body := ask(t, client, "GET", TreePath); status != http.StatusInternalServerError {
-			t.Errorf("the response is %d %s", status, body)
+			t.Errorf("response = %d %s, want 500", status, body)
 		}
 	})
 }
@@ -153,7 +153,7 @@ func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 		w := httptest.NewRecorder()
 		New(&successor{}, service.NewPace(), lost, 1, t.Context(), slog.New(slog.DiscardHandler)).ServeHTTP(w, httptest.NewRequest("PUT", "/v1/kv/k", nil))
 		if w.Code != http.StatusGatewayTimeout {
-			t.Errorf("the response is %d %s", w.Code, w.Body)
+			t.Errorf("response = %d %s, want 504", w.Code, w.Body)
 		}
 	})
 }
@@ -167,7 +167,7 @@ func TestEmptyValueThroughFollower(t *testing.T) {
 			client := through(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { length = r.ContentLength }))
 			ask(t, client, method, "/v1/kv/k")
 			if length != 0 {
-				t.Errorf("%s: the length is %d", method, length)
+				t.Errorf("%s: content length = %d, want 0", method, length)
 			}
 		}
 	})

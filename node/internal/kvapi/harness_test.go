@@ -118,7 +118,7 @@ func (p *pipes) watch(t *testing.T, query string, headers ...string) (net.Conn, 
 	r := bufio.NewReader(conn)
 	resp, err := http.ReadResponse(r, nil)
 	if err != nil || resp.StatusCode != http.StatusOK {
-		t.Fatalf("the response is %+v, %v", resp, err)
+		t.Fatalf("response = %+v, %v; want 200", resp, err)
 	}
 	return conn, bufio.NewReader(resp.Body)
 }

@@ -50,7 +50,7 @@ func TestSlowListIsDisconnected(t *testing.T) {
 				}
 				resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 				if err != nil || resp.StatusCode != http.StatusOK {
-					t.Fatalf("the response is %+v, %v", resp, err)
+					t.Fatalf("response = %+v, %v; want 200", resp, err)
 				}
 				if _, err := io.CopyN(io.Discard, resp.Body, 1<<20); err != nil {
 					t.Fatal(err)
@@ -61,7 +61,7 @@ func TestSlowListIsDisconnected(t *testing.T) {
 					time.Sleep(stallTimeout + time.Second)
 				}
 				if _, err := io.Copy(io.Discard, resp.Body); !errors.Is(err, io.ErrUnexpectedEOF) {
-					t.Errorf("the list ends with %v; want that it broke off", err)
+					t.Errorf("the list ended with %v; want an interrupted response", err)
 				}
 			})
 		})

@@ -101,14 +101,14 @@ func TestTree(t *testing.T) {
 			for more := true; more; {
 				page, names := browse(t, h, query)
 				if page.Keys != c.keys || len(names) > limit+1 || page.Revision != m.last {
-					t.Fatalf("%v: %+v", query, page)
+					t.Fatalf("%v: wrong key count, size or revision in the page %+v", query, page)
 				}
 				all = append(all, names...)
 				query.Set("after", page.Next)
 				more = page.Next != ""
 			}
 			if got := strings.Join(all, ", "); got != c.want {
-				t.Errorf("%s in pages of %d has %s; want %s", c.match, limit+1, got, c.want)
+				t.Errorf("%s in pages of %d lists %s; want %s", c.match, limit+1, got, c.want)
 			}
 		}
 	}
@@ -216,7 +216,7 @@ func TestTreeOfAMillionKeys(t *testing.T) {
 	_, h := tree(all)
 	for match, part := range map[string]int{">": 1, "region-7.>": 10, "region-7.service-50.>": 1000} {
 		if one, other := fastest(small, match, few/part), fastest(h, match, all/part); other > 10*one {
-			t.Errorf("a page of %s takes %v with %d keys and %v with %d", match, one, few, other, all)
+			t.Errorf("a page of %s takes %v with %d keys and %v with %d; want at most ten times as long", match, one, few, other, all)
 		}
 	}
 
@@ -227,7 +227,7 @@ func TestTreeOfAMillionKeys(t *testing.T) {
 	for more := true; more; {
 		page, names := browse(t, h, none)
 		if len(names) != 0 {
-			t.Fatalf("found %v", names)
+			t.Fatalf("found %v, want nothing", names)
 		}
 		none.Set("after", page.Next)
 		more = page.Next != ""

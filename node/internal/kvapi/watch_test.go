@@ -33,7 +33,7 @@ func TestIdleStreamIsNotSilent(t *testing.T) {
 				t.Fatalf("after %v: %v", time.Since(begun), err)
 			}
 			if line != "\n" && !strings.HasPrefix(line, ":") && !strings.HasPrefix(line, "id: ") {
-				t.Errorf("an idle stream says %q", line)
+				t.Errorf("an idle stream sent %q, want only comments and IDs", line)
 			}
 		}
 	})
@@ -49,7 +49,7 @@ func TestQuietStreamAdvances(t *testing.T) {
 			for line, begun := "", time.Now(); line != "id: 2-5f0c2a91\n"; {
 				var err error
 				if line, err = r.ReadString('\n'); err != nil || time.Since(begun) > limit {
-					t.Fatalf("after %v the stream says %q, %v; want the ID 2", time.Since(begun), line, err)
+					t.Fatalf("after %v the stream sent %q, %v; want the ID 2", time.Since(begun), line, err)
 				}
 			}
 		}
@@ -80,13 +80,13 @@ func TestStreamReportsStaleness(t *testing.T) {
 					return
 				}
 			}
-			t.Errorf("%s comes late", want)
+			t.Errorf("%s arrived late", want)
 		}
 		store.alone.Store(true)
 		wants(early, staleEvent)
 		_, late := l.watch(t, "match=a")
 		if line, err := late.ReadString('\n'); err != nil || line != "event: "+staleEvent+"\n" {
-			t.Errorf("a new stream begins with %q, %v", line, err)
+			t.Errorf("a new stream starts with %q, %v; want the stale event", line, err)
 		}
 		store.alone.Store(false)
 		wants(early, freshEvent)
@@ -130,7 +130,7 @@ func (s *seen) until(t *testing.T, r *bufio.Reader, revision uint64) {
 			continue
 		}
 		if name != "" || d.Revision <= s.last {
-			t.Fatalf("after revision %d comes %s %s", s.last, name, data)
+			t.Fatalf("after revision %d the stream sent %s %s, want a later change", s.last, name, data)
 		}
 		s.had[d.Revision], s.last = true, d.Revision
 	}
@@ -151,26 +151,26 @@ func TestSlowStreamReportsItsLosses(t *testing.T) {
 			store.put("a.b", fmt.Sprint(i))
 			all.until(t, healthy, store.revision)
 			if took := time.Since(begun); took > 4*longTurn {
-				t.Fatalf("change %d came after %v", i, took)
+				t.Fatalf("change %d was delayed by %v", i, took)
 			}
 		}
 		if all.lost > 0 || len(all.had) != changes {
-			t.Errorf("a healthy stream has %d changes of %d, and lost %d", len(all.had), changes, all.lost)
+			t.Errorf("a healthy stream received %d of %d changes and lost %d; want all", len(all.had), changes, all.lost)
 		}
 		time.Sleep(stallTimeout / 2)
 		some := seen{had: map[uint64]bool{}}
 		some.until(t, slow, store.revision)
 		if some.lost == 0 || some.lost+len(some.had) != changes {
-			t.Errorf("a slow stream has %d changes and was told that it lost %d; there were %d", len(some.had), some.lost, changes)
+			t.Errorf("a slow stream received %d changes and was notified of %d lost; want some lost, and %d in total", len(some.had), some.lost, changes)
 		}
 		time.Sleep(stallTimeout/2 + time.Second)
 		synctest.Wait()
 		if open := h.streams.open.Load(); open != 2 {
-			t.Errorf("%d streams are open; want 2, without that which reads nothing", open)
+			t.Errorf("%d streams are open; want 2, without the one that does not read", open)
 		}
 		stuck.SetReadDeadline(time.Now().Add(time.Second))
 		if _, err := io.Copy(io.Discard, stuck); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Error("a client that reads nothing keeps its connection")
+			t.Error("a client that does not read was not disconnected")
 		}
 	})
 }
@@ -190,12 +190,12 @@ func TestSlowStreamsKeepFewBytes(t *testing.T) {
 			synctest.Wait()
 		}
 		if held := store.registry.Stats().Pending * uint64(len(value)); held < streamBytes/2 || held > streamBytes+2*fanout.MinBufferBytes {
-			t.Errorf("%d MiB wait for two slow streams; the limit is %d", held>>20, streamBytes>>20)
+			t.Errorf("%d MiB are pending for two slow streams; want close to the limit of %d", held>>20, streamBytes>>20)
 		}
 		s := seen{had: map[uint64]bool{}}
 		s.until(t, slow, 3) // revision 2 was on its way
 		if s.lost == 0 {
-			t.Errorf("after its first change a slow stream has revision %d, and was not told what it lost", s.last)
+			t.Errorf("a slow stream reached revision %d without being notified of its loss", s.last)
 		}
 	})
 }
@@ -215,7 +215,7 @@ func TestStreamLimit(t *testing.T) {
 			return string(said)
 		}
 		if said := ask(); !strings.HasPrefix(said, "HTTP/1.1 503 ") || !strings.Contains(said, "has reached its limit of 1 HTTP watches; use another node") {
-			t.Errorf("one too many: %s", said)
+			t.Errorf("a watch above the limit: %s; want 503 with the limit", said)
 		}
 		store.put("a", "x")
 		s := seen{had: map[uint64]bool{}}
@@ -223,7 +223,7 @@ func TestStreamLimit(t *testing.T) {
 		first.Close()
 		synctest.Wait()
 		if said := ask(); !strings.HasPrefix(said, "HTTP/1.1 200 ") {
-			t.Errorf("when there is room again: %s", said)
+			t.Errorf("a watch after a slot was freed: %s; want 200", said)
 		}
 	})
 }
@@ -238,7 +238,7 @@ func TestWatchResumes(t *testing.T) {
 		_, r := l.watch(t, "match=a&initial", "Last-Event-ID: 1-5f0c2a91")
 		for _, want := range []string{"id: 1-5f0c2a91", "", `data: {"op":"put","key":"a","value":"new","revision":2}`, "id: 2-5f0c2a91", ""} {
 			if line, err := r.ReadString('\n'); err != nil || line != want+"\n" {
-				t.Fatalf("the stream says %q, %v; want %q", line, err, want)
+				t.Fatalf("the stream sent %q, %v; want %q", line, err, want)
 			}
 		}
 	})
@@ -345,7 +345,7 @@ func TestStreamEndsWithinBatch(t *testing.T) {
 		if text := string(rest); err != nil || !strings.Contains(text, `"key":"a"`) || strings.Contains(text, `"key":"b"`) {
 			t.Fatalf("the stream did not end within the batch: %d bytes, %v", len(rest), err)
 		} else if strings.Contains(text, "id: 1-") {
-			t.Error("the stream has the id of the incomplete batch")
+			t.Error("the stream contains the ID of the incomplete batch")
 		}
 	})
 }

@@ -27,7 +27,7 @@ func TestClose(t *testing.T) {
 		}
 		synctest.Wait()
 		if len(results) > 0 || !l.Closing() || l.Context().Err() == nil || l.Ending() != "reader" {
-			t.Errorf("%d calls have returned; closing: %v, now %q", len(results), l.Closing(), l.Ending())
+			t.Errorf("returned calls = %d, Closing = %v, Ending = %q; want 0, true and reader", len(results), l.Closing(), l.Ending())
 		}
 		close(goOn)
 		for range 2 {
@@ -36,7 +36,7 @@ func TestClose(t *testing.T) {
 			}
 		}
 		if want := []string{"reader", "log", "rest"}; !slices.Equal(ended, want) {
-			t.Errorf("ended %q; want %q", ended, want)
+			t.Errorf("components were closed in the order %q; want %q", ended, want)
 		}
 	})
 }
@@ -53,10 +53,10 @@ func TestStayOpen(t *testing.T) {
 		go func() { closed <- l.Close(func() func() bool { return func() bool { return true } }) }()
 		synctest.Wait()
 		if err := l.StayOpen(); !errors.Is(err, errs.ErrClosed) {
-			t.Errorf("a call while it closes: %v", err)
+			t.Errorf("StayOpen during Close = %v, want ErrClosed", err)
 		}
 		if len(closed) > 0 {
-			t.Error("it closed before the call was done")
+			t.Error("Close returned before the call had finished")
 		}
 		l.Done()
 		if err := <-closed; err != nil {
@@ -68,12 +68,12 @@ func TestStayOpen(t *testing.T) {
 func TestFail(t *testing.T) {
 	l := New()
 	if l.Err() != nil {
-		t.Error("it has failed")
+		t.Error("a new lifecycle already has an error")
 	}
 	l.Fail(errs.ErrStorage)
 	l.Fail(errs.ErrBroker)
 	<-l.Failed()
 	if err := l.Err(); err != errs.ErrStorage {
-		t.Errorf("it has failed for %v", err)
+		t.Errorf("Err = %v, want ErrStorage", err)
 	}
 }

@@ -35,7 +35,7 @@ func TestAddressHeldByChild(t *testing.T) {
 		}
 		defer l.Close()
 		if _, err := TCP(addr); !errors.Is(err, syscall.EADDRINUSE) {
-			t.Errorf("at an address in use: %v", err)
+			t.Errorf("listen on an address in use = %v, want EADDRINUSE", err)
 		}
 	})
 }

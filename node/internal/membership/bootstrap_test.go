@@ -43,7 +43,7 @@ func TestListenFirstWaitsForLateRoute(t *testing.T) {
 			n := New(Options{ListenFirst: first}, routed{start: start, after: c.route}, nil, nil)
 			n.listenFirst(context.Background())
 			if got := time.Since(start); got != c.want {
-				t.Errorf("with a route after %v it listens for %v; want %v", c.route, got, c.want)
+				t.Errorf("with a route after %v, the node listened for %v; want %v", c.route, got, c.want)
 			}
 		})
 	}
@@ -77,7 +77,7 @@ func TestShutdownDuringBootstrapIsNotADiskFailure(t *testing.T) {
 	n.Identity, n.Consensus = identity, c
 	n.createCluster(map[string]string{"n1": "d"})
 	if err := life.Err(); err != nil {
-		t.Errorf("the node has failed: %v", err)
+		t.Errorf("the node failed: %v", err)
 	}
 }
 
@@ -94,7 +94,7 @@ func TestBootstrapListsPendingNodes(t *testing.T) {
 	} {
 		d := Bootstrap{Peers: peers}.Decide(datadir.Identity{Node: "n1", Directory: "d1"}, answers, nil)
 		if want := "until every node can reach all --peers; still waiting for: " + list + "; their logs show which peers they cannot reach"; !strings.Contains(d.Why, want) {
-			t.Errorf("it says %q; want %q in it", d.Why, want)
+			t.Errorf("the reason is %q; want it to contain %q", d.Why, want)
 		}
 	}
 }

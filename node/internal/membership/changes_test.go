@@ -41,11 +41,11 @@ func TestChangeFailsAfterTermEnds(t *testing.T) {
 	if err := c.Start(t.Context(), nil, fsm.New(fsm.Options{}), silent{}); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "it leads", func() bool { return c.LeadsIn(c.Raft.CurrentTerm()) })
+	wait.Eventually(t, "the node is the leader", func() bool { return c.LeadsIn(c.Raft.CurrentTerm()) })
 	n := New(Options{ID: "n1"}, leading{term: c.Raft.CurrentTerm()}, log, life)
 	n.Consensus = c
 	if err := n.Promote(t.Context(), "n1"); err != nil {
-		t.Errorf("while it leads: %v", err)
+		t.Errorf("Promote on the leader: %v", err)
 	}
 	if err := c.Shutdown(); err != nil {
 		t.Fatal(err)

@@ -86,21 +86,21 @@ func TestBeacons(t *testing.T) {
 		t.Errorf("published revision is %d; want %d", got, before.Revision+2)
 	}
 	if cluster.replaced != 1 {
-		t.Errorf("before a leader of its own was known, the node asked %d times whether its cluster was given up; want once", cluster.replaced)
+		t.Errorf("before it knew a leader, the node checked %d times whether its cluster was replaced; want once", cluster.replaced)
 	}
 	receive(protocol.Beacon{Cluster: "own", Term: before.Term, Age: 60_000})
 	receive(protocol.Beacon{Cluster: "another", Term: 1, Age: 1000})
 	if cluster.replaced != 1 {
-		t.Error("a cluster that came later counts as a replacement")
+		t.Error("a younger cluster counts as a replacement")
 	}
 	receive(protocol.Beacon{Cluster: "another", Term: 1, Age: 120_000})
 	if cluster.replaced != 2 {
-		t.Error("a cluster that was there before does not count as a replacement")
+		t.Error("an older cluster does not count as a replacement")
 	}
 	cluster.id = ""
 	receive(protocol.Beacon{Cluster: "another", Node: "n9", Term: 1})
 	if cluster.foreign != "n9" {
-		t.Errorf("a node without a cluster was told of leader %q; want n9", cluster.foreign)
+		t.Errorf("a node without a cluster was notified of leader %q; want n9", cluster.foreign)
 	}
 }
 
@@ -116,7 +116,7 @@ func TestUnheard(t *testing.T) {
 	want := func(when string, unheard bool) {
 		t.Helper()
 		if p.Unheard() != unheard {
-			t.Errorf("%s: unheard is %v", when, !unheard)
+			t.Errorf("%s: Unheard = %v, want the opposite", when, !unheard)
 		}
 	}
 	silent := func() { p.heard.Store(new(time.Now().Add(-unheardTimeout - time.Second))) }

@@ -57,7 +57,7 @@ func TestLargeBatchIsStoredInParts(t *testing.T) {
 		t.Fatal(err)
 	}
 	if stored.last != 256 || stored.most > maxSyncBytes+MaxCommandBytes {
-		t.Errorf("stored entries up to %d, %d bytes at once; want 256, and %d bytes at most", stored.last, stored.most, maxSyncBytes+MaxCommandBytes)
+		t.Errorf("stored entries up to %d, at most %d bytes at a time; want 256 and at most %d bytes", stored.last, stored.most, maxSyncBytes+MaxCommandBytes)
 	}
 }
 

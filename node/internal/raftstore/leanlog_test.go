@@ -49,7 +49,7 @@ func TestLargeEntriesAreReadOnlyWhenSent(t *testing.T) {
 		store.read = 0
 		request := &raft.AppendEntriesRequest{Entries: asRaft(g)}
 		if store.read > 0 {
-			t.Errorf("%s: Raft reads %d bytes of content before anything is sent", what, store.read)
+			t.Errorf("%s: Raft read %d bytes of content before anything was sent, want none", what, store.read)
 		}
 		for chunk, err := range g.Chunks(request) {
 			if err != nil || len(chunk.Entries) != 3 || len(chunk.Entries[2].Data) != size {
@@ -58,7 +58,7 @@ func TestLargeEntriesAreReadOnlyWhenSent(t *testing.T) {
 			break
 		}
 		if store.read != 3*size {
-			t.Errorf("%s: a chunk of 3 MB reads %d bytes of content", what, store.read)
+			t.Errorf("%s: a chunk of 3 MB read %d bytes of content, want only its own", what, store.read)
 		}
 	}
 }
@@ -73,7 +73,7 @@ func TestReplacedEntryIsNotSent(t *testing.T) {
 	}
 	old := new(raft.Log)
 	if err := g.GetLog(2, old); err != nil || len(old.Data) > 0 {
-		t.Fatalf("%+v, %v", old, err)
+		t.Fatalf("GetLog = %+v, %v; want an entry without data", old, err)
 	}
 	if err := g.DeleteRange(2, 2); err != nil {
 		t.Fatal(err)

@@ -63,7 +63,7 @@ func TestLogIsReadInPieces(t *testing.T) {
 	}
 	const stored = entries * (size + 50) // 50 for the header of raft-wal and its index
 	if have := files.read.Load(); have > stored*5/4 {
-		t.Errorf("reading %d bytes of entries reads %d bytes from the files", stored, have)
+		t.Errorf("reading %d bytes of entries read %d bytes from the files, want at most a quarter more", stored, have)
 	}
 }
 

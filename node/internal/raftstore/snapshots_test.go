@@ -32,7 +32,7 @@ func TestMemSnapshotsKeepNewestComplete(t *testing.T) {
 		t.Helper()
 		list, err := store.List()
 		if err != nil || len(list) > 1 || (len(list) == 1) != (index > 0) {
-			t.Fatalf("list is %v, %v", list, err)
+			t.Fatalf("List = %v, %v; want only the latest snapshot, if any", list, err)
 		}
 		if index == 0 {
 			return
@@ -79,7 +79,7 @@ func TestMemSnapshotsKeepNewestComplete(t *testing.T) {
 		t.Error("a snapshot that newer ones have replaced is still in memory")
 	}
 	if _, err := store.Create(0, 1, 1, raft.Configuration{}, 1, nil); err == nil {
-		t.Error("a snapshot of another version can be created")
+		t.Error("creating a snapshot with an unsupported version succeeded")
 	}
 }
 
@@ -132,12 +132,12 @@ func TestCorruptSnapshotStaysListed(t *testing.T) {
 	want("three snapshots", lost, late, old)
 	store.lost[lost] = syscall.EMFILE
 	if _, _, err := k.Open(lost); !errors.Is(err, syscall.EMFILE) || errors.Is(err, ErrCorruptSnapshot) {
-		t.Errorf("with too many open files: %v", err)
+		t.Errorf("Open with too many open files = %v, want EMFILE and not ErrCorruptSnapshot", err)
 	}
 	store.lost[lost] = errors.New("rotten")
 	for range 3 {
 		if _, _, err := k.Open(lost); !errors.Is(err, ErrCorruptSnapshot) || !errors.Is(err, store.lost[lost]) {
-			t.Errorf("the error is %v; want ErrDamaged and the cause", err)
+			t.Errorf("error = %v; want ErrCorruptSnapshot and the cause", err)
 		}
 	}
 	if store.opened != 2 || k.corruptCount() != 1 || len(k.found) != 1 {
@@ -156,7 +156,7 @@ func TestCorruptSnapshotStaysListed(t *testing.T) {
 	}
 	want("damaged one removed", again, late, old)
 	if _, _, err := k.Open(lost); err == nil || errors.Is(err, ErrCorruptSnapshot) || k.corruptCount() != 1 {
-		t.Errorf("open the removed snapshot: %v, %d damaged; want another error, and 1", err, k.corruptCount())
+		t.Errorf("open the removed snapshot: %v, with %d counted as corrupt; want another error, and 1", err, k.corruptCount())
 	}
 }
 
@@ -226,10 +226,10 @@ func TestSupersededSnapshotStaysUntilCaughtUp(t *testing.T) {
 				t.Errorf("%s, %s: the node starts from %s instead of %s", name, when, now, received)
 			}
 			if _, _, err := store.Open(own); (err == nil) != there {
-				t.Errorf("%s, %s: the superseded snapshot: %v", name, when, err)
+				t.Errorf("%s, %s: Open of the superseded snapshot = %v, want success only while it is kept", name, when, err)
 			}
 			if lacks := c.short != (end{}) && there; store.lacksEntries() != lacks {
-				t.Errorf("%s, %s: the node may lack entries: %v", name, when, !lacks)
+				t.Errorf("%s, %s: lacksEntries = %v, want the opposite", name, when, !lacks)
 			}
 		}
 		check("restored", true)

@@ -46,7 +46,7 @@ func TestNoRoomForNextSegment(t *testing.T) {
 		}
 	}
 	if err := store.StoreLog(entry(stored+1, 1, size)); !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("an entry after the first one that failed: %v", err)
+		t.Errorf("storing an entry after the first failure = %v, want ENOSPC", err)
 	}
 	if len(reasons) != 1 || !errors.Is(reasons[0], syscall.ENOSPC) || !strings.Contains(reasons[0].Error(), "append to the Raft log: create its next segment") {
 		t.Errorf("%d entries are stored, and the log reports %v; want one reason", stored, reasons)

@@ -106,7 +106,7 @@ func TestDeferredEntriesAreReadableButNotStored(t *testing.T) {
 			t.Errorf("the log ends at %d, %v; want 5", last, err)
 		}
 		if got := []uint64{w.stored(1), w.stored(2), w.stored(5)}; !slices.Equal(got, []uint64{1, 2, 2}) {
-			t.Errorf("up to entries 1, 2 and 5, the disk has %v; want 1, 2 and 2", got)
+			t.Errorf("after entries 1, 2 and 5, the last index on disk is %v; want 1, 2 and 2", got)
 		}
 		wantBlocked(t, "entry 3", func() { gate <- nil }, func() error { return w.await(3) })
 		wantBlocked(t, "entry 5", func() { gate <- nil }, func() error { return w.await(5) }) // written together with entry 4

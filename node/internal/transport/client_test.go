@@ -34,13 +34,13 @@ func TestCloseCancelsDials(t *testing.T) {
 		<-asked
 		start := time.Now()
 		c.Close()
-		wait.Within(t, "the end of the handshake", func() error {
+		wait.Within(t, "the handshake", func() error {
 			_, err := io.Copy(io.Discard, conn)
 			return err
 		})
 		took := time.Since(start)
 		if err := c.Get(t.Context(), l.Addr().String(), "/", nil); !errors.Is(err, net.ErrClosed) {
-			t.Errorf("a request after Close: %v", err)
+			t.Errorf("a request after Close = %v, want net.ErrClosed", err)
 		}
 		return took
 	})

@@ -27,7 +27,7 @@ func TestDeadlineScalesWithSize(t *testing.T) {
 	const size = 4 << 20
 	const more = size * PerByte
 	if more < 30*time.Second {
-		t.Fatalf("%d bytes get %v", size, more)
+		t.Fatalf("%d bytes extend the deadline by %v, want at least 30s", size, more)
 	}
 	in := &timedConn{}
 	c := &streamConn{Conn: in, layer: NewLayer(nil, LayerOptions{})}

@@ -91,14 +91,14 @@ func TestWhichPeersAreAccepted(t *testing.T) {
 			for i, other := range c.others {
 				stopped = nil
 				if err := connect(t, newLayer(t, other, &stopped), self); (err != nil) != c.refused[i] {
-					t.Errorf("%+v connects: %v; want it refused: %v", other, err, c.refused[i])
+					t.Errorf("%+v connected with error %v; want refused = %v", other, err, c.refused[i])
 				}
 			}
 			if !errors.Is(failed, c.failed) || (failed != nil) != (c.failed != nil) {
-				t.Errorf("self stops with %v; want %v", failed, c.failed)
+				t.Errorf("the node stopped with %v; want %v", failed, c.failed)
 			}
 			if !errors.Is(stopped, c.stops) || (stopped != nil) != (c.stops != nil) {
-				t.Errorf("the last one stops with %v; want %v", stopped, c.stops)
+				t.Errorf("the last process stopped with %v; want %v", stopped, c.stops)
 			}
 		})
 	}
@@ -137,18 +137,18 @@ func TestMemberReplacesSecondProcess(t *testing.T) {
 	if err := connect(t, self, member); err != nil {
 		t.Fatalf("connecting to the member: %v", err)
 	}
-	wait.Within(t, "the end of the connection with the second", func() error { return <-closed })
+	wait.Within(t, "closing the second process's connection", func() error { return <-closed })
 	var stopped error
 	again := newLayer(t, datadir.Identity{Node: "n2", Directory: "dx", Cluster: "A"}, &stopped)
 	if err := connect(t, again, self); err == nil || !errors.Is(stopped, errs.ErrSameID) {
-		t.Errorf("the second process connects again: %v, and stops with %v; want it refused", err, stopped)
+		t.Errorf("the second process reconnected with error %v and stopped with %v; want it refused", err, stopped)
 	}
 
 	// When the member has no connections left, another process may use its ID.
 	self.closeAll("n2")
 	stopped = nil
 	if err := connect(t, again, self); err != nil || stopped != nil {
-		t.Errorf("after the member has left, the second process is refused: %v, and stops with %v", err, stopped)
+		t.Errorf("after the member left, the second process connected with error %v and stopped with %v; want neither", err, stopped)
 	}
 }
 
@@ -199,7 +199,7 @@ func TestBadHandshakeDoesNotReachRaft(t *testing.T) {
 				t.Errorf("Raft reads %d bytes and %v; want 0 and EOF", n, err)
 			}
 			if failed != nil {
-				t.Errorf("the node stops with %v", failed)
+				t.Errorf("the node stopped with %v, want it running", failed)
 			}
 			accepted.Close()
 			conn.Close()
@@ -217,7 +217,7 @@ func TestBadHandshakeDoesNotReachRaft(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := connect(t, newLayer(t, datadir.Identity{Node: "n2", Directory: "d2", Cluster: "A"}, &failed), layer); err != nil {
-		t.Errorf("beside a silent connection: %v", err)
+		t.Errorf("connect while another connection is silent: %v", err)
 	}
 }
 
@@ -254,7 +254,7 @@ func TestDropOtherClusters(t *testing.T) {
 	self.Auth.DropOtherClusters(self, "A")
 	for node, conn := range accepted {
 		if _, err := io.ReadFull(conn, make([]byte, 1)); (err != nil) != (node == "n3") {
-			t.Errorf("the connection with %s: %v", node, err)
+			t.Errorf("read from %s = %v, want an error only for n3", node, err)
 		}
 		conn.Close()
 	}
@@ -323,7 +323,7 @@ func TestPeerExitIsDetected(t *testing.T) {
 	ended(second, "n2")
 	closed(second, "n2") // again
 	if self.Auth.Connected("n2") || !self.Auth.Connected("n3") {
-		t.Error("n2 counts as connected, or n3 does not")
+		t.Error("want n3 connected and n2 disconnected")
 	}
 	third := dial("n2")
 	if err := third.here.SetReadDeadline(time.Now()); err != nil {
@@ -350,7 +350,7 @@ func TestCopyIsRefused(t *testing.T) {
 	self.Auth.SetFindOther(func(_ context.Context, p Process) string {
 		asked++
 		if p.Node != "n2" || p.Directory != "d2" || p.Run == "" || !Dialable(p.At) {
-			t.Errorf("asked about %+v", p)
+			t.Errorf("unexpected peer in the lookup: %+v", p)
 		}
 		return found
 	})
@@ -383,7 +383,7 @@ func TestCopyIsRefused(t *testing.T) {
 		var stopped error
 		if err := connect(t, newLayer(t, same, &stopped), self); err == nil || !errors.Is(stopped, errs.ErrSameID) ||
 			!strings.Contains(stopped.Error(), member) {
-			t.Errorf("the copy connects: %v, and stops with %v; want it refused with the address of the member", err, stopped)
+			t.Errorf("the copy connected with error %v and stopped with %v; want it refused with the member's address", err, stopped)
 		}
 	}
 	found = ""
@@ -393,9 +393,9 @@ func TestCopyIsRefused(t *testing.T) {
 			t.Errorf("the restarted node is refused: %v", err)
 		}
 	}
-	wait.Within(t, "the end of the old connection", func() error { return <-closed })
+	wait.Within(t, "closing the old connection", func() error { return <-closed })
 	if failed != nil || asked != 4 {
-		t.Errorf("a node stops with %v, and the member was looked for %d times; want 4", failed, asked)
+		t.Errorf("node error = %v and member lookups = %d; want no error and 4", failed, asked)
 	}
 }
 
@@ -415,7 +415,7 @@ func TestCopyCheckIsCached(t *testing.T) {
 		asked      int
 	}{{"member", "", 1}, {"member", "", 1}, {"copy", "10.0.0.7:7000", 2}, {"copy", "10.0.0.7:7000", 2}, {"member", "", 3}, {"", "", 3}} {
 		if other := a.otherProcess(Process{Identity: datadir.Identity{Node: "n2"}, Run: c.run}); other != c.other || asked != c.asked {
-			t.Errorf("process %q: the other one is at %q, after %d questions; want %q, %d", c.run, other, asked, c.other, c.asked)
+			t.Errorf("process %q: found the other process at %q after %d queries; want %q, %d", c.run, other, asked, c.other, c.asked)
 		}
 	}
 }

@@ -67,7 +67,7 @@ func exchange(t *testing.T, secure *TLS, dial func(net.Conn, string) (net.Conn, 
 			conn.Close()
 		}
 	}()
-	defer func() { wait.Within(t, "the end of the listener", func() error { <-ended; return nil }) }()
+	defer func() { wait.Within(t, "the listener", func() error { <-ended; return nil }) }()
 	plain, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -111,10 +111,10 @@ func TestTLSRequiresSameSecret(t *testing.T) {
 		t.Errorf("a node with the same secret: %v", err)
 	}
 	if err := exchange(t, ours, by(ours.Brokers())); err != nil {
-		t.Errorf("a broker with the same secret: %v", err)
+		t.Errorf("a NATS server with the same secret: %v", err)
 	}
 	if log.Len() > 0 {
-		t.Errorf("logged %q", &log)
+		t.Errorf("logged %q, want nothing", &log)
 	}
 	if err := exchange(t, ours, as(other)); err == nil || !strings.Contains(err.Error(), "it has a different cluster secret") {
 		t.Errorf("connecting from a node with another secret: %v; want the reason", err)
@@ -215,7 +215,7 @@ func TestOverlappingCredentials(t *testing.T) {
 			}
 			broker := func(conn net.Conn, _ string) (net.Conn, error) { return tls.Client(conn, ends[1].Brokers()), nil }
 			if err := exchange(t, ends[0], broker); (err == nil) != c.ok {
-				t.Errorf("%s, brokers: %v", c.name, err)
+				t.Errorf("%s, NATS servers: %v", c.name, err)
 			}
 		}
 	}

@@ -57,6 +57,6 @@ func TestFullDisk(t *testing.T) {
 		}
 	}
 	if cut > 1 || !after || whole == 0 || whole+lost != added {
-		t.Errorf("of %d lines %d are there, %d are said to be lost, and %d are cut short; is the line after them there? %v", added, whole, lost, cut, after)
+		t.Errorf("of %d lines, %d are intact, %d reported as lost and %d truncated (later line present: %v); want all accounted for", added, whole, lost, cut, after)
 	}
 }

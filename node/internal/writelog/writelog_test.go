@@ -14,7 +14,7 @@ func TestUnwritableFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "dir", "writes.log")
 	if _, err := Open(path, slog.New(slog.DiscardHandler)); err == nil {
-		t.Error("a file in a directory that does not exist was opened")
+		t.Error("Open succeeded in a directory that does not exist")
 	}
 	l := &Log{path: path, log: slog.New(slog.DiscardHandler), lines: make(chan Line, 2), ended: make(chan struct{})}
 	for range 5 { // three more than the queue holds
@@ -32,6 +32,6 @@ func TestUnwritableFile(t *testing.T) {
 	text, err := os.ReadFile(path)
 	lines := strings.Split(string(text), "\n")
 	if err != nil || len(lines) != 3 || !strings.Contains(lines[0], `"key":"kept"`) || !strings.Contains(lines[1], `"lost":5`) {
-		t.Errorf("the file has %s, %v", text, err)
+		t.Errorf("the file contains %s, %v; want the kept line, a note of 5 lost lines and one more", text, err)
 	}
 }

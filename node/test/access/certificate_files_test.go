@@ -150,14 +150,14 @@ func TestBrokenTLSFilesAreIgnored(t *testing.T) {
 				b.do(t, files)
 				wait.Eventually(t, "the broken files are logged", func() bool {
 					if now := shown(); now != first {
-						t.Fatalf("certificate %s is shown; want the last good one, %s", now, first)
+						t.Fatalf("the server presents certificate %s; want the last good one, %s", now, first)
 					}
 					return len(log.Lines(c.said)) > 0
 				})
 				told := time.Now()
-				wait.Eventually(t, "they are read again", func() bool {
+				wait.Eventually(t, "the files are reloaded", func() bool {
 					if now := shown(); now != first {
-						t.Fatalf("certificate %s is shown; want the last good one, %s", now, first)
+						t.Fatalf("the server presents certificate %s; want the last good one, %s", now, first)
 					}
 					return time.Since(told) > reload.Period*3/2
 				})
@@ -167,15 +167,15 @@ func TestBrokenTLSFilesAreIgnored(t *testing.T) {
 					named = config.NATSConfig // nats-server reports the line in this file, and the broken file
 				}
 				if lines := log.Lines(c.said); len(lines) > periods || !strings.Contains(lines[0], named) || strings.Contains(lines[0], `\n`) {
-					t.Errorf("logged %q; want one line a period that names the file", lines)
+					t.Errorf("logged %q; want one line per period with the file's name", lines)
 				}
 				if info, err := os.Stat(files.Key); err == nil && info.Mode().Type() == fs.ModeDir {
 					remove(t, files.Key)
 				}
 				ca.Into(files)
-				wait.Eventually(t, "good files count again", func() bool { return shown() != first })
+				wait.Eventually(t, "the repaired files take effect", func() bool { return shown() != first })
 				if use := "reloaded the " + strings.TrimPrefix(c.said, "cannot use the new "); len(log.Lines(use)) != 1 {
-					t.Errorf("the log has %q; want one line with %q", log.Lines("reloaded"), use)
+					t.Errorf("logged %q; want one line with %q", log.Lines("reloaded"), use)
 				}
 				clustertest.Put(t, n, "k", "the node goes on")
 			})
@@ -204,7 +204,7 @@ func TestCertificateExpiry(t *testing.T) {
 		return clustertest.Metric(t, n, `watchcast_certificate_expiry_timestamp_seconds\{.*\}`)
 	}
 	if at := expires(clustertest.StartReady(t, clustertest.SingleWithHTTP(t))); !math.IsInf(at, 1) {
-		t.Errorf("a node without certificates says %v", at)
+		t.Errorf("a node without certificates reports the expiry %v, want +Inf", at)
 	}
 	authority, now := clustertest.NewAuthority(t), time.Now()
 	raft, clients := authority.Issue(until(now.Add(10*time.Minute))), authority.Issue(until(now.Add(20*time.Minute)))
@@ -213,13 +213,13 @@ func TestCertificateExpiry(t *testing.T) {
 	config.NATSConfig = clustertest.NATSConfigFile(t, clustertest.TLSBlock(clients, false))
 	n := clustertest.StartReady(t, config)
 	if at, want := expires(n), now.Add(10*time.Minute).Unix(); at != float64(want) {
-		t.Errorf("the certificate for Raft expires at %d, and the node says %v", want, at)
+		t.Errorf("the Raft certificate expires at %d, but the node reports %v", want, at)
 	}
 	authority.Into(raft, until(now.Add(40*time.Minute)))
 	if at, want := expires(n), now.Add(20*time.Minute).Unix(); at != float64(want) {
-		t.Errorf("the certificate for clients expires at %d, and the node says %v", want, at)
+		t.Errorf("the certificate for clients expires at %d, but the node reports %v", want, at)
 	}
 	authority.Into(clients, until(now.Add(30*time.Minute)))
 	want := now.Add(30 * time.Minute).Unix()
-	wait.Eventually(t, "the new certificate for clients counts", func() bool { return expires(n) == float64(want) })
+	wait.Eventually(t, "the metric reports the new certificate for clients", func() bool { return expires(n) == float64(want) })
 }

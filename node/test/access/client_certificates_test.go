@@ -95,12 +95,12 @@ func TestOCSPPeerIsEnforced(t *testing.T) {
 
 	unconfirmed := authority.Issue(func(c *x509.Certificate) { c.OCSPServer = []string{responder.URL} })
 	if admitted := admits(n, presenting(unconfirmed)...); admitted || !asked.Load() {
-		t.Errorf("admitted = %v and responder asked = %v, want false and true", admitted, asked.Load())
+		t.Errorf("admitted = %v and responder queried = %v, want false and true", admitted, asked.Load())
 	}
 	if !admits(n, presenting(authority.Issue())...) {
 		t.Error("a certificate without a responder was rejected")
 	}
 
 	replace(t, config.NATSConfig, verifyWith(files, "ocsp_peer: false"))
-	wait.Eventually(t, "the log says that the change needs a restart", func() bool { return len(log.Lines("settings=tls.ocsp_peer")) == 1 })
+	wait.Eventually(t, "the log reports that the change needs a restart", func() bool { return len(log.Lines("settings=tls.ocsp_peer")) == 1 })
 }

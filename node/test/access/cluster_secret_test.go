@@ -55,7 +55,7 @@ func TestJoinNeedsTheClusterSecret(t *testing.T) {
 		}
 	}
 	if members := leader.Members(); len(members) != 1 {
-		t.Errorf("members: %+v", members)
+		t.Errorf("members = %+v, want only the leader", members)
 	}
 	if strings.Contains(log.String(), "secret of the test") {
 		t.Error("the log contains a secret")
@@ -112,12 +112,12 @@ func TestUnencryptedRaftBypassesLoginsWarning(t *testing.T) {
 	var log natstest.LogBuffer
 	c := secretConfig(t, "n1", secretOld, &log)
 	if got := c.Warnings(); got != nil {
-		t.Errorf("HTTP needs no login, but the warnings are %q", got)
+		t.Errorf("warnings = %q, want none when HTTP needs no login", got)
 	}
 	c.HTTPTokenFile = filepath.Join(t.TempDir(), "token")
 	replace(t, c.HTTPTokenFile, "a-token-of-sixteen-bytes")
 	if got := c.Warnings(); len(got) != 1 || !strings.Contains(got[0], warning) {
-		t.Errorf("warnings %q", got)
+		t.Errorf("warnings = %q, want exactly the expected one", got)
 	}
 	if _, err := secretStart(t, c); err != nil || !strings.Contains(log.String(), warning) {
 		t.Errorf("start: %v; log:\n%s", err, &log)

@@ -112,12 +112,12 @@ func TestPermissionsOverHTTP(t *testing.T) {
 	}
 	// A stale read that the user may make, of a key that does not exist.
 	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/kv/shared.k?stale", "", "Authorization", basic("app", "secret")); got.Code != http.StatusNotFound {
-		t.Errorf("a stale read is answered with %d %s", got.Code, got.Body)
+		t.Errorf("a stale read returned %d %s, want 404", got.Code, got.Body)
 	}
 	// The tree contains only the branches that the user may list.
 	clustertest.Put(t, n, "other.k", "v")
 	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/tree", "", "Authorization", basic("app", "secret")); !strings.Contains(got.Body, `"keys":1,"entries":[{"match":"app.>","keys":1}]`) {
-		t.Errorf("the tree of app is %d %s", got.Code, got.Body)
+		t.Errorf("the tree for user app = %d %s, want only the keys under app.", got.Code, got.Body)
 	}
 	for change, needs := range map[string]string{
 		`"op":"renew","key":"app.x","ttl":"1h"`:     "kv.renew.app.x",
@@ -167,7 +167,7 @@ func TestHTTPAuthentication(t *testing.T) {
 			n := clustertest.StartReady(t, config)
 			for shown, want := range c.want {
 				if status, resp := withAuthorization(t, "GET", n.HTTPURL()+"/v1/status", shown); status != want || (want == none) != (resp.Header.Get("WWW-Authenticate") != "") {
-					t.Errorf("showing %q: %d, want %d", shown, status, want)
+					t.Errorf("with the authorization %q: status %d, want %d", shown, status, want)
 				}
 			}
 		})
@@ -206,10 +206,10 @@ func TestHTTPWatchFollowsUserPermissions(t *testing.T) {
 	clustertest.Put(t, n, "secret.k", "v")
 	clustertest.Put(t, n, "app.k", "v")
 	if got := next(reader); !strings.Contains(got, "app.k") {
-		t.Errorf("the first change for the reader is %s", got)
+		t.Errorf("the reader's first change is %s, want app.k", got)
 	}
 	if got := next(admin); !strings.Contains(got, "secret.k") {
-		t.Errorf("the first change for the administrator is %s", got)
+		t.Errorf("the administrator's first change is %s, want secret.k", got)
 	}
 	next(admin)
 	text, err := os.ReadFile(config.NATSConfig)
@@ -219,14 +219,14 @@ func TestHTTPWatchFollowsUserPermissions(t *testing.T) {
 	admins, _, _ := strings.Cut(string(text), "{user: prometheus") // with the same hash
 	replace(t, config.NATSConfig, admins+"] }")
 	if got := next(reader); got != "" {
-		t.Errorf("the watch of a user who is gone has %s", got)
+		t.Errorf("the watch of a removed user received %s, want it closed", got)
 	}
 	if status, _ := withAuthorization(t, "GET", n.HTTPURL()+"/v1/kv", basic("reader", "secret")); status != http.StatusUnauthorized {
-		t.Errorf("a user who is gone gets %d", status)
+		t.Errorf("status for a removed user = %d, want 401", status)
 	}
 	clustertest.Put(t, n, "last.k", "v")
 	if got := next(admin); !strings.Contains(got, "last.k") {
-		t.Errorf("the watch of a user who stays has %q", got)
+		t.Errorf("the watch of a remaining user received %q, want last.k", got)
 	}
 }
 
@@ -274,7 +274,7 @@ func TestHTTPPermissionsMatchNATS(t *testing.T) {
 		}
 		for _, form := range strings.Fields("a b a.b a.c a.b.c c.b > * a.> a.* *.b *.> b.*.c") {
 			if there := refuses(func(c *natsgo.Conn) { c.SubscribeSync("watch." + form) }); there != (user.Watch(form) != nil) && (i != 0 || form != "a.>") {
-				t.Errorf("%s: the broker refuses to subscribe on watch.%s: %v; over HTTP: %v", p, form, there, user.Watch(form))
+				t.Errorf("%s: subscribe to watch.%s: rejected by NATS = %v, but HTTP's check returns %v", p, form, there, user.Watch(form))
 			}
 			if subject, ok := clustertest.ConfigOf(n).Subjects.Bundles(form); ok {
 				forbidden, hides := user.Watch(form) != nil, user.Hides(form)
@@ -294,7 +294,7 @@ func TestHTTPPermissionsMatchNATS(t *testing.T) {
 					}
 				})
 				if wild := strings.Contains(p, `"*`); passes == forbidden && (passes || !wild) { // with such a permission no bundle is allowed
-					t.Errorf("%s: the broker passes on a bundle of %s: %v; that some events are forbidden: %v", p, form, passes, forbidden)
+					t.Errorf("%s: bundle of %s: delivered by NATS = %v, some events forbidden = %v; want exactly one of the two", p, form, passes, forbidden)
 				}
 			}
 			if strings.ContainsAny(form, "*>") {
@@ -302,7 +302,7 @@ func TestHTTPPermissionsMatchNATS(t *testing.T) {
 			}
 			here := user.Write(protocol.Operation{Key: form})
 			if there := refuses(func(c *natsgo.Conn) { c.Publish("kv.put."+form, nil) }); there != (here != nil) {
-				t.Errorf("%s: the broker refuses to publish on kv.put.%s: %v; over HTTP: %v", p, form, there, here)
+				t.Errorf("%s: publish to kv.put.%s: rejected by NATS = %v, but HTTP's check returns %v", p, form, there, here)
 			}
 		}
 	}

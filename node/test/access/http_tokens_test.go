@@ -62,14 +62,14 @@ func TestTokenIsRequired(t *testing.T) {
 			"Token " + clustertest.TokenOne, clustertest.TokenOne, basic(clustertest.TokenOne, ""), basic("", "wrong"), "Basic " + clustertest.TokenOne} {
 			status, resp := withAuthorization(t, method, url+path, shown)
 			if status != http.StatusUnauthorized || !strings.HasPrefix(resp.Header.Get("WWW-Authenticate"), "Basic ") {
-				t.Errorf("%s showing %q: %d; want 401", asked, shown, status)
+				t.Errorf("%s with the authorization %q: %d; want 401", asked, shown, status)
 			}
 		}
 	}
 	for _, shown := range []string{"Bearer " + clustertest.TokenOne, "bearer " + clustertest.TokenTwo, "Bearer  " + clustertest.TokenTwo, basic("", clustertest.TokenOne), basic("anyone", clustertest.TokenTwo)} {
 		for _, path := range []string{"/", "/v1/status", "/v1/members", "/v1/backup", "/metrics"} {
 			if status, _ := withAuthorization(t, "GET", url+path, shown); status != 200 {
-				t.Errorf("%s showing %q: %d; want 200", path, shown, status)
+				t.Errorf("%s with the authorization %q: %d; want 200", path, shown, status)
 			}
 		}
 	}
@@ -90,16 +90,16 @@ func TestTokenReload(t *testing.T) {
 	if err := os.WriteFile(config.HTTPTokenFile, []byte(clustertest.TokenTwo), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the new token is taken", func() bool { return with(clustertest.TokenTwo) == 200 })
+	wait.Eventually(t, "the new token is accepted", func() bool { return with(clustertest.TokenTwo) == 200 })
 	if status := with(clustertest.TokenOne); status != 401 {
-		t.Errorf("the old token gets %d", status)
+		t.Errorf("status with the old token = %d, want 401", status)
 	}
 	if err := os.Remove(config.HTTPTokenFile); err != nil {
 		t.Fatal(err)
 	}
 	wait.Eventually(t, "the missing file is logged", func() bool {
 		if status := with(clustertest.TokenTwo); status != 200 {
-			t.Fatalf("without a file, the token that was read gets %d", status)
+			t.Fatalf("after the file was removed, status with the last token = %d; want 200", status)
 		}
 		return len(log.Lines("cannot use the new HTTP tokens")) > 0
 	})
@@ -169,7 +169,7 @@ func TestJoinWithToken(t *testing.T) {
 	config.HTTPTLS, config.HTTPTokenFile = node.HTTPTLS{Cert: files.Cert, Key: files.Key}, clustertest.TokenFile(t, clustertest.TokenOne)
 	leader := clustertest.StartReady(t, config)
 	if !strings.HasPrefix(leader.HTTPURL(), "https://") {
-		t.Fatalf("the node's URL is %s", leader.HTTPURL())
+		t.Fatalf("the node's URL is %s, want https", leader.HTTPURL())
 	}
 	for _, c := range []struct {
 		name      string

@@ -63,10 +63,10 @@ func TestOneLineUser(t *testing.T) {
 	}
 	l.Release()
 	if _, err := c.Batch(ctx, fenced); !errors.Is(err, nats.ErrConflict) {
-		t.Errorf("a fenced write without the lock: %v", err)
+		t.Errorf("a fenced write without the lock = %v, want ErrConflict", err)
 	}
 	if written, err := importKeys(t, c, "shop.a", "shop.b"); written != 2 || err != nil {
-		t.Fatalf("import: %d, %v", written, err)
+		t.Fatalf("import = %d, %v; want 2 keys written", written, err)
 	}
 	a, err := c.Get(ctx, "shop.a")
 	if err != nil {
@@ -74,15 +74,15 @@ func TestOneLineUser(t *testing.T) {
 	}
 	clustertest.WantValue(t, n, "shop.b", "imported", a.Revision) // one batch
 	if versions, err := c.History(ctx, "shop.a"); err != nil || len(versions) != 1 {
-		t.Errorf("history: %v, %v", versions, err)
+		t.Errorf("history = %v, %v; want one version", versions, err)
 	}
 	for _, complaint := range []string{"Violation", `user \"shop\"`} {
 		if lines := log.Lines(complaint); lines != nil {
-			t.Errorf("the node logged %q", lines)
+			t.Errorf("the node logged %q, want no such line", lines)
 		}
 	}
 	if written, err := importKeys(t, c, "shop.c", "team.a.c", "flags.c"); written != 2 || !errors.Is(err, nats.ErrRequestForbidden) {
-		t.Errorf("an import across prefixes, of which the last is read-only: %d, %v", written, err)
+		t.Errorf("an import whose last prefix is read-only = %d, %v; want 2 and ErrRequestForbidden", written, err)
 	}
 }
 
@@ -102,19 +102,19 @@ func TestWritesStayInScope(t *testing.T) {
 			}
 			readable := form == "flags.dark" && strings.Contains(op, "check")
 			if got := clustertest.Do(t, "POST", n.HTTPURL()+"/v1/batch", batch, "Authorization", basic("shop", "p")); got.Code != http.StatusForbidden && !readable {
-				t.Errorf("%s over HTTP: %d", batch, got.Code)
+				t.Errorf("%s over HTTP: status %d, want 403", batch, got.Code)
 			}
 		}
 		if _, err := c.Put(ctx, key, nil); !errors.Is(err, nats.ErrRequestForbidden) {
 			t.Errorf("put %s: %v", key, err)
 		}
 		if _, err := c.Batch(ctx, []nats.Operation{{Key: key, Delete: true}}); !errors.Is(err, nats.ErrRequestForbidden) {
-			t.Errorf("a batch for %s: %v", key, err)
+			t.Errorf("a batch for %s = %v, want ErrRequestForbidden", key, err)
 		}
 		clustertest.WantValue(t, n, key, "kept", revision)
 	}
 	if _, err := clientAs(t, n, "nobatch").Batch(ctx, []nats.Operation{{Key: "shop.a"}}); !errors.Is(err, nats.ErrRequestForbidden) {
-		t.Errorf("denying kv.batch leaves scoped batches open: %v", err)
+		t.Errorf("a scoped batch with kv.batch denied = %v, want ErrRequestForbidden", err)
 	}
 	if keys := clustertest.KeysOf(t, n, "shop.>"); len(keys) > 0 {
 		t.Errorf("a rejected batch wrote %v", keys)
@@ -125,7 +125,7 @@ func TestImportWithoutBatchPermission(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithUsers(t, `{user: app, password: p, permissions: {publish: "kv.put.app.>", subscribe: "_INBOX_app.>"}}`)
 	if written, err := importKeys(t, clientAs(t, n, "app"), "app.a", "app.b"); written != 2 || err != nil {
-		t.Errorf("import: %d, %v", written, err)
+		t.Errorf("import = %d, %v; want 2 keys written", written, err)
 	}
 	clustertest.WantEntry(t, n, "app.b", "imported")
 }
@@ -167,7 +167,7 @@ func TestClientSurvivesSwitchToKeys(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := c.Put(ctx, "other", nil); !errors.Is(err, nats.ErrRequestForbidden) {
-		t.Errorf("a key outside the new prefixes: %v", err)
+		t.Errorf("put outside the new prefixes = %v, want ErrRequestForbidden", err)
 	}
 }
 
@@ -213,16 +213,16 @@ func TestRightsAreExplainedAsPrefixes(t *testing.T) {
 	} {
 		got := clustertest.Do(t, c.method, n.HTTPURL()+c.path, "", "Authorization", basic(c.user, "p"))
 		if got.Code != http.StatusForbidden || !strings.Contains(got.Body, c.want) {
-			t.Errorf("%s %s as %s: %d %s", c.method, c.path, c.user, got.Code, got.Body)
+			t.Errorf("%s %s as %s: %d %s; want 403 with the reason", c.method, c.path, c.user, got.Code, got.Body)
 		}
 	}
 	ctx := wait.Bounded(t)
 	if r, err := clientAs(t, n, "admin").Rights(ctx); !errors.Is(err, nats.ErrNotFound) {
-		t.Errorf("a user without keys has the rights %v, %v", r, err)
+		t.Errorf("rights of a user without keys = %v, %v; want ErrNotFound", r, err)
 	}
 	viewer := clientAs(t, n, "viewer")
 	if r, err := viewer.Rights(ctx); fmt.Sprint(r) != "{[flags] []}" || err != nil {
-		t.Errorf("the viewer has the rights %v, %v", r, err)
+		t.Errorf("the viewer's rights = %v, %v; want read access to flags only", r, err)
 	}
 	replace(t, clustertest.ConfigOf(n).NATSConfig, usersText(`{user: viewer, password: p, keys: {write: ">"}}`))
 	wait.Eventually(t, "the new rights are served", func() bool {

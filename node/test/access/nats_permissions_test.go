@@ -51,7 +51,7 @@ func TestClientsCannotForge(t *testing.T) {
 	}
 	for range len(beacons) {
 		if m := <-beacons; strings.Contains(string(m.Data), "forged") {
-			t.Fatalf("%s carries %q", m.Subject, m.Data)
+			t.Fatalf("%s contains the forged payload %q", m.Subject, m.Data)
 		}
 	}
 }
@@ -66,7 +66,7 @@ func TestClientsCannotListenToRequests(t *testing.T) {
 		for _, queue := range []string{"", "q", "watchcast"} {
 			option, refused := clustertest.Refusals()
 			conn := clustertest.Connect(t, n.NATSURL(), option)
-			if _, err := conn.QueueSubscribe(subject, queue, func(m *natsgo.Msg) { t.Errorf("received %s", m.Subject) }); err != nil {
+			if _, err := conn.QueueSubscribe(subject, queue, func(m *natsgo.Msg) { t.Errorf("received an unexpected message on %s", m.Subject) }); err != nil {
 				t.Fatal(err)
 			}
 			clustertest.WantRefusal(t, refused, "subscription", subject)
@@ -121,7 +121,7 @@ func TestNodeCannotBeMadeToForge(t *testing.T) {
 	}
 	clustertest.WantValue(t, n, "k", "planted", planted)
 	if reply := clustertest.Request(t, conn, "kv.get.victim", nil); reply.Header.Get("Nats-Service-Error-Code") != "404" {
-		t.Fatalf("the node was made to write: %v %q", reply.Header, reply.Data)
+		t.Fatalf("a forged message made the node write: %v %q", reply.Header, reply.Data)
 	}
 	revision := clustertest.Put(t, n, "victim", "real")
 	m := clustertest.Receive(t, events)
@@ -129,11 +129,11 @@ func TestNodeCannotBeMadeToForge(t *testing.T) {
 		m = clustertest.Receive(t, events)
 	}
 	if at, err := clustertest.RevisionOf(m); m.Subject != "watch.victim" || err != nil || at != revision {
-		t.Fatalf("received %v %q on %s", m.Header, m.Data, m.Subject)
+		t.Fatalf("received %v %q on %s, want the real event", m.Header, m.Data, m.Subject)
 	}
 	for range len(control) {
 		if m := <-control; m.Subject != "_watch.beacon" && m.Subject != "_watch.ack" || !strings.HasPrefix(string(m.Data), `{"cluster"`) {
-			t.Fatalf("received %v %q on %s", m.Header, m.Data, m.Subject)
+			t.Fatalf("received %v %q on %s, want only beacons and acknowledgements", m.Header, m.Data, m.Subject)
 		}
 	}
 }
@@ -174,7 +174,7 @@ func TestNodeUsers(t *testing.T) {
 	clustertest.Put(t, n, "last", "x")
 	for m := clustertest.Receive(t, everything); m.Subject != "watch.last"; m = clustertest.Receive(t, everything) {
 		if string(m.Data) == "forged" {
-			t.Fatalf("%s was published", m.Subject)
+			t.Fatalf("the forged message was published on %s", m.Subject)
 		}
 	}
 }
@@ -190,7 +190,7 @@ func TestUnknownUserIsRefused(t *testing.T) {
 			conn.Close()
 		}
 		if !errors.Is(err, natsgo.ErrAuthorization) {
-			t.Errorf("connected with made-up credentials: %v", err)
+			t.Errorf("connect with made-up credentials = %v, want ErrAuthorization", err)
 		}
 	}
 }

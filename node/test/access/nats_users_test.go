@@ -74,7 +74,7 @@ func TestUsersAreRestrictedLikeAllClients(t *testing.T) {
 			conn.Close()
 		}
 		if !errors.Is(err, natsgo.ErrAuthorization) {
-			t.Errorf("%s: %v; want to be refused", name, err)
+			t.Errorf("%s: %v; want the connection refused", name, err)
 		}
 	}
 }
@@ -111,13 +111,13 @@ func TestSampleUsers(t *testing.T) {
 	n := clustertest.StartReady(t, config)
 	url := local(t, n)
 	if !strings.HasPrefix(n.NATSURL(), "tls://") {
-		t.Errorf("the URL for clients is %s", n.NATSURL())
+		t.Errorf("the URL for clients is %s, want tls://", n.NATSURL())
 	}
 	ca := natsgo.RootCAs(files.CA)
 
 	if conn, err := natsgo.Connect(strings.Replace(url, "tls://", "nats://", 1), natsgo.UserInfo("app", "change-this-2")); err == nil {
 		conn.Close()
-		t.Error("a client is in without having verified the broker")
+		t.Error("a client connected without verifying the NATS server")
 	}
 
 	option, refused := clustertest.Refusals()
@@ -136,7 +136,7 @@ func TestSampleUsers(t *testing.T) {
 	clustertest.WantRefusal(t, refused, "publish", "kv.put.app.x")
 	clustertest.Put(t, n, "other.k", "v")
 	if m, err := events.NextMsgWithContext(wait.Bounded(t)); err != nil || m.Subject != "watch.other.k" {
-		t.Errorf("the user that may read everything received %v, %v", m, err)
+		t.Errorf("the user with full read access received %v, %v; want watch.other.k", m, err)
 	}
 }
 
@@ -164,14 +164,14 @@ func TestNATSCertificateReload(t *testing.T) {
 		return state.PeerCertificates[0].SerialNumber.Int64()
 	}
 	if number := shown(); number != 1 {
-		t.Fatalf("the certificate is number %d", number)
+		t.Fatalf("the certificate's serial number is %d, want 1", number)
 	}
 	authority.Into(files, numbered(2)) // not atomic: the old certificate stays in use until all files are replaced
-	wait.Eventually(t, "the new certificate is shown", func() bool { return shown() == 2 })
+	wait.Eventually(t, "the server presents the new certificate", func() bool { return shown() == 2 })
 	clustertest.NewAuthority(t).Into(node.RaftTLS{Cert: files.Cert + ".other", Key: files.Key, CA: files.CA + ".other"}) // the key does not match
 	wait.Eventually(t, "the invalid key is logged", func() bool {
 		if number := shown(); number != 2 {
-			t.Fatalf("the certificate is number %d", number)
+			t.Fatalf("the certificate's serial number is %d, want 2", number)
 		}
 		return len(log.Lines("cannot use the new NATS TLS files")) > 0
 	})
@@ -225,7 +225,7 @@ func TestSecureRoutes(t *testing.T) {
 	}
 	near, strange := spy(t, nodes[1], "word", ""), spy(t, nodes[2], "word", "")
 	conn := clustertest.Connect(t, nodes[0].NATSURL())
-	wait.Eventually(t, "the second broker has it", func() bool {
+	wait.Eventually(t, "the message reaches the second NATS server", func() bool {
 		if err := conn.Publish("word", nil); err != nil {
 			t.Fatal(err)
 		}
@@ -233,6 +233,6 @@ func TestSecureRoutes(t *testing.T) {
 	})
 	wait.Eventually(t, "the route is refused", func() bool { return clustertest.Inside(nodes[2]).Broker.Server.NumRoutes() == 0 })
 	if len(strange) > 0 {
-		t.Error("a broker with a certificate of another CA has it, too")
+		t.Error("the message also reached a NATS server whose certificate is from another CA")
 	}
 }

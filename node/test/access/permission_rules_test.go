@@ -102,14 +102,14 @@ func TestEmptyListsGrantNothing(t *testing.T) {
 		t.Helper()
 		for _, r := range [][2]string{{"PUT", "/v1/kv/k"}, {"GET", "/v1/backup"}, {"GET", "/v1/watch?match=k"}} {
 			if got := g.status(r[0], r[1]); got != http.StatusForbidden {
-				t.Errorf("%v: status %d", r, got)
+				t.Errorf("%v: status %d, want 403", r, got)
 			}
 		}
 		if g.mayPublish("kv.put.k") {
-			t.Error("the user may publish")
+			t.Error("the user can publish, want it denied")
 		}
 		if got := g.received("watch.>", "", "k"); got != nil {
-			t.Errorf("the user received %q", got)
+			t.Errorf("the user received %q, want nothing", got)
 		}
 	}
 	check()
@@ -124,7 +124,7 @@ func TestEmptyListsGrantNothing(t *testing.T) {
 	}
 	reload(`{publish: ">", subscribe: ">"}`, 1)
 	if !g.mayPublish("kv.put.k") {
-		t.Fatal("the user may not publish")
+		t.Fatal("the user cannot publish, want it allowed")
 	}
 	reload(`{publish: {allow: [], deny: "x"}, subscribe: []}`, 2)
 	check()
@@ -163,14 +163,14 @@ func TestDeniedKeyIsDeniedInEverySpelling(t *testing.T) {
 	for _, first := range []string{"\u00a0", "%C2%A0"} {
 		for _, second := range []string{"\u00a0", "%C2%A0"} {
 			if subject := "kv.get.a" + first + "b" + second + "c"; g.mayPublish(subject) {
-				t.Errorf("the user may publish to %q", subject)
+				t.Errorf("the user can publish to %q, want it denied", subject)
 			}
 		}
 	}
 	if got := g.status("GET", "/v1/kv/a%C2%A0b%C2%A0c"); got != http.StatusForbidden {
-		t.Errorf("status %d over HTTP", got)
+		t.Errorf("status %d over HTTP, want 403", got)
 	}
 	if !g.mayPublish("kv.get.a") {
-		t.Error("another key is denied")
+		t.Error("an unrelated key is also denied")
 	}
 }

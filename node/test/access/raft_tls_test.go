@@ -94,9 +94,9 @@ func TestRaftTLSRefusesInvalidCertificates(t *testing.T) {
 			var log clustertest.Log
 			n := raftNode(t, good, &log)
 			for range 5 {
-				err := wait.Within(t, "the question", func() error { return askVote(t, c.files, clustertest.ConfigOf(n).Raft) })
+				err := wait.Within(t, "the vote request", func() error { return askVote(t, c.files, clustertest.ConfigOf(n).Raft) })
 				if (err == nil) != (c.log == "") {
-					t.Fatalf("asking for a vote: %v", err)
+					t.Fatalf("the vote request returned %v, want an error only if a refusal is expected", err)
 				}
 			}
 			switch lines := log.Lines("refused a connection to the Raft address"); {
@@ -117,7 +117,7 @@ func TestRaftTLSRefusesInvalidCertificates(t *testing.T) {
 			{},
 		} {
 			config.InsecureSkipVerify = true
-			err := wait.Within(t, "the answer", func() error {
+			err := wait.Within(t, "the response", func() error {
 				conn, err := tls.Dial("tcp", clustertest.ConfigOf(n).Raft, config)
 				if err != nil {
 					return err
@@ -127,7 +127,7 @@ func TestRaftTLSRefusesInvalidCertificates(t *testing.T) {
 				return err
 			})
 			if err == nil || !strings.Contains(err.Error(), "remote error: tls: ") {
-				t.Errorf("%+v: %v; want it refused", config.MaxVersion, err)
+				t.Errorf("%+v: %v; want the connection refused", config.MaxVersion, err)
 			}
 		}
 	})
@@ -140,7 +140,7 @@ func TestRaftTLSChecksDialledNode(t *testing.T) {
 	ours, theirs := clustertest.NewAuthority(t), clustertest.NewAuthority(t)
 	good, foreign := ours.Issue(), theirs.Issue()
 	if err := askVote(t, &good, clustertest.ConfigOf(raftNode(t, good, nil)).Raft); err != nil {
-		t.Fatalf("a node of the cluster: %v", err)
+		t.Fatalf("vote request from a member: %v", err)
 	}
 	// This needs its own listener, because a node would not start with this certificate.
 	elsewhere := ours.Issue(func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"n2.example.com"} })
@@ -151,7 +151,7 @@ func TestRaftTLSChecksDialledNode(t *testing.T) {
 		}
 		transport := secureTransport(t, secure)
 		if err := askVote(t, &good, string(transport.LocalAddr())); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("dialled: %v; want it refused with %q", err, want)
+			t.Errorf("dial = %v; want the connection refused with %q", err, want)
 		}
 	}
 }
@@ -175,7 +175,7 @@ func TestRaftTLSClosesIdleConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(conn); err != nil {
-		t.Errorf("the connection stays open: %v", err)
+		t.Errorf("the connection was not closed: %v", err)
 	}
 }
 
@@ -199,7 +199,7 @@ func TestRaftTLSCluster(t *testing.T) {
 			last := clustertest.Put(t, leader, "last", "")
 			for _, n := range others {
 				if e, err := n.Get(wait.Bounded(t), "k", node.Stale(last)); err != nil || string(e.Value) != secret || e.Revision != revision {
-					t.Fatalf("%s has %+v, %v", n.ID(), e, err)
+					t.Fatalf("%s returns %+v, %v; want the written value and revision", n.ID(), e, err)
 				}
 			}
 			seen := false
@@ -207,7 +207,7 @@ func TestRaftTLSCluster(t *testing.T) {
 				seen = seen || k.Saw(secret)
 			}
 			if seen == encrypted {
-				t.Errorf("the value was read on the way: %v", seen)
+				t.Errorf("value visible on the wire = %v, want true only without encryption", seen)
 			}
 		})
 	}
@@ -226,7 +226,7 @@ func TestRaftTLSReload(t *testing.T) {
 		t.Helper()
 		for files, works := range map[node.RaftTLS]bool{old: oldWorks, new: newWorks} {
 			if err := askVote(t, &files, clustertest.ConfigOf(n).Raft); (err == nil) != works {
-				t.Errorf("%s: with files of the old CA (%v): %v", what, files == old, err)
+				t.Errorf("%s: vote request with the old CA = %v: unexpected result %v", what, files == old, err)
 			}
 		}
 	}
@@ -236,7 +236,7 @@ func TestRaftTLSReload(t *testing.T) {
 	}
 	want("with a bad certificate", true, false)
 	if lines := log.Lines("cannot use the new Raft TLS files"); len(lines) != 1 || !strings.Contains(lines[0], files.Cert) {
-		t.Errorf("logged %q; want one line that names %s", lines, files.Cert)
+		t.Errorf("logged %q; want one line that mentions %s", lines, files.Cert)
 	}
 	after.Into(files)
 	want("with new files", false, true)

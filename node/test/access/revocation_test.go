@@ -81,7 +81,7 @@ func wantNextPut(t *testing.T, n *node.Node, watch io.Reader) {
 			return
 		}
 	}
-	t.Error("a watch with valid credentials has ended")
+	t.Error("a watch with valid credentials was closed")
 }
 
 // TestRevokedHTTPCredentialsEndWatches: removing a token or a user, or changing a password, ends the watches that it

@@ -318,7 +318,7 @@ var probes = map[string]func(u *reader, stale string, last uint64){
 	},
 	"GET /v1/rights": func(u *reader, _ string, _ uint64) {
 		if got := u.fetch("HTTP rights", "/v1/rights?match=z.>", getRight); u.hasKeys && strings.Contains(got, "true") {
-			u.t.Errorf("%v is told that it may write under z: %s", u.modelUser, got)
+			u.t.Errorf("the rights of %v include writing under z: %s", u.modelUser, got)
 		}
 	},
 	"GET /v1/kv": func(u *reader, stale string, _ uint64) {

@@ -56,7 +56,7 @@ func TestUserReload(t *testing.T) {
 		`{user: stays, password: secret}`, `{user: goes, password: secret}`, `{user: changes, password: secret}`, `{user: shrinks, password: secret}`))
 	n := clustertest.StartReady(t, config)
 	clustertest.Start(t, other)
-	wait.Eventually(t, "there is a route", func() bool { return len(clustertest.Inside(n).Broker.Routes()) == 1 })
+	wait.Eventually(t, "the route is established", func() bool { return len(clustertest.Inside(n).Broker.Routes()) == 1 })
 
 	lost := make(chan string, 64)
 	client := func(user string, options ...natsgo.Option) *natsgo.Conn {
@@ -87,19 +87,19 @@ func TestUserReload(t *testing.T) {
 	replace(t, config.NATSConfig, `authorization { default_permissions: {publish: "kv.>", subscribe: ["watch.app.>", "_INBOX.>"]}
 		users = [ {user: stays, password: secret, permissions: {}}
 			{user: changes, password: other}, {user: shrinks, password: secret}, {user: new, password: secret} ] }`)
-	wait.Eventually(t, "the new user is let in", func() bool { return admits(n, natsgo.UserInfo("new", "secret")) })
+	wait.Eventually(t, "the new user is accepted", func() bool { return admits(n, natsgo.UserInfo("new", "secret")) })
 	gone := map[string]bool{<-lost: true, <-lost: true}
 	if !maps.Equal(gone, map[string]bool{"goes": true, "changes": true}) {
-		t.Errorf("disconnected were %v", gone)
+		t.Errorf("disconnected users = %v, want only the removed and the changed one", gone)
 	}
 	clustertest.WantRefusal(t, refused, "subscription", "watch.secret.>")
 	for user, want := range map[string]bool{"goes": false, "changes": false, "stays": true} {
 		if admits(n, natsgo.UserInfo(user, "secret")) != want {
-			t.Errorf("%s is let in: %v, want %v", user, !want, want)
+			t.Errorf("%s accepted = %v, want %v", user, !want, want)
 		}
 	}
 	if !stays.IsConnected() || !shrinks.IsConnected() || own() != before || !maps.Equal(clustertest.Inside(n).Broker.Routes(), routes) {
-		t.Errorf("other connections have ended: routes %v, before %v; own %s, before %s", clustertest.Inside(n).Broker.Routes(), routes, own(), before)
+		t.Errorf("the reload closed other connections: routes %v, were %v; the node's own %s, were %s", clustertest.Inside(n).Broker.Routes(), routes, own(), before)
 	}
 
 	// The restrictions on all clients also apply to the new users.
@@ -125,25 +125,25 @@ func TestUserReload(t *testing.T) {
 	// An invalid file changes nothing, and is logged once.
 	for _, bad := range []struct{ text, reason string }{{clustertest.OneUser + "tsl {}", "tsl"}, {"", "no longer lists any users"}} {
 		replace(t, config.NATSConfig, bad.text)
-		wait.Eventually(t, "the log names the bad file", func() bool { return len(log.Lines(bad.reason)) == 1 })
+		wait.Eventually(t, "the log reports the bad file", func() bool { return len(log.Lines(bad.reason)) == 1 })
 		if !admits(n, natsgo.UserInfo("new", "secret")) || !stays.IsConnected() {
-			t.Errorf("a file with %q has changed the users", bad.text)
+			t.Errorf("a bad file with %q changed the users", bad.text)
 		}
 	}
 	replace(t, config.NATSConfig, usersText(`{user: last, password: secret}`)+`websocket { listen: "127.0.0.1:8443" }`)
 	wait.Eventually(t, "the next good file is used", func() bool { return admits(n, natsgo.UserInfo("last", "secret")) })
-	wait.Eventually(t, "the log names what needs a restart", func() bool { return len(log.Lines("settings=websocket")) == 1 })
+	wait.Eventually(t, "the log reports what needs a restart", func() bool { return len(log.Lines("settings=websocket")) == 1 })
 	if lines := log.Lines("cannot use the new NATS users"); len(lines) != 2 {
-		t.Errorf("the log has %q; want a line for each bad file", lines)
+		t.Errorf("logged %q; want a line for each bad file", lines)
 	}
 	good, err := os.ReadFile(config.NATSConfig)
 	if err != nil {
 		t.Fatal(err)
 	}
 	replace(t, config.NATSConfig, "rubbish {")
-	wait.Eventually(t, "the log names the bad file", func() bool { return len(log.Lines("cannot use the new NATS users")) == 3 })
+	wait.Eventually(t, "the log reports the bad file", func() bool { return len(log.Lines("cannot use the new NATS users")) == 3 })
 	replace(t, config.NATSConfig, string(good))
-	wait.Eventually(t, "the log says that the file is good again", func() bool { return len(log.Lines("was reverted")) == 1 })
+	wait.Eventually(t, "the log reports that the file was reverted", func() bool { return len(log.Lines("was reverted")) == 1 })
 }
 
 // TestReloadAddsFirstUsers: once users are added to a file that had none, clients without credentials are
@@ -164,10 +164,10 @@ func TestReloadAddsFirstUsers(t *testing.T) {
 	replace(t, config.NATSConfig, clustertest.OneUser)
 	<-closed
 	if admits(n) || !admits(n, natsgo.UserInfo("app", "secret")) {
-		t.Error("clients need no credentials")
+		t.Error("want anonymous clients rejected and the user app accepted")
 	}
 	if after, err := program.GetClientID(); after != before || !program.IsConnected() {
-		t.Errorf("the program that embeds the node was disconnected: %v", err)
+		t.Errorf("the embedding application was disconnected: %v", err)
 	}
 }
 
@@ -188,7 +188,7 @@ func TestWatchSurvivesDeniedKey(t *testing.T) {
 	}
 	t.Cleanup(w.Stop)
 	bundled := func() bool { return clustertest.Inside(n).Broker.Interest()("_watch_bundles.all") }
-	wait.Eventually(t, "the watch takes bundles", bundled)
+	wait.Eventually(t, "the watch subscribes to bundles", bundled)
 	events := func(often int) {
 		t.Helper()
 		for i := 0; i < often; {
@@ -207,7 +207,7 @@ func TestWatchSurvivesDeniedKey(t *testing.T) {
 	}
 	events(10)
 	replace(t, config.NATSConfig, user(`, deny: "watch.secret"`))
-	wait.Eventually(t, "the watch takes events", func() bool { clustertest.Put(t, n, "k", "v"); return !bundled() })
+	wait.Eventually(t, "the watch subscribes to single events", func() bool { clustertest.Put(t, n, "k", "v"); return !bundled() })
 	events(10)
 }
 
@@ -236,7 +236,7 @@ func TestUserReloadWithBcryptIsFast(t *testing.T) {
 	replace(t, config.NATSConfig, usersText(slow, `{user: b, password: secret}`))
 	soon := func(user, password string) {
 		t.Helper()
-		wait.Eventually(t, "the new user is let in", func() bool { return admits(n, natsgo.UserInfo(user, password)) })
+		wait.Eventually(t, "the new user is accepted", func() bool { return admits(n, natsgo.UserInfo(user, password)) })
 	}
 	soon("b", "secret")
 	for _, c := range clients {
@@ -245,9 +245,9 @@ func TestUserReloadWithBcryptIsFast(t *testing.T) {
 		}
 	}
 	if !admits(n, natsgo.UserInfo("a", "secret")) || admits(n, natsgo.UserInfo("a", "other")) {
-		t.Error("the password with a hash is another one")
+		t.Error("want the hashed password accepted, and no other")
 	}
 	replace(t, config.NATSConfig, usersText(fmt.Sprintf(`{user: a, password: "%s"}`, hash("new", 10))))
 	soon("a", "new")
-	wait.Eventually(t, "clients with the old one are disconnected", func() bool { return clients[0].IsClosed() && clients[len(clients)-1].IsClosed() })
+	wait.Eventually(t, "clients with the old password are disconnected", func() bool { return clients[0].IsClosed() && clients[len(clients)-1].IsClosed() })
 }

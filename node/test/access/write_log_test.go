@@ -54,10 +54,10 @@ func TestWriteLog(t *testing.T) {
 	send("DELETE", "/v1/kv/app.k", "", http.StatusForbidden)
 	send("POST", "/v1/batch", `[{"op":"put","key":"app.a","value":""},{"op":"put","key":"app.b","value":""}]`, http.StatusOK)
 	send("POST", "/v1/batch", `[{"op":"put","key":"app.a","value":"","if_rev":1}]`, http.StatusConflict)
-	wait.Eventually(t, "the node that was asked has logged the changes", func() bool { return len(logged(follower)) == 3 })
+	wait.Eventually(t, "the node that received the requests logs the changes", func() bool { return len(logged(follower)) == 3 })
 	for i, key := range []string{"app.k", "app.a", "app.b"} {
 		if l := logged(follower)[i]; l.User != "app" || l.Op != "put" || l.Key != key || l.Revision == 0 || !strings.HasPrefix(l.Address, "127.0.0.1:") {
-			t.Errorf("line %d is %+v", i, l)
+			t.Errorf("line %d = %+v, want a put by app with its key, revision and address", i, l)
 		}
 	}
 
@@ -67,7 +67,7 @@ func TestWriteLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	if text, err := os.ReadFile(old); err != nil || len(text) > 0 {
-		t.Errorf("the leader has logged requests of the follower: %s, %v", text, err)
+		t.Errorf("the leader logged the follower's requests: %s, %v", text, err)
 	}
 	conn := clustertest.Connect(t, leader.NATSURL(), natsgo.UserInfo("admin", "secret"))
 	wait.Eventually(t, "the leader logs requests over NATS in a new file", func() bool {
@@ -78,7 +78,7 @@ func TestWriteLog(t *testing.T) {
 		return len(all) > 0 && strings.HasPrefix(all[0].Reply, "_INBOX.") && all[0].Key == "x" && all[0].User == ""
 	})
 	if len(logged(follower)) != 3 {
-		t.Errorf("the follower has logged %+v", logged(follower))
+		t.Errorf("the follower logged %+v, want still 3 lines", logged(follower))
 	}
 }
 

@@ -68,7 +68,7 @@ func TestBackup(t *testing.T) {
 	clustertest.RestoreInto(t, other, out.Bytes())
 	for i := range keys {
 		if e, err := other.Get(wait.Bounded(t), fmt.Sprint(i)); err != nil || !strings.HasPrefix(string(e.Value), "before") {
-			t.Fatalf("key %d in the backup is %q, %v", i, e.Value, err)
+			t.Fatalf("key %d in the backup = %q, %v; want its value from before the backup", i, e.Value, err)
 		}
 	}
 }
@@ -88,10 +88,10 @@ func TestBackupSeesWrites(t *testing.T) {
 				}
 				var out bytes.Buffer
 				if info, err := n.Backup(wait.Bounded(t), &out); err != nil || info.Revision < revision {
-					t.Errorf("a backup after revision %d is of %+v, %v", revision, info, err)
+					t.Errorf("a backup after revision %d = %+v, %v; want it to include that revision", revision, info, err)
 				}
 				if checked, err := fsm.CheckBackup(&out); err != nil || checked.Revision < revision {
-					t.Errorf("checked, it is of %+v, %v", checked, err)
+					t.Errorf("CheckBackup = %+v, %v; want it to include the last write", checked, err)
 				}
 			}
 		})
@@ -110,10 +110,10 @@ func TestBackupOnFollowers(t *testing.T) {
 	for _, n := range others {
 		var out bytes.Buffer
 		if _, err := n.Backup(wait.Bounded(t), &out); !errors.Is(err, node.ErrNotLeader) || !strings.Contains(err.Error(), leader.ID()) || out.Len() > 0 {
-			t.Errorf("backup of %s: %v after %d bytes; want %v that names %s", n.ID(), err, out.Len(), node.ErrNotLeader, leader.ID())
+			t.Errorf("backup of %s: %v after %d bytes; want %v with the leader %s", n.ID(), err, out.Len(), node.ErrNotLeader, leader.ID())
 		}
 		if got, info := clustertest.BackupOf(t, n, node.Stale(last)); info.Revision != last || !bytes.Equal(got, want) {
-			t.Errorf("the backup of %s is of %+v; want the leader's", n.ID(), info)
+			t.Errorf("the backup of %s = %+v; want the same as the leader's", n.ID(), info)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func TestBackupIsCanceled(t *testing.T) {
 	testBackupEnds(t, n, func(cancel context.CancelFunc) { cancel() }, context.Canceled)
 	testBackupEnds(t, n, func(context.CancelFunc) { clustertest.Stop(t, n) }, node.ErrClosed)
 	if _, err := n.Backup(wait.Bounded(t), &bytes.Buffer{}); !errors.Is(err, node.ErrClosed) {
-		t.Errorf("backup of a closed node: %v", err)
+		t.Errorf("backup of a closed node = %v, want ErrClosed", err)
 	}
 }
 
@@ -144,7 +144,7 @@ func testBackupEnds(t *testing.T, n *node.Node, end func(context.CancelFunc), wa
 	end(cancel)
 	close(out.open)
 	if err := wait.Within(t, "the backup", func() error { return <-done }); !errors.Is(err, want) {
-		t.Errorf("backup ended with %v; want %v", err, want)
+		t.Errorf("backup failed with %v; want %v", err, want)
 	}
 }
 

@@ -78,7 +78,7 @@ func TestFromBackup(t *testing.T) {
 		if u.Kind == nats.Changed {
 			last = u.Event.Key == "app.last"
 			if !last {
-				t.Errorf("the watch gets %s %s", u.Event.Op, u.Event.Key)
+				t.Errorf("the watch received %s %s, want only app.last", u.Event.Op, u.Event.Key)
 			}
 		}
 	}
@@ -97,7 +97,7 @@ func TestFromBackup(t *testing.T) {
 	other := clustertest.Single(t)
 	other.ID, other.Raft, other.Join = "n2", freeport.Address(t), config.Raft
 	joined := clustertest.Start(t, other)
-	wait.Eventually(t, "another node has the keys", func() bool { return joined.Status().Keys == keys })
+	wait.Eventually(t, "the new member receives the keys", func() bool { return joined.Status().Keys == keys })
 }
 
 // TestFromBackupRejected: an invalid file, or a node that is not the only initial member, is rejected before
@@ -132,11 +132,11 @@ func TestFromBackupRejected(t *testing.T) {
 			}
 			n, err := node.Start(wait.Bounded(t), c)
 			if !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), "FromBackup") {
-				t.Errorf("started: %v, %v", n != nil, err)
+				t.Errorf("started = %v, error = %v; want ErrConfig for FromBackup", n != nil, err)
 			}
 			c.FromBackup, c.Raft, c.Join, c.Peers, c.Routes, c.ClusterSecret = good, "", "", nil, "", "" // the data directory is as good as new
 			if n := clustertest.StartReady(t, c); n.Status().Keys != 1 {
-				t.Errorf("then the right file gives %d keys", n.Status().Keys)
+				t.Errorf("with the right file the node has %d keys, want 1", n.Status().Keys)
 			}
 		})
 	}
@@ -157,9 +157,9 @@ func TestFromBackupWithOversizedValue(t *testing.T) {
 	small := c
 	small.MaxPayload = 64 << 10
 	n = clustertest.Start(t, small)
-	wait.Within(t, "the end", func() struct{} { return <-n.Failed() })
+	wait.Within(t, "the node's shutdown", func() struct{} { return <-n.Failed() })
 	if err := n.Err(); !errors.Is(err, fsm.ErrValueTooLarge) {
-		t.Errorf("it stopped for %v; want %v", err, fsm.ErrValueTooLarge)
+		t.Errorf("the node stopped with %v; want %v", err, fsm.ErrValueTooLarge)
 	}
 	clustertest.Stop(t, n)
 	gone := c
@@ -168,11 +168,11 @@ func TestFromBackupWithOversizedValue(t *testing.T) {
 		t.Errorf("a start without the file: %v; want %v, because there are no keys yet", err, node.ErrConfig)
 	}
 	if n = clustertest.StartReady(t, c); n.Status().Keys != 1 {
-		t.Errorf("then there are %d keys", n.Status().Keys)
+		t.Errorf("after a start with the file the node has %d keys, want 1", n.Status().Keys)
 	}
 	clustertest.Stop(t, n)
 	if n = clustertest.StartReady(t, gone); n.Status().Keys != 1 { // the file is no longer needed
-		t.Errorf("after another start there are %d keys", n.Status().Keys)
+		t.Errorf("after another start the node has %d keys, want 1", n.Status().Keys)
 	}
 }
 
@@ -195,6 +195,6 @@ func TestFromBackupKeepsTTLs(t *testing.T) {
 	n = clustertest.StartReady(t, c)
 	k, err := n.Get(wait.Bounded(t), "k")
 	if left, expires := n.Remaining(k); err != nil || !expires || left > time.Minute {
-		t.Errorf("it lives for %v, %v, %v; want a minute at most", left, expires, err)
+		t.Errorf("the key's TTL is %v, %v, %v; want at most a minute", left, expires, err)
 	}
 }

@@ -39,7 +39,7 @@ func TestBackupDir(t *testing.T) {
 		t.Fatalf("backup of %+v, %v; want 2 keys at revision %d or more", info, err, last)
 	}
 	if checked, err := fsm.CheckBackup(bytes.NewReader(out.Bytes())); err != nil || checked != info.BackupInfo {
-		t.Errorf("what it wrote is of %+v, %v; want %+v", checked, err, info.BackupInfo)
+		t.Errorf("the written backup = %+v, %v; want %+v", checked, err, info.BackupInfo)
 	}
 	if !maps.Equal(before, clustertest.DirState(t, dir)) {
 		t.Error("the data directory was changed")
@@ -95,7 +95,7 @@ func TestBackupDirRejected(t *testing.T) {
 		})
 	}
 	if left, err := os.ReadDir(empty); err != nil || len(left) > 0 {
-		t.Errorf("made in a directory that is no node's: %v, %v", left, err)
+		t.Errorf("the backup created files in a directory that is not a node's: %v, %v", left, err)
 	}
 }
 

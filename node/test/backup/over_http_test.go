@@ -44,7 +44,7 @@ func TestBackupOverHTTP(t *testing.T) {
 	resp, body := clustertest.Fetch(t, "GET", from.HTTPURL()+"/v1/backup")
 	info, err := fsm.CheckBackup(strings.NewReader(body))
 	if resp.StatusCode != 200 || err != nil || info != (fsm.BackupInfo{Cluster: cluster, Revision: last, Keys: 1, Format: fsm.LatestFormat}) {
-		t.Fatalf("%s, a backup of %+v, %v", resp.Status, info, err)
+		t.Fatalf("status %s, backup %+v, %v; want 200 and the node's current state", resp.Status, info, err)
 	}
 	for name, want := range map[string]string{
 		"Content-Type":        "application/octet-stream",
@@ -58,7 +58,7 @@ func TestBackupOverHTTP(t *testing.T) {
 		}
 	}
 	if resp, body := clustertest.Fetch(t, "HEAD", from.HTTPURL()+"/v1/backup"); resp.StatusCode != 200 || body != "" || resp.Header.Get("Watchcast-Keys") != "1" {
-		t.Errorf("HEAD: %s, %d bytes", resp.Status, len(body))
+		t.Errorf("HEAD: %s, %d bytes; want 200 with the headers and no body", resp.Status, len(body))
 	}
 
 	own, _ := clustertest.Inside(into).Machine.Cluster()
@@ -68,7 +68,7 @@ func TestBackupOverHTTP(t *testing.T) {
 		t.Fatalf("%s %s: %v", resp.Status, reply, err)
 	}
 	if want := (httpapi.Restored{Cluster: own.ID, Revision: into.Revision(), Keys: 1, BackupCluster: cluster.ID, BackupRevision: last}); r != want {
-		t.Errorf("answered %+v; want %+v", r, want)
+		t.Errorf("response = %+v; want %+v", r, want)
 	}
 	clustertest.WantValue(t, into, "k", "v", last)
 }
@@ -116,7 +116,7 @@ func TestBackupOverHTTPRejected(t *testing.T) {
 				t.Errorf("%s %q; want %d and one line with %q", resp.Status, said, c.code, c.want)
 			}
 			if n.Revision() != last {
-				t.Errorf("it is at revision %d; want %d", n.Revision(), last)
+				t.Errorf("the node is at revision %d; want %d", n.Revision(), last)
 			}
 		})
 	}
@@ -125,7 +125,7 @@ func TestBackupOverHTTPRejected(t *testing.T) {
 		// still sending.
 		resp, said := httpPut(t, url, io.LimitReader(zeros{}, 2<<10))
 		if resp.StatusCode != 413 || n.Revision() != last {
-			t.Errorf("%s %q", resp.Status, said)
+			t.Errorf("response = %s %q, want 413 and no change", resp.Status, said)
 		}
 	})
 }
@@ -143,14 +143,14 @@ func TestBackupOverHTTPNotLeader(t *testing.T) {
 	clustertest.Stop(t, others[0])
 	n := clustertest.Start(t, config)
 	url := n.HTTPURL() + "/v1/backup"
-	wait.Eventually(t, "the node knows the leader", func() bool { return n.Leader() == leader.ID() })
+	wait.Eventually(t, "the node learns who the leader is", func() bool { return n.Leader() == leader.ID() })
 	for _, answer := range []func() (*http.Response, string){
 		func() (*http.Response, string) { return clustertest.Fetch(t, "GET", url) },
 		func() (*http.Response, string) { return clustertest.Fetch(t, "GET", url+"?stale=false") },
 		func() (*http.Response, string) { return httpPut(t, url, bytes.NewReader(want)) },
 	} {
 		if resp, said := answer(); resp.StatusCode != 503 || said != "another node is the leader: "+leader.ID()+"; send the request to that node\n" {
-			t.Errorf("%s %q", resp.Status, said)
+			t.Errorf("response = %s %q, want 503 with the leader's ID", resp.Status, said)
 		}
 	}
 	resp, got := clustertest.Fetch(t, "GET", fmt.Sprintf("%s?stale&min_revision=%d", url, last))
@@ -182,8 +182,8 @@ func TestBackupOverHTTPInterrupted(t *testing.T) {
 	closed := make(chan error, 1)
 	go func() { closed <- n.Close() }()
 	defer func() { wait.Within(t, "Close", func() error { return <-closed }) }()
-	wait.Eventually(t, "the node begins to close", clustertest.Inside(n).Life.Closing) // the connection is still open
+	wait.Eventually(t, "the node starts to close", clustertest.Inside(n).Life.Closing) // the connection is still open
 	if rest, err := io.Copy(io.Discard, resp.Body); err == nil {
-		t.Errorf("after %d more bytes it seems to be complete", rest)
+		t.Errorf("the backup ended cleanly after %d more bytes, want it interrupted", rest)
 	}
 }

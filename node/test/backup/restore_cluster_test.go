@@ -74,7 +74,7 @@ func TestRestoreIntoCluster(t *testing.T) {
 				case errors.Is(err, natsgo.ErrTimeout):
 					// On a busy host a route may break, and messages in flight are lost.
 				case !errors.Is(err, node.ErrRestoring) && !strings.Contains(err.Error(), "503"):
-					t.Errorf("put %s: %v; want it to be refused at most", key, err)
+					t.Errorf("put %s: %v; want success, or a rejection because of the restore", key, err)
 					return
 				}
 				if j == 20 {
@@ -97,7 +97,7 @@ func TestRestoreIntoCluster(t *testing.T) {
 		if revision < r.Revision {
 			before++
 			if _, err := leader.Get(wait.Bounded(t), key); !errors.Is(err, fsm.ErrNotFound) {
-				t.Errorf("%s of before the restore, at %d, is still there: %v", key, revision, err)
+				t.Errorf("%s, written at revision %d before the restore, still exists: %v", key, revision, err)
 			}
 			continue
 		}
@@ -105,7 +105,7 @@ func TestRestoreIntoCluster(t *testing.T) {
 		clustertest.WantValue(t, leader, key, key, revision)
 	}
 	if before == 0 || after < writers*each/2 {
-		t.Fatalf("%d writes were acknowledged before the restore and %d after", before, after)
+		t.Fatalf("%d writes were acknowledged before the restore and %d after; want some before and at least half after", before, after)
 	}
 	last := clustertest.Put(t, leader, "last", "")
 	sameState(t, nodes)
@@ -126,7 +126,7 @@ func TestRestoreIntoCluster(t *testing.T) {
 		if lost := streams[i].Losses(); !slices.ContainsFunc(lost, func(l protocol.Reset) bool { return l.To == r.Revision }) {
 			t.Errorf("resets at %s are %+v; want one up to %d", n.ID(), lost, r.Revision)
 		}
-		wait.Eventually(t, "the node knows that all is announced", func() bool {
+		wait.Eventually(t, "the node records the restore as published", func() bool {
 			a, _ := clustertest.Inside(n).Publishing.Record.Get()
 			return a.Revision == last && clustertest.Inside(n).Unready() == ""
 		})
@@ -175,11 +175,11 @@ func TestRestoreKeepsTTLs(t *testing.T) {
 				t.Fatalf("received %v, want a reset", e.Op)
 			}
 			if e := clustertest.Next(t, w); e.Op != fanout.Expire || e.Key != "k" {
-				t.Fatalf("received %v %s", e.Op, e.Key)
+				t.Fatalf("received %v %s, want the expiry of k", e.Op, e.Key)
 			}
 			// The put is the last change in the backup, so its whole TTL is left.
 			if lived := time.Since(restored); lived < ttl {
-				t.Errorf("it has lived for %v after the restore", lived)
+				t.Errorf("the key expired %v after the restore, want its full TTL", lived)
 			}
 		})
 	}
@@ -208,7 +208,7 @@ func TestRestoreGateBlocksWrites(t *testing.T) {
 		t.Errorf("get: %v", err)
 	}
 	if e, err := n.Get(wait.Bounded(t), "k", node.Stale(0)); err != nil || string(e.Value) != "v" {
-		t.Errorf("stale get: %+v, %v", e, err)
+		t.Errorf("stale get = %+v, %v; want v", e, err)
 	}
 	for _, subject := range []string{"kv.put.k", "kv.delete.k", "kv.get.k"} {
 		reply := clustertest.Request(t, conn, subject, []byte("w"))
@@ -218,7 +218,7 @@ func TestRestoreGateBlocksWrites(t *testing.T) {
 	}
 	clustertest.Inside(n).RestoreGate.Open()
 	if e, err := n.Get(wait.Bounded(t), "k"); err != nil || string(e.Value) != "v" {
-		t.Errorf("get: %+v, %v", e, err)
+		t.Errorf("get = %+v, %v; want v", e, err)
 	}
 	clustertest.Put(t, n, "k", "after")
 }

@@ -34,15 +34,15 @@ func TestRestoreReachesLaggingNode(t *testing.T) {
 	r := clustertest.RestoreInto(t, leader, backup)
 	after := clustertest.Put(t, leader, "after", "v")
 	if e, ok := w.TryNext(); ok || behind.Revision() != seen {
-		t.Fatalf("the disconnected node is at %d and received %+v", behind.Revision(), e)
+		t.Fatalf("the disconnected node is at revision %d and received %+v; want no change", behind.Revision(), e)
 	}
 	links[behind.ID()].Allow()
 	wantReset(t, w, r.Revision)
 	if e := clustertest.Next(t, w); e.Revision != after {
-		t.Errorf("then came %+v; want revision %d", e, after)
+		t.Errorf("the next event is %+v; want revision %d", e, after)
 	}
 	if e, err := behind.Get(wait.Bounded(t), "kept", node.Stale(after)); err != nil || string(e.Value) != "then" || e.Revision != kept {
-		t.Errorf("it has %+v, %v", e, err)
+		t.Errorf("get = %+v, %v; want the backup's value and revision", e, err)
 	}
 	sameState(t, nodes)
 }
@@ -67,13 +67,13 @@ func TestRestoreReachesNodeThatWasDown(t *testing.T) {
 	case err == nil:
 		wantReset(t, w, r.Revision)
 		if e := clustertest.Next(t, w); e.Revision != after {
-			t.Errorf("then came %+v; want revision %d", e, after)
+			t.Errorf("the next event is %+v; want revision %d", e, after)
 		}
 	case !errors.As(err, &compacted) || compacted.Oldest <= r.Revision:
 		t.Errorf("watch from %d: %v; want an error that everything up to %d is gone", seen+1, err, r.Revision)
 	}
 	if e, err := back.Get(wait.Bounded(t), "kept", node.Stale(after)); err != nil || string(e.Value) != "then" {
-		t.Errorf("it has %+v, %v", e, err)
+		t.Errorf("get = %+v, %v; want the backup's value", e, err)
 	}
 	sameState(t, []*node.Node{leader, others[1], back})
 }
@@ -90,10 +90,10 @@ func TestRestoreNeedsQuorum(t *testing.T) {
 		links[n.ID()].Refuse()
 	}
 	if _, err := leader.Restore(wait.Bounded(t), bytes.NewReader(backup)); !errors.Is(err, node.ErrNotLeader) {
-		t.Errorf("restore without a majority: %v; want %v", err, node.ErrNotLeader)
+		t.Errorf("restore without quorum: %v; want %v", err, node.ErrNotLeader)
 	}
 	if leader.Revision() != last {
-		t.Errorf("it is at revision %d; want %d", leader.Revision(), last)
+		t.Errorf("the node is at revision %d; want %d", leader.Revision(), last)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestRestoreInterrupted(t *testing.T) {
 	err = wait.Within(t, "restore", func() error { return <-done })
 	errstest.OneLine(t, err, node.ErrUnknownOutcome, "restore it again")
 	if leader.Revision() != last+1 {
-		t.Fatalf("it is at revision %d; want %d", leader.Revision(), last+1)
+		t.Fatalf("the leader is at revision %d; want %d", leader.Revision(), last+1)
 	}
 	for _, n := range others {
 		links[n.ID()].Allow()
@@ -151,7 +151,7 @@ func TestRestoreInterrupted(t *testing.T) {
 	sameState(t, nodes)
 	for _, n := range nodes {
 		if e, err := n.Get(wait.Bounded(t), "kept", node.Stale(r.Revision)); err != nil || e.Revision != kept {
-			t.Errorf("%s has %+v, %v", n.ID(), e, err)
+			t.Errorf("%s returns %+v, %v; want the backup's revision", n.ID(), e, err)
 		}
 	}
 }
@@ -174,7 +174,7 @@ func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- clustertest.Inside(leader).Install(b, last+10, wait.Timeout) }()
 	clustertest.Impersonate(t, behind).Depose(leader, last+12) // the entry after the restored snapshot
-	wait.Eventually(t, "the leader has restored it, and lost leadership", func() bool {
+	wait.Eventually(t, "the leader restores the backup and loses leadership", func() bool {
 		return leader.Revision() == last+10 && leader.Leader() == ""
 	})
 	links[behind.ID()].Allow()
@@ -186,7 +186,7 @@ func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 	sameState(t, []*node.Node{leader, behind})
 	for _, n := range []*node.Node{leader, behind} {
 		if e, err := n.Get(wait.Bounded(t), "kept", node.Stale(last+10)); err != nil || e.Revision != kept {
-			t.Errorf("%s has %+v, %v", n.ID(), e, err)
+			t.Errorf("%s returns %+v, %v; want the backup's revision", n.ID(), e, err)
 		}
 	}
 }
@@ -210,7 +210,7 @@ func TestCrashDuringRestore(t *testing.T) {
 	clustertest.WantValue(t, n, "kept", "then", kept)
 	revision := clustertest.Put(t, n, "kept", "after")
 	if revision <= last+10 {
-		t.Errorf("the next write is at %d; the restored state is at %d", revision, last+10)
+		t.Errorf("the next write is at revision %d, want it above the restored state at %d", revision, last+10)
 	}
 	clustertest.Stop(t, n)
 	n = clustertest.StartReady(t, config)
@@ -232,7 +232,7 @@ func TestBadSnapshotDropsNothing(t *testing.T) {
 	clustertest.StoreSnapshot(t, config, b, cluster, last+10, term, membership)
 	states, err := filepath.Glob(filepath.Join(config.DataDir, "snapshots", "*", "state.bin"))
 	if err != nil || len(states) != 1 {
-		t.Fatalf("snapshots %v, %v", states, err)
+		t.Fatalf("snapshots = %v, %v; want one", states, err)
 	}
 	whole, err := os.ReadFile(states[0])
 	if err != nil {

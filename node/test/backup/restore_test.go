@@ -78,29 +78,29 @@ func testRestore(t *testing.T, config node.Config) {
 	}
 	before := clustertest.Put(t, n, "new", "now")
 	cluster, _ := clustertest.Inside(n).Machine.Cluster()
-	wait.Eventually(t, "what was before is published", func() bool { a, _ := clustertest.Inside(n).Publishing.Record.Get(); return a.Revision == before })
+	wait.Eventually(t, "the earlier writes are published", func() bool { a, _ := clustertest.Inside(n).Publishing.Record.Get(); return a.Revision == before })
 	published := clustertest.Subscribe(t, conn, ">")
 	w := clustertest.Watch(t, n, ">")
 
 	r := clustertest.RestoreInto(t, n, backup)
 	if r.Backup != info || r.Cluster != cluster.ID || r.Revision <= before || n.Revision() != r.Revision {
-		t.Fatalf("restored %+v, and the node is at %d; it was at %d", r, n.Revision(), before)
+		t.Fatalf("Restore = %+v and the node is at revision %d; want the restore's revision, above %d", r, n.Revision(), before)
 	}
 	wantReset(t, w, r.Revision)
 	clustertest.WantValue(t, n, "kept", "then", kept)
 	clustertest.WantValue(t, n, "deleted", "then", deleted)
 	if _, err := n.Get(wait.Bounded(t), "new"); !errors.Is(err, fsm.ErrNotFound) {
-		t.Errorf("a key that the backup does not have: %v", err)
+		t.Errorf("get of a key that is not in the backup = %v, want ErrNotFound", err)
 	}
 	if _, err := n.Get(wait.Bounded(t), "kept", node.Stale(before)); err != nil {
 		t.Errorf("a read that waits for a revision before the restore: %v", err)
 	}
 	after := clustertest.Put(t, n, "kept", "after")
 	if e := clustertest.Next(t, w); e.Revision != after || e.PrevRevision != kept || after <= r.Revision {
-		t.Errorf("after the restore comes %+v; want a put at %d, after %d", e, after, kept)
+		t.Errorf("the first event after the restore is %+v; want a put at %d, after %d", e, after, kept)
 	}
 	if got := published.Seen(after); len(got) != 1 || got[0].PrevRevision != kept {
-		t.Errorf("published is %+v; want the put alone", got)
+		t.Errorf("published %+v; want only the put", got)
 	}
 	lost := nats.Range{From: before + 1, To: r.Revision}
 	if got := published.Losses(); len(got) != 1 || got[0].Range != lost || got[0].Cluster != cluster.ID {
@@ -145,18 +145,18 @@ func TestRestoreIntoOtherCluster(t *testing.T) {
 	cluster, _ := clustertest.Inside(n).Machine.Cluster()
 	r := clustertest.RestoreInto(t, n, backup)
 	if now, _ := clustertest.Inside(n).Machine.Cluster(); now != cluster || r.Cluster != cluster.ID || r.Backup.Cluster.ID == cluster.ID {
-		t.Errorf("the cluster was %+v, is %+v; restored %+v", cluster, now, r)
+		t.Errorf("the cluster was %+v and is %+v after the restore %+v; want it unchanged", cluster, now, r)
 	}
 	if r.Revision <= info.Revision {
-		t.Errorf("at revision %d; the backup was at %d", r.Revision, info.Revision)
+		t.Errorf("restored at revision %d, want it above the backup's %d", r.Revision, info.Revision)
 	}
 	clustertest.WantValue(t, n, "kept", "v", kept)
 	if _, err := n.Put(wait.Bounded(t), "k", make([]byte, cluster.MaxValueBytes+1)); !errors.Is(err, fsm.ErrValueTooLarge) {
-		t.Errorf("a value beyond the cluster's limit: %v", err)
+		t.Errorf("put of a value above the cluster's limit = %v, want ErrValueTooLarge", err)
 	}
 	clustertest.Put(t, n, "k", "after")
 	if again, _ := clustertest.BackupOf(t, n); bytes.Equal(again, backup) {
-		t.Error("a write changed nothing")
+		t.Error("the backup is unchanged after a write")
 	}
 }
 
@@ -190,7 +190,7 @@ func TestRestoreRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !clustertest.Inside(n).RestoreGate.Enter() { // a write that never finishes: a rejected restore neither waits for writes nor blocks them
-		t.Fatal("a backup is being restored")
+		t.Fatal("the restore gate is closed, want it open")
 	}
 	for _, c := range []struct {
 		name     string
@@ -220,19 +220,19 @@ func TestRestoreRejected(t *testing.T) {
 	ctx, cancel := context.WithCancel(wait.Bounded(t))
 	cancel()
 	if _, err := n.Restore(ctx, bytes.NewReader(good)); !errors.Is(err, context.Canceled) {
-		t.Errorf("restore without time: %v", err)
+		t.Errorf("restore with a canceled context = %v, want context.Canceled", err)
 	}
 	if left, err := datadir.Named(config.DataDir, datadir.SpoolPrefix, ""); err != nil || len(left) > 0 {
 		t.Errorf("files left: %v", left)
 	}
 	if e, ok := w.TryNext(); ok {
-		t.Errorf("a watcher received %+v", e)
+		t.Errorf("a watcher received %+v, want nothing", e)
 	}
 	clustertest.Inside(n).RestoreGate.Leave()
 	clustertest.RestoreInto(t, n, good)
 	clustertest.Stop(t, n)
 	if _, err := n.Restore(wait.Bounded(t), bytes.NewReader(good)); !errors.Is(err, node.ErrClosed) {
-		t.Errorf("restore on a closed node: %v", err)
+		t.Errorf("restore on a closed node = %v, want ErrClosed", err)
 	}
 }
 
@@ -266,7 +266,7 @@ func TestLeftoverSpoolIsRemoved(t *testing.T) {
 	}
 	clustertest.Start(t, config)
 	if _, err := os.Stat(left); !os.IsNotExist(err) {
-		t.Errorf("it is still there: %v", err)
+		t.Errorf("the leftover file was not removed: %v", err)
 	}
 	if _, err := os.Stat(operators); err != nil {
 		t.Errorf("a file that is not the node's was removed: %v", err)
@@ -296,7 +296,7 @@ func TestRestoreOneAtATime(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := n.Restore(wait.Bounded(t), bytes.NewReader(backup)); !errors.Is(err, node.ErrRestoring) {
-		t.Errorf("a second restore: %v", err)
+		t.Errorf("a concurrent restore = %v, want ErrRestoring", err)
 	}
 	clustertest.Put(t, n, "k", "writes go on until the backup is there")
 	out.Write(backup[10:])

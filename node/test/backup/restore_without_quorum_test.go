@@ -29,7 +29,7 @@ func TestRestoreBelowOldLeader(t *testing.T) {
 			for range 50 { // only this node has these
 				go old.Put(ctx, "uncommitted", nil)
 			}
-			wait.Eventually(t, "it has more in its log", func() bool { return clustertest.Inside(old).Consensus.Raft.LastIndex() >= last+50 })
+			wait.Eventually(t, "the old leader's log grows", func() bool { return clustertest.Inside(old).Consensus.Raft.LastIndex() >= last+50 })
 		},
 		"with a restore of its own": func(t *testing.T, old *node.Node) { clustertest.RestoreAlone(t, old) },
 	} {
@@ -56,7 +56,7 @@ func restoreBelow(t *testing.T, adjust func(*node.Config), alone func(t *testing
 		t.Fatal(err)
 	}
 	if end := clustertest.Inside(old).Consensus.Raft.LastIndex(); end <= r.Revision+1 {
-		t.Fatalf("the old leader has entries up to %d, and the backup was restored at %d", end, r.Revision)
+		t.Fatalf("the old leader's log ends at %d, but the test needs it to extend beyond the restore at %d", end, r.Revision)
 	}
 	w.Apart(old).Heal()
 	clustertest.PutAtLeader(t, w.Nodes, "after", "v")
@@ -90,11 +90,11 @@ func TestRejoinAfterRestoreWithoutQuorum(t *testing.T) {
 		clustertest.Stop(t, spare)
 		last := clustertest.PutAtLeader(t, []*node.Node{old, next}, "after", "v") // a quorum needs the node that was behind
 		if e, err := old.Get(wait.Bounded(t), "after", node.Stale(last)); err != nil || string(e.Value) != "v" {
-			t.Errorf("it has %+v, %v", e, err)
+			t.Errorf("get on the old leader = %+v, %v; want v", e, err)
 		}
 		told(t, old, watcher, "after", "v")
 		if trailing := clustertest.Inside(next).Consensus.Raft.ReloadableConfig().TrailingLogs; trailing < consensus.MinTrailing {
-			t.Errorf("the leader keeps only %d entries for nodes that lag from now on", trailing)
+			t.Errorf("the leader now keeps only %d entries for lagging nodes, want at least MinTrailing", trailing)
 		}
 	})
 }

@@ -24,7 +24,7 @@ func TestBackupScheduleFullDisk(t *testing.T) {
 		t.Helper()
 		wait.Eventually(t, "the status says: "+text, func() bool { return strings.Contains(n.Status().Backups.Error, text) })
 		if !clustertest.Inside(n).Backups.Failing(time.Now()) {
-			t.Error("the metric does not say that backups fail")
+			t.Error("the metric does not report failing backups")
 		}
 	}
 	wantFailure("no such file or directory")
@@ -36,9 +36,9 @@ func TestBackupScheduleFullDisk(t *testing.T) {
 	wantFailure("has 1 MB free, but a backup needs 4 MB; free up space")
 	clustertest.WantLarge(t, n, revisions)
 	disk.MakeRoom()
-	wait.Eventually(t, "there is a backup", func() bool { return len(backupsIn(t, config.BackupDir)) > 0 && n.Status().Backups.Error == "" })
+	wait.Eventually(t, "a backup is taken", func() bool { return len(backupsIn(t, config.BackupDir)) > 0 && n.Status().Backups.Error == "" })
 	if clustertest.Inside(n).Backups.Failing(time.Now()) {
-		t.Error("the metric says that backups fail")
+		t.Error("the metric still reports failing backups")
 	}
 }
 
@@ -49,10 +49,10 @@ func TestBackupScheduleSparesData(t *testing.T) {
 	everySecond(disk.Dir)(&config)
 	n := clustertest.StartReady(t, config)
 	clustertest.Put(t, n, "k", "v")
-	wait.Eventually(t, "the status says why there is no backup", func() bool {
+	wait.Eventually(t, "the status reports why the backup failed", func() bool {
 		return strings.Contains(n.Status().Backups.Error, "including room for the node's log and snapshots; free up space")
 	})
 	if all := backupsIn(t, disk.Dir); len(all) > 0 {
-		t.Errorf("there is %q", all)
+		t.Errorf("the full disk contains the backups %q, want none", all)
 	}
 }

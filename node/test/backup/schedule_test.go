@@ -74,7 +74,7 @@ func TestBackupSchedule(t *testing.T) {
 	first := wantBackup(t, dir, "k", "1")
 
 	saved := n.Status().Backups.Saved
-	wait.Eventually(t, "two more periods are over", func() bool { return n.Status().Backups.Saved.After(saved.Add(2 * time.Second)) })
+	wait.Eventually(t, "two more periods pass", func() bool { return n.Status().Backups.Saved.After(saved.Add(2 * time.Second)) })
 	if s := n.Status().Backups; s.File != first || s.Error != "" || clustertest.Inside(n).Backups.Failing(time.Now()) {
 		t.Errorf("without a change the status is %+v; want the file %s", s, first)
 	}
@@ -90,7 +90,7 @@ func TestBackupSchedule(t *testing.T) {
 	}
 	want := append(slices.Clone(others), second, third)
 	slices.Sort(want)
-	wait.Eventually(t, "the first backup and the second one of a state are removed, and nothing else", func() bool { return slices.Equal(clustertest.DirNames(t, dir), want) })
+	wait.Eventually(t, "only the oldest backup and the duplicate are removed", func() bool { return slices.Equal(clustertest.DirNames(t, dir), want) })
 }
 
 // TestBackupScheduleInCluster: nodes with separate directories each keep a copy. Nodes that share one take a
@@ -131,7 +131,7 @@ func TestBackupScheduleInCluster(t *testing.T) {
 		for i, name := range all[1:] {
 			before, _ := archive.Parse(all[i])
 			if b, _ := archive.Parse(name); b.Time.Sub(before.Time) < time.Second || b.Revision == before.Revision {
-				t.Errorf("%s and %s are of the same period or state", all[i], name)
+				t.Errorf("%s and %s belong to the same period or revision", all[i], name)
 			}
 		}
 	})
@@ -145,20 +145,20 @@ func TestBackupScheduleAfterRestart(t *testing.T) {
 	config := clustertest.Single(t)
 	config.BackupDir = dir
 	n := clustertest.StartReady(t, config)
-	wait.Eventually(t, "there is nothing to save", func() bool { return !n.Status().Backups.Saved.IsZero() })
+	wait.Eventually(t, "the schedule finds nothing to save", func() bool { return !n.Status().Backups.Saved.IsZero() })
 	if all := backupsIn(t, dir); len(all) > 0 {
 		t.Errorf("a new cluster without keys has the backup %q, which looks newer than those of a cluster to restore", all)
 	}
 	clustertest.Put(t, n, "k", "first")
-	wait.Eventually(t, "there is a backup soon", func() bool { return len(backupsIn(t, dir)) == 1 })
+	wait.Eventually(t, "a backup is taken promptly", func() bool { return len(backupsIn(t, dir)) == 1 })
 	first, _ := archive.Parse(backupsIn(t, dir)[0])
 	clustertest.Put(t, n, "k", "v")
 	clustertest.Stop(t, n)
 
 	n = clustertest.StartReady(t, config)
-	wait.Eventually(t, "the node knows the backup", func() bool { return n.Status().Backups.File == first.Name() })
+	wait.Eventually(t, "the status lists the existing backup", func() bool { return n.Status().Backups.File == first.Name() })
 	if due := clustertest.Inside(n).Backups.Due(); !due.Equal(first.Time.Add(time.Hour)) {
-		t.Errorf("the next backup is due at %v; the last one is from %v", due, first.Time)
+		t.Errorf("the next backup is due at %v, want an hour after the last one at %v", due, first.Time)
 	}
 	clustertest.Stop(t, n)
 

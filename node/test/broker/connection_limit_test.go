@@ -28,7 +28,7 @@ func TestNodeReconnectsToFullServer(t *testing.T) {
 			natsgo.ReconnectWait(10*time.Millisecond), natsgo.ReconnectJitter(0, 0)))
 	}
 	full := func() bool { return clustertest.Inside(n).Broker.Server.NumClients() == c.MaxClients+2 } // + 2 for the node's own connections
-	wait.Eventually(t, "the broker is full", full)
+	wait.Eventually(t, "the NATS server reaches its connection limit", full)
 	for name, own := range map[string]*natsgo.Conn{"service": clustertest.Inside(n).Broker.Service, "publisher": clustertest.Inside(n).Broker.Publisher} {
 		id, err := own.GetClientID()
 		if err != nil {
@@ -42,7 +42,7 @@ func TestNodeReconnectsToFullServer(t *testing.T) {
 			return err == nil && now != id && own.IsConnected()
 		})
 	}
-	wait.Eventually(t, "the broker is full again", full)
+	wait.Eventually(t, "the NATS server reaches its connection limit again", full)
 	wait.Eventually(t, "a client is served", func() bool {
 		for _, conn := range clients {
 			if reply, err := conn.Request("kv.put.k", []byte("v"), time.Second); err == nil && reply.Header.Get("Watch-Rev") != "" {
@@ -52,7 +52,7 @@ func TestNodeReconnectsToFullServer(t *testing.T) {
 		return false
 	})
 	if s := n.Status().Clients; s.Limit != c.MaxClients || s.Connected > c.MaxClients {
-		t.Errorf("the status has %+v", s)
+		t.Errorf("client status = %+v, want the limit and no more connections than that", s)
 	}
 }
 

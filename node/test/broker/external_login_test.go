@@ -65,9 +65,9 @@ func TestNKeysAndClientCertificate(t *testing.T) {
 	config.DataDir, config.NATSTLS.Cert, config.NATSTLS.Key = t.TempDir(), "", ""
 	if n, err := node.Start(wait.Bounded(t), config); err == nil {
 		clustertest.Stop(t, n)
-		t.Error("the node starts without the certificate that the broker wants")
+		t.Error("the node started without the client certificate that the NATS server requires")
 	} else if strings.Contains(err.Error(), "\n") || !strings.Contains(err.Error(), "connect to the NATS server at tls://"+addr) {
-		t.Errorf("without a certificate: %v", err)
+		t.Errorf("start without a certificate = %v, want one line with the server's address", err)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestCredentials(t *testing.T) {
 		if err := clustertest.Inside(n).Broker.Service.ForceReconnect(); err != nil {
 			t.Fatal(err)
 		}
-		wait.Eventually(t, "the new credentials are refused", func() bool {
+		wait.Eventually(t, "the new credentials are rejected", func() bool {
 			return errors.Is(clustertest.Inside(n).Broker.Service.LastError(), natsgo.ErrAuthorization)
 		})
 		replace(credentials(account, service))
@@ -165,7 +165,7 @@ func TestCredentials(t *testing.T) {
 		clustertest.Stop(t, n)
 		t.Error("a user without a valid signature is accepted")
 	} else if !strings.Contains(err.Error(), "NATS server rejects the credentials of the node's service connection") || strings.Contains(err.Error(), "\n") {
-		t.Errorf("a user without a valid signature: %v", err)
+		t.Errorf("start without a valid signature = %v, want one line about the rejected credentials", err)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestConnectionClosedPermanently(t *testing.T) {
 	client := clustertest.Connect(t, broker.ClientURL())
 	reply := strings.Repeat("r", longest-len("kv.list  0"))
 	// The server's error may be lost with the connection, so retry.
-	wait.Eventually(t, "the node stops by itself", func() bool {
+	wait.Eventually(t, "the node shuts down", func() bool {
 		if err := client.PublishRequest("kv.list", reply, nil); err != nil {
 			t.Fatal(err)
 		}
@@ -198,7 +198,7 @@ func TestConnectionClosedPermanently(t *testing.T) {
 	})
 	errstest.OneLine(t, n.Err(), node.ErrBroker, "as service", "maximum control line exceeded", "restart the node")
 	if client.IsClosed() {
-		t.Error("the client that has asked is cut off, too")
+		t.Error("the client that sent the request was also disconnected")
 	}
 	_, err := n.Put(wait.Bounded(t), "k", nil)
 	errstest.OneLine(t, err, node.ErrBroker)
@@ -207,7 +207,7 @@ func TestConnectionClosedPermanently(t *testing.T) {
 	n = clustertest.StartReady(t, c)
 	clustertest.Stop(t, n)
 	if err := n.Err(); err != nil {
-		t.Errorf("a node that was closed has stopped by itself: %v", err)
+		t.Errorf("a cleanly closed node reports the failure %v", err)
 	}
 }
 
@@ -239,14 +239,14 @@ func TestLoginRefusedTemporarily(t *testing.T) {
 			return refused(clustertest.Inside(n).Broker.Publisher) && refused(clustertest.Inside(n).Broker.Service)
 		})
 		was := [2]uint64{clustertest.Inside(n).Broker.Publisher.Stats().Reconnects, clustertest.Inside(n).Broker.Service.Stats().Reconnects}
-		wait.Eventually(t, "both try again", func() bool {
+		wait.Eventually(t, "both connections retry", func() bool {
 			return clustertest.Inside(n).Broker.Publisher.Stats().Reconnects > was[0] && clustertest.Inside(n).Broker.Service.Stats().Reconnects > was[1]
 		})
 	}
 	broker.Shutdown()
 	run("right")
 	client := clustertest.Connect(t, c.NATSURL)
-	wait.Eventually(t, "a request is answered", func() bool {
+	wait.Eventually(t, "a request is served", func() bool {
 		reply, err := client.Request("kv.put.k", []byte("v"), wait.Timeout)
 		if err != nil {
 			return false

@@ -84,13 +84,13 @@ func TestReloadedPermissions(t *testing.T) {
 			complained, relieved := said("cannot serve: the NATS server at"), said("allows the node's subscriptions again")
 			reload(users(c.allowed))
 			wait.Eventually(t, "the node is not ready", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), c.reason) })
-			wait.Eventually(t, "the log says so", complained)
+			wait.Eventually(t, "the node logs the denied permission", complained)
 			if c.lost != "" && answered(c.lost)() {
-				t.Errorf("%s is answered", c.lost)
+				t.Errorf("%s is served although its permission was removed", c.lost)
 			}
 			reload(users(all))
 			wait.Eventually(t, "the node is ready", func() bool { return clustertest.Inside(n).Unready() == "" })
-			wait.Eventually(t, "the log says so", relieved)
+			wait.Eventually(t, "the node logs its recovery", relieved)
 			for _, subject := range []string{"kv.put.k", "kv.get.k", "kv.batch", "kv.stale.get.k", "kv.delete.k", "$SRV.PING.watchcast"} {
 				wait.Eventually(t, subject+" is answered", answered(subject))
 			}
@@ -118,7 +118,7 @@ func TestNodeLeavesRejectingServer(t *testing.T) {
 	n := clustertest.StartReady(t, config)
 	first := clustertest.Inside(n).Broker.Service.ConnectedAddr()
 	reloads[first](users(`"_watch.>"`))
-	wait.Eventually(t, "the node is at the other broker", func() bool {
+	wait.Eventually(t, "the node connects to the other NATS server", func() bool {
 		at := clustertest.Inside(n).Broker.Service.ConnectedAddr()
 		return at != "" && at != first
 	})
@@ -190,7 +190,7 @@ func TestReloadedWatcher(t *testing.T) {
 		reload(users(denied))
 		if denied == `, "watch.>"` {
 			has("while it may not hear events")
-			wait.Eventually(t, "the watch says so", func() bool { return m.Told(nats.Stale) > m.Told(nats.Fresh) })
+			wait.Eventually(t, "the watch reports that it is stale", func() bool { return m.Told(nats.Stale) > m.Told(nats.Fresh) })
 		}
 		reload(users(""))
 		wait.Eventually(t, "the client reconnects", func() bool { return conn.Stats().Reconnects > connections })
@@ -229,7 +229,7 @@ func TestReplacedNKey(t *testing.T) {
 	conn := clustertest.Connect(t, "nats://client:s@"+addr)
 	events := clustertest.Subscribe(t, conn, ">")
 	var revision uint64
-	wait.Eventually(t, "a request is answered", func() bool {
+	wait.Eventually(t, "a request is served", func() bool {
 		reply, err := conn.Request("kv.put.k", []byte("v"), time.Second)
 		if err == nil {
 			revision, err = clustertest.RevisionOf(reply)
@@ -267,7 +267,7 @@ func TestRefusedLeaderTransfersLeadership(t *testing.T) {
 	client := clustertest.Connect(t, "nats://client:s@"+addr)
 	wantServed(t, leader, client)
 	reload(users(leader.ID()))
-	wait.Eventually(t, "a request is answered", func() bool {
+	wait.Eventually(t, "a request is served", func() bool {
 		reply, err := client.Request("kv.put.k", []byte("v"), time.Second)
 		if err != nil {
 			return false
@@ -275,7 +275,7 @@ func TestRefusedLeaderTransfersLeadership(t *testing.T) {
 		_, err = clustertest.RevisionOf(reply)
 		return err == nil
 	})
-	wait.Eventually(t, "the node says why it does not serve", func() bool {
+	wait.Eventually(t, "the node reports the rejected credentials", func() bool {
 		return strings.Contains(clustertest.Inside(leader).Unready(), "rejects the credentials of the node's ")
 	})
 }
@@ -288,5 +288,5 @@ func TestPublisherInAnotherAccount(t *testing.T) {
 	config := clustertest.Single(t)
 	config.NATS, config.NATSURL, config.NATSPublisherURL = "", "nats://service:s@"+addr, "nats://publisher:s@"+addr
 	n := clustertest.StartReady(t, config)
-	wait.Eventually(t, "the node says that its events reach nobody", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), "in the same account") })
+	wait.Eventually(t, "the node reports that its events reach nobody", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), "in the same account") })
 }

@@ -76,10 +76,10 @@ func TestValueLimitFollowsExternalNATS(t *testing.T) {
 	c.NATS, c.NATSURL = "", oneBroker(t, takes).ClientURL()
 	n := clustertest.StartReady(t, c)
 	if cluster, _ := clustertest.Inside(n).Machine.Cluster(); cluster.MaxValueBytes != takes-clustertest.ValueHeadroom {
-		t.Errorf("values may have %d bytes, and the broker takes messages of %d", cluster.MaxValueBytes, takes)
+		t.Errorf("the value limit is %d bytes, want the NATS server's maximum payload of %d minus the headroom", cluster.MaxValueBytes, takes)
 	}
 	if _, err := n.Put(wait.Bounded(t), "k", make([]byte, takes)); !errors.Is(err, fsm.ErrValueTooLarge) {
-		t.Errorf("a value of %d bytes: %v", takes, err)
+		t.Errorf("put of %d bytes = %v, want ErrValueTooLarge", takes, err)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestExternalNATSFailover(t *testing.T) {
 	third := slices.IndexFunc(brokers, func(b *clustertest.NATSServer) bool { return b.Addr != publishes && b.Addr != serves })
 	conn := clustertest.Connect(t, as("admin", "change-this-3", brokers[third]), ca)
 	events := clustertest.Subscribe(t, conn, ">")
-	wait.Eventually(t, "the node's broker knows of the subscription", func() bool {
+	wait.Eventually(t, "the subscription reaches the node's NATS server", func() bool {
 		ctx, cancel := context.WithTimeout(wait.Bounded(t), time.Second)
 		defer cancel()
 		return events.Hears(ctx, clustertest.Put(t, n, "before", "x"))
@@ -138,7 +138,7 @@ func TestExternalNATSFailover(t *testing.T) {
 	asked := func(key string) {
 		t.Helper()
 		var revision uint64
-		wait.Eventually(t, "a request is answered", func() bool { // a request to the killed server may be lost
+		wait.Eventually(t, "a request is served", func() bool { // a request to the killed server may be lost
 			reply, err := conn.Request("kv.put."+key, []byte("x"), time.Second)
 			if err == nil {
 				revision, err = clustertest.RevisionOf(reply)
@@ -153,7 +153,7 @@ func TestExternalNATSFailover(t *testing.T) {
 			b.Kill() // now no server is left
 		}
 	}
-	wait.Eventually(t, "both connections are at the last broker", func() bool {
+	wait.Eventually(t, "both connections move to the last NATS server", func() bool {
 		return clustertest.Inside(n).Broker.Publisher.ConnectedAddr() == brokers[third].Addr && clustertest.Inside(n).Broker.Service.ConnectedAddr() == brokers[third].Addr
 	})
 	asked("one")
@@ -170,7 +170,7 @@ func TestSharedUser(t *testing.T) {
 	config.Logger = slog.New(slog.NewTextHandler(log, nil))
 	n := clustertest.StartReady(t, config)
 	if said := log.Lines("forge"); len(said) != 1 || !strings.Contains(said[0], "--nats-publisher-") {
-		t.Errorf("the log says %q; want one line", said)
+		t.Errorf("logged %q; want one line", said)
 	}
 	clustertest.Put(t, n, "k", "planted")
 	sub, err := broker.SubscribeSync("watch.victim")
@@ -205,11 +205,11 @@ func TestRefusedLogin(t *testing.T) {
 			n, err := node.Start(wait.Bounded(t), config)
 			if err == nil {
 				clustertest.Stop(t, n)
-				t.Fatal("it starts")
+				t.Fatal("the node started, want an error")
 			}
 			if text := err.Error(); strings.Contains(text, "secret") || strings.Contains(text, "\n") || !strings.Contains(text, addr) ||
 				!strings.Contains(text, "NATS server rejects the credentials") || !strings.Contains(text, c.mentions) {
-				t.Errorf("the error is %q", text)
+				t.Errorf("error = %q, want it to report which credentials were rejected", text)
 			}
 		})
 	}
@@ -238,7 +238,7 @@ func TestNodeUserLacksPermissions(t *testing.T) {
 	config.NATSURL, config.NATSPublisherURL = "nats://service:s@"+addr, "nats://dumb:s@"+addr
 	n = clustertest.StartReady(t, config)
 	clustertest.Put(t, n, "k", "v")
-	wait.Eventually(t, "the log says what is refused", func() bool {
+	wait.Eventually(t, "the log reports what the NATS server rejects", func() bool {
 		said := log.Lines("the NATS server rejects published")
 		return len(said) > 0 && strings.Contains(said[0], "watch.k")
 	})

@@ -47,7 +47,7 @@ func TestJetStream(t *testing.T) {
 	}
 	for _, c := range []jetstream.StreamConfig{republishes, hears} {
 		if _, err := js.CreateStream(wait.Bounded(t), c); !errors.Is(err, jetstream.ErrJetStreamNotEnabled) && !errors.Is(err, jetstream.ErrJetStreamNotEnabledForAccount) {
-			t.Errorf("a client makes the stream %s: %v", c.Name, err)
+			t.Errorf("a client creating the stream %s got %v, want JetStream to be disabled", c.Name, err)
 		}
 	}
 
@@ -65,7 +65,7 @@ func TestJetStream(t *testing.T) {
 	}
 	republishes.RePublish.Destination = "watch.>"
 	if _, err := js.CreateStream(wait.Bounded(t), republishes); err != nil {
-		t.Logf("the stream %s: %v", republishes.Name, err)
+		t.Fatalf("create the stream %s: %v", republishes.Name, err)
 	}
 	events := clustertest.Subscribe(t, admin, ">")
 	if err := history.Publish("x.k", []byte("forged")); err != nil {
@@ -82,7 +82,7 @@ func TestJetStream(t *testing.T) {
 		t.Fatal(err)
 	}
 	if heard := events.Seen(revision); len(heard) != 1 { // subscribe fails the test for any message that is not an event
-		t.Errorf("clients receive %d events", len(heard))
+		t.Errorf("clients received %d events, want 1", len(heard))
 	}
 	wait.Eventually(t, "the event is stored", func() bool {
 		for sequence := uint64(1); ; sequence++ { // a forged message may come later
@@ -93,7 +93,7 @@ func TestJetStream(t *testing.T) {
 		}
 	})
 	if info, err := spy.Info(wait.Bounded(t)); err != nil || info.State.Msgs > 0 {
-		t.Errorf("the other account has received %d requests, %v", info.State.Msgs, err)
+		t.Errorf("the other account received %d requests, %v; want none", info.State.Msgs, err)
 	}
 }
 
@@ -133,7 +133,7 @@ func TestHistory(t *testing.T) {
 	n = clustertest.StartReady(t, config)
 	last := clustertest.Put(t, n, "last", "x")
 	if got := len(events.Seen(last)); got != 23+13+1 {
-		t.Fatalf("%d events were published; want 23, 13 of them again, and the last", got)
+		t.Fatalf("%d events were published; want 23, 13 duplicates and the last one", got)
 	}
 
 	consumer, err := stream.OrderedConsumer(wait.Bounded(t), jetstream.OrderedConsumerConfig{})
@@ -160,6 +160,6 @@ func TestHistory(t *testing.T) {
 		want = append(want, fmt.Sprint(e.Revision, e.Key, e.Op, string(e.Value)))
 	}
 	if !slices.Equal(stored, want) {
-		t.Errorf("the stream has %q; want each change once: %q", stored, want)
+		t.Errorf("the stream contains %q; want each change once: %q", stored, want)
 	}
 }

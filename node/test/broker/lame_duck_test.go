@@ -86,7 +86,7 @@ func TestRollingRestartOfExternalNATS(t *testing.T) {
 			for count := 0; ctx.Err() == nil; count++ {
 				revision, err := c.CompareAndSet(context.Background(), key, at, fmt.Append(nil, count))
 				if err != nil {
-					t.Errorf("write %d of %s, which was at %d: %v", count, key, at, err)
+					t.Errorf("write %d to %s at revision %d: %v", count, key, at, err)
 					return
 				}
 				at = revision
@@ -97,7 +97,7 @@ func TestRollingRestartOfExternalNATS(t *testing.T) {
 	for i := range brokers {
 		brokers[i].LameDuckShutdown()
 		again(i)
-		wait.Eventually(t, "all brokers have met", func() bool {
+		wait.Eventually(t, "all NATS servers are connected", func() bool {
 			for _, b := range brokers {
 				if b.NumRemotes() < len(brokers)-1 {
 					return false
@@ -116,7 +116,7 @@ func TestRollingRestartOfExternalNATS(t *testing.T) {
 		m.Equals("behind the last broker that went", want)
 	}
 	for _, m := range raw {
-		wait.Eventually(t, "a raw watch gave the last change of each key or reported its loss", func() bool {
+		wait.Eventually(t, "a raw watch delivers the last change of each key or reports its loss", func() bool {
 			for key, value := range want {
 				if !m.GaveOrLost(key, value) {
 					return false

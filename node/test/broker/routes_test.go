@@ -78,7 +78,7 @@ func TestWithoutRoutes(t *testing.T) {
 	for _, n := range nodes {
 		clustertest.WaitReady(t, n)
 	}
-	wait.Eventually(t, "both know the leader", func() bool { return nodes[0].Leader() != "" && nodes[0].Leader() == nodes[1].Leader() })
+	wait.Eventually(t, "both nodes agree on the leader", func() bool { return nodes[0].Leader() != "" && nodes[0].Leader() == nodes[1].Leader() })
 	for id, log := range logs {
 		wait.Eventually(t, id+" says that its broker is alone", func() bool { return len(log.Lines("server is not connected")) > 0 })
 	}
@@ -92,10 +92,10 @@ func TestWithoutRoutes(t *testing.T) {
 		return c
 	}
 	if _, err := client(leader).Put(wait.Bounded(t), "k", []byte("v")); err != nil {
-		t.Errorf("a put at the leader's broker: %v", err)
+		t.Errorf("put through the leader's NATS server: %v", err)
 	}
 	alone := client(others[0])
-	wait.Eventually(t, "a put at the other broker says what is missing", func() bool {
+	wait.Eventually(t, "a put through the other NATS server reports the missing route", func() bool {
 		// If the timeout expires before the server responds, the error does not mention routes.
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
@@ -104,7 +104,7 @@ func TestWithoutRoutes(t *testing.T) {
 	})
 	for id, log := range logs {
 		if n := len(log.Lines("server is not connected")); n != 1 {
-			t.Errorf("%s says it %d times", id, n)
+			t.Errorf("%s logged the missing route %d times, want once", id, n)
 		}
 	}
 }
@@ -125,7 +125,7 @@ func TestLeaderReconnectsQuickly(t *testing.T) {
 			t.Fatal(err)
 		}
 		began := time.Now()
-		wait.Eventually(t, "a request is answered on the next connection", func() bool {
+		wait.Eventually(t, "a request is served on the next connection", func() bool {
 			_, err := conn.Request("kv.get.k", nil, time.Second)
 			return err == nil && clustertest.Inside(n).Broker.Service.Stats().Reconnects > before
 		})

@@ -56,7 +56,7 @@ func TestClustersSharingNATS(t *testing.T) {
 			t.Errorf("%s: %v, %v; want revision %d", key, e, err, revision)
 		}
 		if e, err := c.not.Get(wait.Bounded(t), key); err == nil {
-			t.Errorf("%s is in the other cluster, too: %v", key, e)
+			t.Errorf("%s also exists in the other cluster: %v", key, e)
 		}
 		select {
 		case m := <-events:
@@ -68,17 +68,17 @@ func TestClustersSharingNATS(t *testing.T) {
 		}
 	}
 	if said := append(firstLog.Lines(mixed), ownLog.Lines(mixed)...); len(said) > 0 {
-		t.Errorf("with subjects of its own: %q", said)
+		t.Errorf("clusters with separate subjects logged %q, want no warning", said)
 	}
 
 	_, same := founded(nats.Subjects{})
 	for _, log := range []*clustertest.Log{firstLog, same} {
-		wait.Eventually(t, "the log says it", func() bool { return len(log.Lines(mixed)) > 0 })
+		wait.Eventually(t, "the node warns about the shared subjects", func() bool { return len(log.Lines(mixed)) > 0 })
 		if said := log.Lines(mixed)[0]; !strings.Contains(said, "--watch-root and --kv-root") || !strings.Contains(said, "cluster=") {
-			t.Errorf("it says %q", said)
+			t.Errorf("logged %q, want the other cluster's ID and the flags to set", said)
 		}
 	}
 	if said := ownLog.Lines(mixed); len(said) > 0 {
-		t.Errorf("beside clusters with other subjects: %q", said)
+		t.Errorf("the cluster with its own subjects logged %q, want no warning", said)
 	}
 }

@@ -42,7 +42,7 @@ func TestLeafNode(t *testing.T) {
 func wantFarClient(t *testing.T, n *node.Node, conn *natsgo.Conn) {
 	t.Helper()
 	events := clustertest.Subscribe(t, conn, ">")
-	wait.Eventually(t, "the interest has come through", func() bool {
+	wait.Eventually(t, "the subscription propagates", func() bool {
 		revision := clustertest.Put(t, n, "known", "x")
 		for range 10 {
 			if conn.FlushWithContext(wait.Bounded(t)) == nil && events.Has(revision) {
@@ -58,7 +58,7 @@ func wantFarClient(t *testing.T, n *node.Node, conn *natsgo.Conn) {
 	events.Seen(revision)
 	for _, subject := range []string{"kv.get.far", "kv.stale.get.far"} {
 		if reply := clustertest.Request(t, conn, subject, nil); string(reply.Data) != "away" {
-			t.Errorf("%s: %v %q", subject, reply.Header, reply.Data)
+			t.Errorf("%s = %v %q, want away", subject, reply.Header, reply.Data)
 		}
 	}
 }
@@ -79,7 +79,7 @@ func TestSuperCluster(t *testing.T) {
 	config.NATS, config.NATSURL = "", "nats://"+clients[0]
 	n := clustertest.StartReady(t, config)
 	if strings.Contains(n.NATSURL(), clients[1]) {
-		t.Fatal("the node is at both")
+		t.Fatal("the node is connected to both NATS servers")
 	}
 	wantFarClient(t, n, clustertest.Connect(t, "nats://"+clients[1]))
 }
@@ -109,7 +109,7 @@ func TestAccounts(t *testing.T) {
 		listed := 0
 		for _, err := range l.All() {
 			if err != nil {
-				t.Fatalf("after %d entries: %v", listed, err)
+				t.Fatalf("the list failed after %d entries: %v", listed, err)
 			}
 			listed++
 		}
@@ -127,7 +127,7 @@ func TestAccounts(t *testing.T) {
 	}
 	clustertest.Request(t, reader, "kv.list", []byte("known")) // this is answered after the earlier requests
 	if e, err := n.Get(wait.Bounded(t), "far"); err != nil || string(e.Value) != "away" {
-		t.Errorf("a user that may only list has changed a key: %q, %v", e.Value, err)
+		t.Errorf("a user that may only list changed a key: %q, %v", e.Value, err)
 	}
 	c := clustertest.NewClient(t, at)
 	w, err := c.Watch(wait.Bounded(t), "long.*", nats.WatchOptions{})
@@ -139,7 +139,7 @@ func TestAccounts(t *testing.T) {
 			return
 		}
 	}
-	t.Errorf("the watch has ended: %v", w.Err())
+	t.Errorf("the watch ended: %v", w.Err())
 }
 
 // TestRemoteRegionServesReads: in a region with its own leaf node and non-voter, clients read, list, watch and
@@ -174,7 +174,7 @@ func TestRemoteRegionServesReads(t *testing.T) {
 	}
 	far := clustertest.Join(t, c)
 	clustertest.WaitReady(t, far)
-	wait.Within(t, "the start of answers in the region", func() struct{} { return <-clustertest.Inside(far).ServesStale })
+	wait.Within(t, "the region starts to serve requests", func() struct{} { return <-clustertest.Inside(far).ServesStale })
 
 	// elsewhere returns how many requests the nodes outside the region have received, by operation.
 	elsewhere := func() map[string]int {
@@ -189,7 +189,7 @@ func TestRemoteRegionServesReads(t *testing.T) {
 		}
 		return all
 	}
-	wait.Eventually(t, "the region answers all requests of its clients", func() bool {
+	wait.Eventually(t, "the region serves all requests of its clients", func() bool {
 		before := elsewhere()
 		took := useRegion(t, leader, "nats://app:change-this-5@"+edge)
 		after := elsewhere()
@@ -197,16 +197,16 @@ func TestRemoteRegionServesReads(t *testing.T) {
 			return true
 		}
 		if took < 300*time.Millisecond {
-			t.Fatalf("others have received %v, and before %v, though the get took only %v", after, before, took)
+			t.Fatalf("requests to other regions rose to %v from %v, although the get took only %v", after, before, took)
 		}
 		return false
 	})
 	for operation, n := range requestsByNode(t, admin, "watchcast-replica", 4)[far.ID()] {
 		if n == 0 {
-			t.Errorf("the region's node has received no requests: %s", operation)
+			t.Errorf("the region's node received no %s requests", operation)
 		}
 	}
-	wait.Eventually(t, "the leader is told what the region has received", func() bool {
+	wait.Eventually(t, "the region's acknowledgement reaches the leader", func() bool {
 		m, err := acks.NextMsgWithContext(wait.Bounded(t))
 		if err != nil {
 			t.Fatal(err)
@@ -226,7 +226,7 @@ func useRegion(t *testing.T, leader *node.Node, url string) (took time.Duration)
 	e, err := reader.Get(wait.Bounded(t), "app.color", nats.AnyNode())
 	took = time.Since(began)
 	if err != nil || string(e.Value) != "blue" {
-		t.Errorf("get: %q, %v", e.Value, err)
+		t.Errorf("get = %q, %v; want blue", e.Value, err)
 	}
 	l, err := reader.List(wait.Bounded(t), "app.>", nats.AnyNode())
 	if err != nil {
@@ -240,17 +240,17 @@ func useRegion(t *testing.T, leader *node.Node, url string) (took time.Duration)
 		listed = append(listed, string(e.Value))
 	}
 	if !slices.Equal(listed, []string{"blue"}) {
-		t.Errorf("the list has %q", listed)
+		t.Errorf("listed %q, want blue", listed)
 	}
 	watches := []*clustertest.Mirror{clustertest.MirrorOf(t, reader, "app.color", nats.WatchOptions{}), clustertest.MirrorOf(t, reader, "app.>", nats.WatchOptions{})}
 	for _, m := range watches {
-		wait.Eventually(t, "the watch has begun", func() bool { return m.Told(nats.Synced) == 1 })
+		wait.Eventually(t, "the watch is synced", func() bool { return m.Told(nats.Synced) == 1 })
 		m.Equals("at its start", map[string]string{"app.color": "blue"})
 	}
 	clustertest.Put(t, leader, "app.color", "green")
 	for _, m := range watches {
 		m.Equals("after a change", map[string]string{"app.color": "green"})
-		wait.Eventually(t, "the watch verifies what it has", func() bool { return m.Watch.Stats().CatchUps > 1 })
+		wait.Eventually(t, "the watch runs a verification", func() bool { return m.Watch.Stats().CatchUps > 1 })
 	}
 	return took
 }

@@ -44,12 +44,12 @@ func TestWebsocket(t *testing.T) {
 			}
 			clustertest.Put(t, n, "k", "v")
 			if m, err := events.NextMsg(wait.Timeout); err != nil || string(m.Data) != "v" {
-				t.Errorf("received %v, %v", m, err)
+				t.Errorf("received %v, %v; want the value v", m, err)
 			}
 			if err := conn.Publish("watch.k", []byte("forged")); err != nil {
 				t.Fatal(err)
 			}
-			wait.Eventually(t, "the forged event is refused", func() bool { return conn.LastError() != nil })
+			wait.Eventually(t, "the forged event is rejected", func() bool { return conn.LastError() != nil })
 
 			if c.user != "" {
 				if conn, err := natsgo.Connect("ws://" + address); err == nil {
@@ -70,7 +70,7 @@ func TestWebsocket(t *testing.T) {
 				}
 				resp.Body.Close()
 				if resp.StatusCode != status {
-					t.Errorf("a page of %s gets %s", origin, resp.Status)
+					t.Errorf("a request from the origin %s got the wrong status %s", origin, resp.Status)
 				}
 			}
 		})

@@ -161,7 +161,7 @@ func TestNodeWithoutNATSDoesNotLead(t *testing.T) {
 	unfit := c.follower // the lower ID, which a leader would otherwise pick
 	defer loseNATS(c, unfit)()
 	awaitReport := func() {
-		wait.Eventually(t, "the leader knows of the fault", func() bool {
+		wait.Eventually(t, "the leader learns of the fault", func() bool {
 			c.findRoles()
 			return clustertest.Inside(c.leader).Consensus.Unfit(unfit.ID()) != ""
 		})
@@ -186,7 +186,7 @@ func TestNodeWithoutNATSDoesNotLead(t *testing.T) {
 	clustertest.Stop(t, c.leader)
 	c.write()
 	if lines := c.logs[unfit.ID()].Lines("transferring leadership"); len(lines) > transfers {
-		t.Errorf("the leader that stopped made %s its successor: %s", unfit.ID(), lines[transfers])
+		t.Errorf("the stopped leader chose the unfit node %s as its successor: %s", unfit.ID(), lines[transfers])
 	}
 }
 
@@ -307,7 +307,7 @@ func TestDistantNodesNameTheSetting(t *testing.T) {
 	const timeout = 500 * time.Millisecond
 	c := startCluster(t, func(c *node.Config) { c.ElectionTimeout = timeout })
 	c.Apart(c.follower).Each(func(k *faultnet.Link) { k.Delay(timeout*3/10, timeout*3/10) })
-	wait.Eventually(t, "the log names the flag and the round trip", func() bool {
+	wait.Eventually(t, "the log mentions the flag and the round trip", func() bool {
 		lines := c.logs[c.follower.ID()].Lines("--election-timeout on every node")
 		return len(lines) > 0 && strings.Contains(lines[0], "round_trip=")
 	})

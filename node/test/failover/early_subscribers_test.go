@@ -93,7 +93,7 @@ func TestEarlySubscriberReconnectsOnceRouted(t *testing.T) {
 	again := clustertest.Start(t, clustertest.ConfigOf(n))
 	clients := connectEarly(t, again, leader)
 	last := clustertest.Put(t, leader, "passed", "x")
-	wait.Eventually(t, "it is published", func() bool { s := leader.Status(); return s.Publish != nil && s.Publish.Confirmed >= last })
+	wait.Eventually(t, "the changes are published", func() bool { s := leader.Status(); return s.Publish != nil && s.Publish.Confirmed >= last })
 	hold(false)
 	clients.wantReconnect(leader)
 }
@@ -107,17 +107,17 @@ func TestEarlySubscriberReconnectsAfterFailover(t *testing.T) {
 	k := r.links[n.ID()+"-"+leader.ID()]
 	k.Hold(true, true)
 	again := clustertest.Start(t, clustertest.ConfigOf(n))
-	wait.Eventually(t, "there is a route to the next leader", func() bool {
+	wait.Eventually(t, "the route to the next leader is established", func() bool {
 		return clustertest.Inside(again).Publishing.SeesRoute(next.ID())
 	})
 	clients := connectEarly(t, again, next)
 	last := clustertest.Put(t, leader, "passed", "x")
-	wait.Eventually(t, "the next leader knows that this is safe", func() bool {
+	wait.Eventually(t, "the next leader records the revision as safe", func() bool {
 		known, _ := clustertest.Inside(next).Publishing.Record.Get()
 		return known.Revision >= last
 	})
 	if clustertest.Inside(again).Publishing.HearsLeader() {
-		t.Fatal("the node has received a beacon of the leader already")
+		t.Fatal("the node has already received a beacon from the leader")
 	}
 	clustertest.Kill(t, leader, next)
 	clustertest.WaitReady(t, next)

@@ -24,7 +24,7 @@ func TestDeadLeaderIsReplacedImmediately(t *testing.T) {
 	clustertest.Put(t, leader, "k", "v")
 	clustertest.Inside(leader).Consensus.Port.Close() // before its connections, as when a process exits
 	clustertest.Kill(t, leader, nil)
-	wait.Eventually(t, "another node leads", func() bool {
+	wait.Eventually(t, "another node becomes the leader", func() bool {
 		return others[0].Leader() != leader.ID() && others[0].Leader() != "" ||
 			others[1].Leader() != leader.ID() && others[1].Leader() != ""
 	})
@@ -40,7 +40,7 @@ func TestLongerLogReplacesDeadLeader(t *testing.T) {
 	behind, n := others[0], others[1]
 	clustertest.Put(t, leader, "k", "v")
 	end := clustertest.Inside(leader).Consensus.Raft.LastIndex()
-	wait.Eventually(t, "both have all entries", func() bool {
+	wait.Eventually(t, "both nodes receive all entries", func() bool {
 		return clustertest.Inside(behind).Consensus.Raft.LastIndex() == end && clustertest.Inside(n).Consensus.Raft.LastIndex() == end
 	})
 	last, term := clustertest.LastEntry(t, n), clustertest.Inside(n).Consensus.Raft.CurrentTerm()
@@ -48,13 +48,13 @@ func TestLongerLogReplacesDeadLeader(t *testing.T) {
 	stranger := clustertest.Impersonate(t, behind)
 	stranger.ID = "n9"
 	if stranger.Votes(n, term+1, older) || n.Leader() != leader.ID() {
-		t.Fatalf("after the request of a stranger %q leads", n.Leader())
+		t.Fatalf("a non-member's vote request was granted, or changed the leader to %q", n.Leader())
 	}
 	clustertest.Kill(t, leader, nil) // its port stays open, so nobody notices
 	if clustertest.Impersonate(t, behind).Votes(n, term+1, older) {
-		t.Fatal("it votes for a node that lacks entries")
+		t.Fatal("the node voted for a candidate that lacks entries")
 	}
-	wait.Eventually(t, "the node leads", func() bool { return n.Leader() == n.ID() })
+	wait.Eventually(t, "the node becomes the leader", func() bool { return n.Leader() == n.ID() })
 	clustertest.Put(t, n, "k", "w")
 }
 
@@ -81,7 +81,7 @@ func TestDeadLeaderAfterClosedConnections(t *testing.T) {
 	clustertest.Inside(others[0]).Consensus.Layer.Disconnect(others[1].ID()) // closes the connections in both directions
 	clustertest.Inside(leader).Consensus.Port.Close()                        // before its connections, as when a process exits
 	clustertest.Kill(t, leader, nil)
-	wait.Eventually(t, "another node leads", func() bool {
+	wait.Eventually(t, "another node becomes the leader", func() bool {
 		return others[0].Leader() == others[0].ID() || others[1].Leader() == others[1].ID()
 	})
 	clustertest.Put(t, clustertest.AwaitLeader(t, others), "k", "w")
@@ -116,7 +116,7 @@ func TestTwoVotersLogAWarning(t *testing.T) {
 	third := clustertest.Join(t, c)
 	clustertest.AwaitMember(t, leader, "n3", true)
 	if n := said(); n != 2 {
-		t.Errorf("there is another log line when a third node joins")
+		t.Errorf("the warning was logged again when a third node joined")
 	}
 	if err := leader.Remove(wait.Bounded(t), third.ID()); err != nil {
 		t.Fatal(err)
@@ -184,12 +184,12 @@ func TestForwardedRequestsSurviveHungLeader(t *testing.T) {
 			answers <- 0
 		}()
 	}
-	wait.Eventually(t, "the leader's answers are held", func() bool { return to[hanging.ID()].Held(faultnet.ToClient) >= len(methods) })
+	wait.Eventually(t, "the leader's responses are held", func() bool { return to[hanging.ID()].Held(faultnet.ToClient) >= len(methods) })
 	transferred := make(chan error, 1)
 	go func() { transferred <- hanging.Transfer(wait.Bounded(t), others[1].ID()) }()
 	for range methods {
 		if status := <-answers; status != http.StatusOK {
-			t.Errorf("a request that the old leader has not answered has status %d; want %d", status, http.StatusOK)
+			t.Errorf("a request that the old leader never responded to has status %d; want %d", status, http.StatusOK)
 		}
 	}
 	to[hanging.ID()].Heal()

@@ -111,13 +111,13 @@ func TestConcurrentTransfersAreSerialized(t *testing.T) {
 		if err := <-results; err == nil {
 			done++
 		} else if !errors.Is(err, node.ErrNotLeader) {
-			t.Errorf("hand over: %v", err)
+			t.Errorf("transfer: %v", err)
 		}
 	}
 	if done != 1 {
-		t.Errorf("%d transfers were made", done)
+		t.Errorf("%d transfers succeeded, want 1", done)
 	}
-	wait.Eventually(t, "another one leads in the next term", func() bool {
+	wait.Eventually(t, "another node is the leader in the next term", func() bool {
 		return slices.ContainsFunc(nodes, func(n *node.Node) bool { return n != leader && clustertest.Inside(n).Consensus.LeadsIn(term+1) })
 	})
 }
@@ -134,7 +134,7 @@ func TestTransfer(t *testing.T) {
 			t.Fatal(err)
 		}
 		if now := old.Leader(); now != next.ID() {
-			t.Fatalf("%s leads, not %s", now, next.ID())
+			t.Fatalf("the leader is %s, want %s", now, next.ID())
 		}
 		if _, err := c.Put(wait.Bounded(t), "k", []byte(next.ID())); err != nil {
 			t.Error(err)
@@ -145,7 +145,7 @@ func TestTransfer(t *testing.T) {
 		t.Fatal(err)
 	}
 	if now := leader.Leader(); now == leader.ID() {
-		t.Errorf("%s still leads", now)
+		t.Errorf("%s is still the leader", now)
 	}
 }
 
@@ -158,7 +158,7 @@ func TestTransferDuringLastWrites(t *testing.T) {
 	behind, next := others[0], others[1]                     // if both had everything, the first would be chosen
 	leave, ok := clustertest.Inside(leader).Consensus.Stay() // simulates an in-flight write
 	if !ok {
-		t.Fatal("the leader hands over already")
+		t.Fatal("the leader is already transferring leadership")
 	}
 	done := make(chan error, 1)
 	go func() { done <- clustertest.Inside(leader).Consensus.TransferLeadership(wait.Bounded(t), "") }()
@@ -170,7 +170,7 @@ func TestTransferDuringLastWrites(t *testing.T) {
 		return !ok
 	})
 	if _, err := leader.Restore(wait.Bounded(t), bytes.NewReader(backup)); !errors.Is(err, node.ErrNotLeader) {
-		t.Errorf("a backup is restored meanwhile: %v; want %v", err, node.ErrNotLeader)
+		t.Errorf("restore during the transfer: %v; want %v", err, node.ErrNotLeader)
 	}
 	disk := clustertest.Inside(behind).Consensus.Store.Writing() // each write to the disk takes this lock
 	disk.Lock()
@@ -195,15 +195,15 @@ func TestTransferWithoutRoute(t *testing.T) {
 	leader, others := clustertest.Split(t, w.Nodes)
 	cut := w.RoutePath(leader, others[0])
 	cut.Each((*faultnet.Link).Refuse)
-	wait.Eventually(t, "the broker has lost the route", func() bool { return clustertest.Inside(leader).Broker.Routes()[others[0].ID()] == 0 })
+	wait.Eventually(t, "the NATS server loses the route", func() bool { return clustertest.Inside(leader).Broker.Routes()[others[0].ID()] == 0 })
 	if err := leader.Transfer(wait.Bounded(t), others[0].ID()); !errors.Is(err, node.ErrNoTransfer) || leader.Leader() != leader.ID() {
-		t.Errorf("%v, and %s leads; want %v", err, leader.Leader(), node.ErrNoTransfer)
+		t.Errorf("transfer = %v and the leader is %s; want %v", err, leader.Leader(), node.ErrNoTransfer)
 	}
 	if err := leader.Transfer(wait.Bounded(t), ""); err != nil || leader.Leader() != others[1].ID() {
-		t.Errorf("%v, and %s leads; want %s", err, leader.Leader(), others[1].ID())
+		t.Errorf("transfer = %v and the leader is %s; want %s", err, leader.Leader(), others[1].ID())
 	}
 	cut.Heal()
-	wait.Eventually(t, "the route is back", func() bool { return clustertest.Inside(leader).Broker.Routes()[others[0].ID()] != 0 })
+	wait.Eventually(t, "the route is restored", func() bool { return clustertest.Inside(leader).Broker.Routes()[others[0].ID()] != 0 })
 	if err := others[1].Transfer(wait.Bounded(t), others[0].ID()); err != nil {
 		t.Error(err)
 	}
@@ -216,7 +216,7 @@ func TestTransferToUnresponsiveNode(t *testing.T) {
 	leader, others := clustertest.Split(t, nodes)
 	silent := others[0].ID()
 	links[silent].Hold(true, true)
-	wait.Eventually(t, "the leader misses it", func() bool {
+	wait.Eventually(t, "the leader notices that the node is down", func() bool {
 		p := clustertest.Inside(leader).Consensus
 		return !p.IsResponsive(raft.ServerID(silent), p.Raft.CurrentTerm())
 	})
@@ -225,7 +225,7 @@ func TestTransferToUnresponsiveNode(t *testing.T) {
 	err := leader.Transfer(soon, silent)
 	links[silent].Heal()
 	if !errors.Is(err, node.ErrUnreachable) || !strings.Contains(err.Error(), silent+" does not respond at ") {
-		t.Errorf("transfer: %v; want %v, and the node", err, node.ErrUnreachable)
+		t.Errorf("transfer: %v; want %v with the node's ID", err, node.ErrUnreachable)
 	}
 }
 
@@ -240,7 +240,7 @@ func TestTransferThroughFollower(t *testing.T) {
 	leader, others := clustertest.Split(t, nodes)
 	to, asked := others[0].ID(), others[1]
 	w.RoutePath(leader, others[0]).Each((*faultnet.Link).Refuse)
-	wait.Eventually(t, "the broker has lost the route", func() bool { return clustertest.Inside(leader).Broker.Routes()[to] == 0 })
+	wait.Eventually(t, "the NATS server loses the route", func() bool { return clustertest.Inside(leader).Broker.Routes()[to] == 0 })
 	resp, body := clustertest.Fetch(t, http.MethodPost, asked.HTTPURL()+"/v1/members/"+to+"/lead")
 	if want := "the NATS server of " + to + " has no route"; resp.StatusCode != 503 || !strings.Contains(body, want) {
 		t.Errorf("%s %s; want 503 and %q", resp.Status, body, want)
@@ -257,17 +257,17 @@ func TestLeaderFailsDuringTransfer(t *testing.T) {
 	clustertest.Put(t, leader, "k", "v")
 	own, from := clustertest.RaftID(leader), clustertest.Impersonate(t, leader)
 	clustertest.Stop(t, leader)
-	wait.Eventually(t, "the node that got leadership from the stopped leader has lost it", func() bool {
+	wait.Eventually(t, "the successor of the stopped leader loses leadership", func() bool {
 		return !clustertest.Inside(n).Leads() && clustertest.Inside(n).Consensus.Raft.State() != raft.Leader
 	})
-	wait.Eventually(t, "Raft names a leader that is stopped", func() bool {
+	wait.Eventually(t, "Raft reports a stopped node as the leader", func() bool {
 		from.HandOver(n)
 		from.Heartbeat(n) // has no effect if the node is in the next term already
 		_, named := clustertest.Inside(n).Consensus.Raft.LeaderWithID()
 		return named == own && clustertest.Inside(n).Consensus.Raft.State() == raft.Candidate
 	})
 	if l := n.Leader(); l != "" {
-		t.Errorf("the leader is %q", l)
+		t.Errorf("the leader is %q, want none", l)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
@@ -285,6 +285,6 @@ func TestLeaderShutdownStartsNextTerm(t *testing.T) {
 	before := leader.Status().Term
 	clustertest.Stop(t, leader)
 	if after := max(others[0].Status().Term, others[1].Status().Term); after != before+1 {
-		t.Errorf("after the leader of term %d has closed, the others are in term %d; want one more", before, after)
+		t.Errorf("after the leader of term %d stopped, the others are in term %d; want the next term", before, after)
 	}
 }

@@ -31,7 +31,7 @@ func wantAllChanges(t *testing.T, who string, w *fanout.Watcher, acked map[uint6
 	for before := uint64(0); before != last; {
 		e := clustertest.Next(t, w)
 		if e.Revision <= before || e.Control() {
-			t.Fatalf("the watcher on %s received %v of revision %d after %d", who, e.Op, e.Revision, before)
+			t.Fatalf("the watcher on %s received %v at revision %d after %d, want changes in order", who, e.Op, e.Revision, before)
 		}
 		before, seen[e.Revision] = e.Revision, e.Key+"="+string(e.Value)
 	}
@@ -110,7 +110,7 @@ func TestLeaderShutdownLosesNoWrites(t *testing.T) {
 		select {
 		case <-warm:
 		case <-deadline.Done():
-			t.Fatal("no write succeeds")
+			t.Fatal("no write succeeded")
 		}
 	}
 	clustertest.Stop(t, leader)
@@ -237,7 +237,7 @@ func TestRollingRestart(t *testing.T) {
 		c.replace(n, again)
 		wait.Eventually(t, n.ID()+" is ready again", func() bool { return clustertest.Inside(again).Unready() == "" })
 		if now := clustertest.AwaitLeader(t, c.members()).Status().Term; now > term+1 {
-			t.Errorf("the restart of %s took the cluster from term %d to %d", n.ID(), term, now)
+			t.Errorf("the restart of %s raised the term from %d to %d, want at most one election", n.ID(), term, now)
 		}
 	}
 	before := c.count()
@@ -254,7 +254,7 @@ func TestRollingRestart(t *testing.T) {
 		}
 	}
 	if said := log.Lines("level=ERROR"); len(said) > 0 {
-		t.Errorf("the nodes log errors:\n%s", strings.Join(said, ""))
+		t.Errorf("the nodes logged errors:\n%s", strings.Join(said, ""))
 	}
 }
 
@@ -278,7 +278,7 @@ func TestWriteIsInvisibleUntilLeaderStoresIt(t *testing.T) {
 			_, err := leader.Put(context.Background(), "k", []byte("w"))
 			answers <- err
 		}()
-		wait.Eventually(t, "the followers have the entry", func() bool {
+		wait.Eventually(t, "the followers store the entry", func() bool {
 			return clustertest.Inside(others[0]).Consensus.Raft.LastIndex() > last &&
 				clustertest.Inside(others[1]).Consensus.Raft.LastIndex() > last
 		})
@@ -289,16 +289,16 @@ func TestWriteIsInvisibleUntilLeaderStoresIt(t *testing.T) {
 	}
 	for _, n := range nodes {
 		if revision := n.Revision(); revision != before {
-			t.Errorf("%s has applied %d; the leader has stored %d", n.ID(), revision, before)
+			t.Errorf("%s applied revision %d, although the leader has stored only %d", n.ID(), revision, before)
 		}
 	}
 	for _, n := range others {
 		if committed := clustertest.Inside(n).Consensus.Raft.CommitIndex(); committed >= first {
-			t.Errorf("%s has commit index %d; the leader has not stored %d yet", n.ID(), committed, first)
+			t.Errorf("%s has commit index %d, although the leader has not stored %d yet", n.ID(), committed, first)
 		}
 	}
 	if len(answers) > 0 {
-		t.Errorf("a put was answered: %v", <-answers)
+		t.Errorf("a put returned before the leader had stored it: %v", <-answers)
 	}
 	moves()
 	for range cap(answers) {
@@ -322,7 +322,7 @@ func TestLeaderWithFailedDisk(t *testing.T) {
 				revision, err := leader.Put(context.Background(), "k", nil)
 				if err != nil {
 					if !errors.Is(err, node.ErrUnknownOutcome) && !errors.Is(err, node.ErrStorage) && !errors.Is(err, node.ErrNotLeader) {
-						t.Errorf("a put on a disk that has failed: %v", err)
+						t.Errorf("put on a failed disk = %v, want ErrUnknownOutcome, ErrStorage or ErrNotLeader", err)
 					}
 					return
 				}
@@ -333,8 +333,8 @@ func TestLeaderWithFailedDisk(t *testing.T) {
 	begun := leader.Revision()
 	wait.Eventually(t, "the writers make progress", func() bool { return leader.Revision() > begun+100 })
 	clustertest.Inside(leader).Consensus.Store.FailWrite(syscall.ENOSPC)
-	wait.Within(t, "every put is answered", func() struct{} { writers.Wait(); return struct{}{} })
-	wait.Eventually(t, "another node leads", func() bool {
+	wait.Within(t, "every put", func() struct{} { writers.Wait(); return struct{}{} })
+	wait.Eventually(t, "another node becomes the leader", func() bool {
 		return clustertest.Inside(others[0]).Consensus.Raft.State() == raft.Leader ||
 			clustertest.Inside(others[1]).Consensus.Raft.State() == raft.Leader
 	})

@@ -42,11 +42,11 @@ func TestNonvotersProveNothing(t *testing.T) {
 
 	partitionLeader(leader, links)
 	if err := clustertest.Inside(leader).Consensus.Raft.VerifyLeader().Error(); err != nil {
-		t.Fatalf("Raft does not count non-voters any more (%v); acks may be simpler", err)
+		t.Fatalf("VerifyLeader = %v: Raft no longer counts non-voters, so our own heartbeat tracking could be simplified", err)
 	}
 	e, err := leader.Get(wait.Bounded(t), "k")
 	if !errors.Is(err, node.ErrNotLeader) {
-		t.Fatalf("a read without a majority: %q, %v; want %v", e.Value, err, node.ErrNotLeader)
+		t.Fatalf("a read without quorum: %q, %v; want %v", e.Value, err, node.ErrNotLeader)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestLateResponsesProveNothing(t *testing.T) {
 	nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) { c.ElectionTimeout = 1500 * time.Millisecond })
 	for ctx := wait.Bounded(t); ; {
 		if ctx.Err() != nil {
-			t.Fatal("on this machine no answer is late enough")
+			t.Fatal("the lease expired before the delayed responses arrived in every attempt; the host is too slow")
 		}
 		leader := clustertest.AwaitLeader(t, nodes)
 		verified, value, err := readWithLateResponses(t, leader, links)
@@ -71,7 +71,7 @@ func TestLateResponsesProveNothing(t *testing.T) {
 		if verified == nil {
 			return
 		}
-		t.Logf("once more, because the lease ended before the answers came: %v", verified)
+		t.Logf("retrying, because the lease expired before the responses arrived: %v", verified)
 	}
 }
 
@@ -94,7 +94,7 @@ func readWithLateResponses(t *testing.T, leader *node.Node, links map[string]*fa
 	}
 	for _, k := range others {
 		// One connection is for heartbeats, the other for log entries.
-		wait.Eventually(t, "a heartbeat's answer is under way", func() bool { return k.Held(faultnet.ToClient) >= 2 || !leads() })
+		wait.Eventually(t, "a heartbeat response is in flight", func() bool { return k.Held(faultnet.ToClient) >= 2 || !leads() })
 		k.Hold(true, true) // later requests never arrive
 	}
 	begun := func() uint64 {
@@ -110,12 +110,12 @@ func readWithLateResponses(t *testing.T, leader *node.Node, links map[string]*fa
 		value = string(e.Value)
 		read <- err
 	}()
-	wait.Eventually(t, "the read is being proven", func() bool { return begun() > before || !leads() })
+	wait.Eventually(t, "the read starts its leadership check", func() bool { return begun() > before || !leads() })
 	proof := clustertest.Inside(leader).Consensus.Raft.VerifyLeader()
 	for _, k := range others {
 		k.Hold(true, false)
 	}
-	verified = wait.Within(t, "Raft's own proof", proof.Error)
+	verified = wait.Within(t, "Raft's VerifyLeader", proof.Error)
 	return verified, value, wait.Within(t, "the read", func() error { return <-read })
 }
 
@@ -138,11 +138,11 @@ func TestReadsSurviveBriefStalls(t *testing.T) {
 			read <- err
 		}()
 		for _, n := range others {
-			wait.Eventually(t, "an answer is under way", func() bool { return links[n.ID()].Held(faultnet.ToClient) > 0 })
+			wait.Eventually(t, "a response is in flight", func() bool { return links[n.ID()].Held(faultnet.ToClient) > 0 })
 		}
 		select {
 		case err := <-read:
-			t.Fatalf("answered without a majority: %v", err)
+			t.Fatalf("the read returned without quorum: %v", err)
 		default:
 		}
 		for _, n := range others {
@@ -167,10 +167,10 @@ func TestRejectedHeartbeatIsNotAnAcknowledgement(t *testing.T) {
 		t.Fatal(err)
 	}
 	if answer.Term == 0 {
-		t.Fatalf("the heartbeat of term 0 was agreed to: %+v", answer)
+		t.Fatalf("a heartbeat of term 0 was accepted: %+v", answer)
 	}
 	if k, ok := old.Heartbeats.Of(clustertest.RaftID(n), 0); ok {
-		t.Errorf("counted as an acknowledgement: %+v", k)
+		t.Errorf("the rejected heartbeat counts as an acknowledgement: %+v", k)
 	}
 }
 
@@ -207,7 +207,7 @@ func TestReadDuringVoterRemoval(t *testing.T) {
 			if other == leader {
 				other = nodes[1]
 			}
-			wait.Eventually(t, "nothing is under way", func() bool { return clustertest.Inside(leader).Consensus.Inflight.Count() == 0 })
+			wait.Eventually(t, "nothing is in flight", func() bool { return clustertest.Inside(leader).Consensus.Inflight.Count() == 0 })
 			routedCluster[other.ID()].Hold(true, true)
 			// Raft may accept the response to an earlier heartbeat for this read.
 			acks := clustertest.Inside(leader).Consensus.Heartbeats
@@ -217,13 +217,13 @@ func TestReadDuringVoterRemoval(t *testing.T) {
 				return acks.Begun
 			}
 			before := begun()
-			wait.Eventually(t, "another heartbeat is begun", func() bool { return begun() > before })
+			wait.Eventually(t, "another heartbeat is sent", func() bool { return begun() > before })
 			read := make(chan error)
 			go func() {
 				_, err := leader.Get(wait.Bounded(t), "k")
 				read <- err
 			}()
-			wait.Eventually(t, "the read is under way", func() bool { return clustertest.Inside(leader).Consensus.Inflight.Count() > 0 })
+			wait.Eventually(t, "the read is in flight", func() bool { return clustertest.Inside(leader).Consensus.Inflight.Count() > 0 })
 			if err := change(leader, other.ID()); !errors.Is(err, node.ErrNotLeader) {
 				t.Errorf("the change: %v; want %v", err, node.ErrNotLeader)
 			}

@@ -74,13 +74,13 @@ func isolate(t *testing.T, who string) (took time.Duration) {
 	for ended := false; !ended; {
 		_, err, ok := overHTTP.Next()
 		if err != nil {
-			t.Fatalf("the watch over HTTP does not end: %v", err)
+			t.Fatalf("the HTTP watch did not end: %v", err)
 		}
 		ended = !ok
 	}
 	clustertest.WatchHTTP(t, isolated.HTTPURL()+"/v1/watch?match=a", "") // a client with no other node may reconnect
 	if program.Stats().Reconnects > 0 || !program.IsConnected() {
-		t.Error("the program that embeds the node was disconnected, although it has no other broker")
+		t.Error("the embedding application was disconnected, although it has no other NATS server")
 	}
 	cut.Heal()
 	return took
@@ -98,7 +98,7 @@ func TestWatchOverHTTPWithoutLeader(t *testing.T) {
 		deaf = w.Nodes[1]
 	}
 	revision := clustertest.Put(t, leader, "other", "1")
-	wait.Eventually(t, "the node has data", func() bool { return deaf.Revision() >= revision })
+	wait.Eventually(t, "the node catches up", func() bool { return deaf.Revision() >= revision })
 	subscriber := clustertest.Connect(t, deaf.NATSURL())
 	url := deaf.HTTPURL() + "/v1/watch?match=a&initial"
 	before := clustertest.WatchHTTP(t, url, "")
@@ -111,7 +111,7 @@ func TestWatchOverHTTPWithoutLeader(t *testing.T) {
 	for ended := false; !ended; {
 		_, err, ok := before.Next()
 		if err != nil {
-			t.Fatalf("the watch does not end: %v", err)
+			t.Fatalf("the watch did not end: %v", err)
 		}
 		ended = !ok
 	}
@@ -120,7 +120,7 @@ func TestWatchOverHTTPWithoutLeader(t *testing.T) {
 	cut.Heal()
 	after.Wants("put a 1", "fresh")
 	if subscriber.Stats().Reconnects > 0 {
-		t.Error("the subscriber was disconnected, although the broker has routes")
+		t.Error("the subscriber was disconnected, although its NATS server has routes")
 	}
 }
 
@@ -140,7 +140,7 @@ func TestNodeWithoutRoutesIsNotReady(t *testing.T) {
 	for _, n := range nodes {
 		clustertest.WaitReady(t, n)
 	}
-	wait.Eventually(t, "the node says that its broker has no route", func() bool { return strings.Contains(clustertest.Inside(nodes[2]).Unready(), "no route") })
+	wait.Eventually(t, "the node reports that its NATS server has no route", func() bool { return strings.Contains(clustertest.Inside(nodes[2]).Unready(), "no route") })
 	if leader := nodes[0].Leader(); leader == "n3" {
 		if err := nodes[2].Transfer(wait.Bounded(t), "n1"); err != nil {
 			t.Fatal(err)

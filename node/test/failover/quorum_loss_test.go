@@ -46,10 +46,10 @@ func TestQuorumLossAndRecovery(t *testing.T) {
 				clustertest.Stop(t, n)
 			}
 
-			wait.Eventually(t, "writes fail for want of a leader", func() bool {
+			wait.Eventually(t, "writes fail because there is no leader", func() bool {
 				err := putWithDeadline(t, left)
 				if err == nil {
-					t.Fatal("a write without a majority is acknowledged")
+					t.Fatal("a write without quorum was acknowledged")
 				}
 				return errors.Is(err, node.ErrNoLeader)
 			})
@@ -66,7 +66,7 @@ func TestQuorumLossAndRecovery(t *testing.T) {
 				return err == nil && string(reply.Data) == "k49"
 			})
 			if e, ok := w.TryNext(); ok || w.Err() != nil {
-				t.Errorf("the watcher received %+v, %v", e, w.Err())
+				t.Errorf("the watcher received %+v, %v; want no event and no error", e, w.Err())
 			}
 
 			for _, n := range others {
@@ -85,7 +85,7 @@ func TestQuorumLossAndRecovery(t *testing.T) {
 				})
 			}
 			var revision uint64
-			wait.Eventually(t, "writes go on", func() bool {
+			wait.Eventually(t, "writes succeed again", func() bool {
 				reply, err := conn.Request("kv.put.after", []byte("x"), time.Second)
 				if err == nil {
 					revision, err = clustertest.RevisionOf(reply)
@@ -94,12 +94,12 @@ func TestQuorumLossAndRecovery(t *testing.T) {
 			})
 			for e := clustertest.Next(t, w); e.Key != "after"; e = clustertest.Next(t, w) {
 				if e.Control() || e.Key != "hasty" {
-					t.Fatalf("the watcher received %+v; want only what was under way, and what came after", e)
+					t.Fatalf("the watcher received %+v; want only in-flight and later writes", e)
 				}
 			}
 			// An isolated node disconnects its clients once. After they reconnect, it must keep them.
 			if n := conn.Stats().Reconnects; n > 1 {
-				t.Errorf("a NATS client of the last node was disconnected %d times", n)
+				t.Errorf("a NATS client of the last node was disconnected %d times, want at most once", n)
 			}
 			for key, at := range acknowledged {
 				for _, n := range append(nodes[3:], left) {
@@ -124,7 +124,7 @@ func putWithDeadline(t *testing.T, n *node.Node) error {
 		return err
 	})
 	if errors.Is(err, node.ErrNoLeader) && !errors.Is(err, late) {
-		t.Errorf("a write without a leader: %v; want it to end with its deadline", err)
+		t.Errorf("a write without a leader: %v; want it to fail at its deadline", err)
 	}
 	return err
 }
@@ -144,14 +144,14 @@ func TestLeaderWithoutQuorumRejectsWrites(t *testing.T) {
 		_, err := leader.Put(context.Background(), "k", []byte("lost?"))
 		results <- err
 	}()
-	err := wait.Within(t, "a put without a majority", func() error { return <-results })
+	err := wait.Within(t, "a put without quorum", func() error { return <-results })
 	if !errors.Is(err, node.ErrUnknownOutcome) && !errors.Is(err, node.ErrNotLeader) {
-		t.Fatalf("put without a majority: %v; want %v or %v", err, node.ErrUnknownOutcome, node.ErrNotLeader)
+		t.Fatalf("put without quorum: %v; want %v or %v", err, node.ErrUnknownOutcome, node.ErrNotLeader)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	if e, err := leader.Get(ctx, "k"); err == nil {
-		t.Fatalf("get without a majority: %+v; revision %d could be old", e, revision)
+		t.Fatalf("get without quorum returned %+v, want an error: revision %d could be outdated", e, revision)
 	}
 	clustertest.Stop(t, leader)
 }

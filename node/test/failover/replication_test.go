@@ -40,14 +40,14 @@ func TestPipelineWithoutReader(t *testing.T) {
 	n := clustertest.StartSeed(t)
 	p, send := pipelineTo(t, clustertest.RaftID(n), clustertest.ConfigOf(n).Raft)
 	for i := range uint64(sent) {
-		if err := wait.Within(t, "a request that the other refuses", func() error { return send(i) }); err != nil {
+		if err := wait.Within(t, "a request that the follower rejects", func() error { return send(i) }); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for i := range uint64(sent) {
-		f := wait.Within(t, "an answer", func() raft.AppendFuture { return <-p.Consumer() })
+		f := wait.Within(t, "a response", func() raft.AppendFuture { return <-p.Consumer() })
 		if f.Request().PrevLogEntry != i || f.Response().Success || f.Response().Term == 0 {
-			t.Fatalf("answer %d is %+v to %+v", i, f.Response(), f.Request())
+			t.Fatalf("response %d is %+v for the request %+v; want a rejection, in order", i, f.Response(), f.Request())
 		}
 	}
 	if err := wait.Within(t, "close", p.Close); err != nil {
@@ -77,19 +77,19 @@ func TestPipelineLimitsRequestsInFlight(t *testing.T) {
 			sent <- i
 		}
 	}()
-	wait.Eventually(t, "an answer is held", func() bool { return k.Held(faultnet.ToClient) > 0 })
+	wait.Eventually(t, "a response is held", func() bool { return k.Held(faultnet.ToClient) > 0 })
 	select {
 	case <-done:
-		t.Fatal("nothing waits for answers")
+		t.Fatal("the pipeline sent everything without waiting for responses")
 	default:
 	}
 	if n := len(sent); n > 1 {
-		t.Errorf("%d more were sent beside the one that is not answered", n)
+		t.Errorf("%d more requests were sent while one had no response, want at most 1", n)
 	}
 	k.Hold(false, false)
-	wait.Within(t, "the rest", func() struct{} { <-done; return struct{}{} })
+	wait.Within(t, "the remaining requests", func() struct{} { <-done; return struct{}{} })
 	if len(sent) != 3 {
-		t.Errorf("%d of 3 were sent in the end", len(sent))
+		t.Errorf("%d requests were sent in total, want 3", len(sent))
 	}
 }
 
@@ -113,7 +113,7 @@ func TestPipelineStopsAtRejection(t *testing.T) {
 		t.Fatal(err)
 	}
 	if sent := len(request.Entries); sent > 2 { // two chunks may be in flight
-		t.Errorf("%d chunks were sent", sent)
+		t.Errorf("%d chunks were sent, want at most 2", sent)
 	}
 }
 
@@ -127,7 +127,7 @@ func TestCommitIndexIsCappedAtSentEntries(t *testing.T) {
 		n := others[0]
 		clustertest.Put(t, leader, "k", "v")
 		end := clustertest.Inside(leader).Consensus.Raft.LastIndex()
-		wait.Eventually(t, "it has all", func() bool { return clustertest.Inside(n).Consensus.Raft.AppliedIndex() >= end })
+		wait.Eventually(t, "the node applies all entries", func() bool { return clustertest.Inside(n).Consensus.Raft.AppliedIndex() >= end })
 		clustertest.Stop(t, leader)
 		clustertest.Stop(t, others[1])
 		last, term := clustertest.LastEntry(t, n), clustertest.Inside(n).Consensus.Raft.CurrentTerm()
@@ -135,10 +135,10 @@ func TestCommitIndexIsCappedAtSentEntries(t *testing.T) {
 		before.Append(n, term+1, last, 3)
 		if !next.Send(n, &raft.AppendEntriesRequest{RPCHeader: next.Header(), Term: term + 2,
 			PrevLogEntry: last.Index, PrevLogTerm: last.Term, LeaderCommitIndex: last.Index + 1}) {
-			t.Fatal("the node refuses the request")
+			t.Fatal("the node rejected the request")
 		}
 		if got := clustertest.Inside(n).Consensus.Raft.CommitIndex(); got != last.Index {
-			t.Errorf("the commit index is %d; the node was sent entries up to %d", got, last.Index)
+			t.Errorf("commit index = %d, want %d, the last entry sent to the node", got, last.Index)
 		}
 	})
 }
@@ -175,7 +175,7 @@ func TestDeletedLogEndIsNotMatched(t *testing.T) {
 			meta := *snapshot
 			meta.Index, meta.Term = index, of
 			if answer, err := from.Install(member, term, &meta, bytes.NewReader(data)); err != nil || !answer.Success {
-				t.Fatalf("the snapshot at %d: %+v, %v", index, answer, err)
+				t.Fatalf("install the snapshot at %d: %+v, %v", index, answer, err)
 			}
 		}
 		install(last.Index+1000, term+1)
@@ -183,7 +183,7 @@ func TestDeletedLogEndIsNotMatched(t *testing.T) {
 		request := &raft.AppendEntriesRequest{RPCHeader: from.Header(), Term: term + 1,
 			PrevLogEntry: last.Index, PrevLogTerm: last.Term, LeaderCommitIndex: last.Index}
 		if from.Send(member, request) {
-			t.Error("the node accepts a previous entry that its log does not have")
+			t.Error("the node accepted a request whose previous entry is not in its log")
 		}
 		if got := clustertest.Inside(member).Consensus.Raft.AppliedIndex(); got != snapshot.Index {
 			t.Errorf("the node has applied entries up to %d; want %d, the snapshot", got, snapshot.Index)
@@ -225,7 +225,7 @@ func TestReconnectedFollowerCatchesUpPromptly(t *testing.T) {
 			return
 		}
 	}
-	t.Errorf("in none of %d attempts the follower got the next entry within a second after it had answered; the last one took %v", clustertest.Attempts, took)
+	t.Errorf("in all %d attempts, the next entry reached the follower more than a second after its heartbeat response; the last took %v", clustertest.Attempts, took)
 }
 
 // observe returns a function that waits for the leader's next Raft observation of type T. That function returns false

@@ -72,17 +72,17 @@ func testCloseUnderWrites(t *testing.T) {
 		select {
 		case <-busy:
 		case <-wait.Bounded(t).Done():
-			t.Fatal("no write succeeds")
+			t.Fatal("no write succeeded")
 		}
 	}
 	clustertest.Stop(t, n)
-	wait.Within(t, "a put under way when the node closed", func() struct{} { wg.Wait(); return struct{}{} })
+	wait.Within(t, "a put in flight when the node closed", func() struct{} { wg.Wait(); return struct{}{} })
 
 	n = clustertest.StartReady(t, config)
 	for i := range writers {
 		e, err := n.Get(wait.Bounded(t), fmt.Sprintf("key.%d", i))
 		if err != nil || e.Revision < written[i].Load() {
-			t.Errorf("key.%d is at revision %d, %v; %d was acknowledged", i, e.Revision, err, written[i].Load())
+			t.Errorf("key.%d is at revision %d, %v; want at least the acknowledged %d", i, e.Revision, err, written[i].Load())
 		}
 	}
 }
@@ -137,23 +137,23 @@ func TestAfterClose(t *testing.T) {
 			t.Errorf("%s: %v; want %v", name, err, node.ErrClosed)
 		}
 		if strings.HasPrefix(name, "Watch") && !errors.Is(err, fanout.ErrClosed) {
-			t.Errorf("%s: %v; programs may look for %v", name, err, fanout.ErrClosed)
+			t.Errorf("%s: %v; want it to also match %v, which applications may check", name, err, fanout.ErrClosed)
 		}
 	}
 	for m := range n.WatchMembers(ctx) {
-		t.Errorf("WatchMembers gives %+v", m)
+		t.Errorf("WatchMembers of a closed node yielded %+v", m)
 	}
 	n.Members()
 	n.Remaining(fsm.Entry{Expires: 1})
 	// A watcher ends after the events in its buffer.
 	if e := clustertest.Next(t, w); e.Key != "k" {
-		t.Errorf("the watcher received %+v", e)
+		t.Errorf("the watcher received %+v, want the key k", e)
 	}
 	if _, err := w.Next(ctx); !errors.Is(err, fanout.ErrClosed) {
 		t.Errorf("the watcher ended with %v; want %v", err, fanout.ErrClosed)
 	}
 	if n.ID() == "" || n.NATSURL() == "" || n.Status().Revision == 0 {
-		t.Errorf("a closed node does not know itself: %+v", n.Status())
+		t.Errorf("a closed node lost its ID, URL or revision: %+v", n.Status())
 	}
 }
 
@@ -214,7 +214,7 @@ func TestCloseWithHungFollowerDisk(t *testing.T) {
 		_, err := leader.Put(context.Background(), "k", []byte("w"))
 		answer <- err
 	}()
-	wait.Eventually(t, "it is in the leader's log", func() bool { return clustertest.Inside(leader).Consensus.Raft.LastIndex() > last })
+	wait.Eventually(t, "the write is appended to the leader's log", func() bool { return clustertest.Inside(leader).Consensus.Raft.LastIndex() > last })
 	clustertest.Stop(t, leader)
 	if err := wait.Within(t, "the write", func() error { return <-answer }); !errors.Is(err, node.ErrUnknownOutcome) {
 		t.Errorf("the write: %v; want %v", err, node.ErrUnknownOutcome)
@@ -251,7 +251,7 @@ func TestCloseDuringSnapshotTransfer(t *testing.T) {
 			way.Slow(slow, slow)
 			before := way.Sent()
 			way.Allow()
-			wait.Eventually(t, "some of the snapshot has come", func() bool { return way.Sent() > before+sent })
+			wait.Eventually(t, "part of the snapshot arrives", func() bool { return way.Sent() > before+sent })
 			way.Hold(true, false)
 			clustertest.Stop(t, closes(leader, behind))
 			way.Heal()
@@ -271,14 +271,14 @@ func TestCleanShutdownLogsNoConnectionErrors(t *testing.T) {
 	clustertest.Stop(t, others[0])
 	log := logs[others[0].ID()]
 	if said := log.Lines(consensus.OrdinaryEnd); len(said) > 0 {
-		t.Errorf("the log says %q", said)
+		t.Errorf("logged %q, want nothing during a shutdown", said)
 	}
 	consensus.RaftLogger(slog.New(slog.NewTextHandler(log, nil))).Named("transport").Error(consensus.OrdinaryEnd, "error", syscall.ECONNRESET)
 	if said := log.Lines(consensus.OrdinaryEnd); len(said) != 1 || !strings.Contains(said[0], "level=WARN") {
-		t.Errorf("of a connection that broke the log says %q", said)
+		t.Errorf("for a broken connection the node logged %q, want one warning", said)
 	}
 	consensus.RaftLogger(slog.New(slog.NewTextHandler(log, nil))).Warn("members", "are", hclog.Fmt("%+v", []string{"n1", "n2"}))
 	if said := log.Lines("members"); len(said) != 1 || !strings.Contains(said[0], `are="[n1 n2]"`) {
-		t.Errorf("of a list the log says %q", said)
+		t.Errorf("a list is logged as %q, want one line with [n1 n2]", said)
 	}
 }

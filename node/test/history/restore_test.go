@@ -63,7 +63,7 @@ func TestLoweredQuotaLowersTheHistoryBudget(t *testing.T) {
 	clustertest.Put(t, n, "new", "v")
 	wantVersions(t, clientOf(t, n, "ann"), "k", "put:2: put:1:")
 	if budget := n.Status().History.MaxBytes; budget != quota/2 {
-		t.Errorf("the budget is %d bytes", budget)
+		t.Errorf("the budget is %d bytes, want half of the quota", budget)
 	}
 }
 
@@ -81,13 +81,13 @@ func TestRevisionsLostInARestoreAreRejected(t *testing.T) {
 	_, patternErr := c.PlanRevert(ctx, "app.>", lost)
 	for _, err := range []error{getErr, keyErr, patternErr} {
 		if !errors.Is(err, nats.ErrGone) || !strings.Contains(err.Error(), "was restored") {
-			t.Errorf("at a lost revision: %v", err)
+			t.Errorf("read at a revision lost in the restore = %v, want ErrGone with the reason", err)
 		}
 	}
 	wantResponse(t, clustertest.Do(t, "GET", fmt.Sprintf("%s/v1/kv/app.host?rev=%d", others[0].HTTPURL(), lost), ""), 410, "was restored")
 	for _, revision := range []uint64{kept, restored.Revision} {
 		if e := must(c.GetAt(ctx, "app.host", revision))(t); string(e.Value) != "old" {
-			t.Errorf("at revision %d: %q", revision, e.Value)
+			t.Errorf("the value at revision %d = %q, want old", revision, e.Value)
 		}
 	}
 }

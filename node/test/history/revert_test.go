@@ -35,7 +35,7 @@ func TestUndoReversesEachKindOfChange(t *testing.T) {
 	must(c.Put(ctx, "leased", []byte("good"), nats.TTL(time.Hour)))(t)
 	for _, key := range []string{"changed", "deleted", "leased", "created"} {
 		if written := must(c.Revert(ctx, must(c.PlanUndo(ctx, key))(t)))(t); written != 1 {
-			t.Errorf("%s: %d writes", key, written)
+			t.Errorf("%s: %d writes, want 1", key, written)
 		}
 	}
 	wantKeys(t, n, map[string]string{"changed": "good", "deleted": "good", "leased": "good"})
@@ -43,7 +43,7 @@ func TestUndoReversesEachKindOfChange(t *testing.T) {
 		t.Errorf("the key still has a TTL of %v", e.TTL)
 	}
 	if _, err := c.PlanUndo(ctx, "unknown"); !errors.Is(err, nats.ErrNotFound) {
-		t.Errorf("an unknown key: %v", err)
+		t.Errorf("PlanUndo of an unknown key = %v, want ErrNotFound", err)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestRevertOfAPrefixIsConditionalAndAtomic(t *testing.T) {
 	clustertest.Put(t, n, "app.deleted", "hotfix")
 	before := clustertest.KeysOf(t, n, ">")
 	if written, err := c.Revert(ctx, plan); written != 0 || !errors.Is(err, nats.ErrConflict) {
-		t.Errorf("after a hotfix: %d writes, %v", written, err)
+		t.Errorf("Revert after a hotfix = %d writes, %v; want none and ErrConflict", written, err)
 	}
 	wantKeys(t, n, before)
 	if written := must(c.Revert(ctx, must(c.PlanRevert(ctx, "app.>", good))(t)))(t); written != 3 {
@@ -93,7 +93,7 @@ func TestRevertNamesMissingVersions(t *testing.T) {
 	plan, err := c.PlanRevert(ctx, ">", good)
 	missing, ok := errors.AsType[*nats.MissingVersionsError](err)
 	if plan != nil || !ok || !errors.Is(err, nats.ErrGone) || !slices.Equal(missing.Keys, []string{"hot"}) {
-		t.Errorf("%+v, %v", plan, err)
+		t.Errorf("plan = %+v, %v; want ErrGone for the key hot", plan, err)
 	}
 }
 
@@ -111,7 +111,7 @@ func TestRevertLeavesPurgedKeysAlone(t *testing.T) {
 	clustertest.Put(t, n, "app.rotated", "new")
 	plan, purged, err := c.PlanRevertWithPurged(ctx, "app.>", good)
 	if err != nil || !slices.Equal(purged, []string{"app.leaked", "app.rotated"}) {
-		t.Fatalf("purged: %q, %v", purged, err)
+		t.Fatalf("purged %q, %v; want app.leaked and app.rotated", purged, err)
 	}
 	must(c.Revert(ctx, plan))(t)
 	wantKeys(t, n, map[string]string{"app.host": "good", "app.rotated": "new"})
@@ -147,7 +147,7 @@ func TestPurgeAllIncludesDeletedKeys(t *testing.T) {
 	}
 	must(c.Delete(ctx, "junk.deleted"))(t)
 	if purged := must(c.PurgeAll(ctx, "junk.>"))(t); purged != 2 {
-		t.Errorf("%d keys were purged", purged)
+		t.Errorf("%d keys were purged, want 2", purged)
 	}
 	wantVersions(t, c, "junk.live", "purge::ann")
 	wantVersions(t, c, "junk.deleted", "purge::ann")

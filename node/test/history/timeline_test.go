@@ -48,7 +48,7 @@ func TestTimelineIsTheSameOnEveryRoute(t *testing.T) {
 		c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL()))
 		for _, options := range [][]nats.ReadOption{nil, {nats.AnyNode()}, {nats.StaleRead(deleted)}} {
 			if other := must(c.Timeline(ctx, "shop.>", nats.TimelineQuery{Limit: 2}, options...))(t); !reflect.DeepEqual(other.Revisions, page.Revisions) {
-				t.Errorf("over NATS: %+v\nover HTTP: %+v", other, page)
+				t.Errorf("the timelines differ:\nover NATS: %+v\nover HTTP: %+v", other, page)
 			}
 		}
 	}
@@ -103,7 +103,7 @@ func TestTimelinePagesFitAMessage(t *testing.T) {
 		more = page.More
 	}
 	if changes != batches*nats.MaxOperations {
-		t.Errorf("the pages hold %d changes", changes)
+		t.Errorf("the pages hold %d changes, want every change once", changes)
 	}
 }
 
@@ -113,11 +113,11 @@ func TestBadTimelineQueries(t *testing.T) {
 	conn := clustertest.Connect(t, n.NATSURL())
 	for _, query := range []string{"limit=0", "limit=1001", "limit=1&limit=2", "before=0", "before=1,110", "at=yesterday", "after=1", "limit=%zz"} {
 		if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/history?"+query, ""); got.Code != http.StatusBadRequest {
-			t.Errorf("%s over HTTP: %d %s", query, got.Code, got.Body)
+			t.Errorf("%s over HTTP: %d %s; want 400", query, got.Code, got.Body)
 		}
 		reply := must(conn.RequestMsgWithContext(wait.Bounded(t), &natsgo.Msg{Subject: "kv.since", Header: natsgo.Header{protocol.HeaderTimeline: {query}}}))(t)
 		if code := reply.Header.Get("Nats-Service-Error-Code"); code != "400" {
-			t.Errorf("%s over NATS: %q %s", query, code, reply.Data)
+			t.Errorf("%s over NATS: %q %s; want 400", query, code, reply.Data)
 		}
 	}
 }

@@ -70,7 +70,7 @@ func TestEveryInterfaceServesTheHistory(t *testing.T) {
 	wantVersions(t, c, "a b", all)
 	wantVersions(t, c, "a b", all, nats.AnyNode())
 	if e := must(c.GetAt(ctx, "a b", first))(t); string(e.Value) != "one" || e.Revision != first {
-		t.Errorf("over NATS: %+v", e)
+		t.Errorf("GetAt over NATS = %+v, want the first version", e)
 	}
 	for revision, code := range map[uint64]nats.Code{first - 1: nats.CodeNotFound, deleted: nats.CodeNotFound, 1 << 40: nats.CodeBadRequest} {
 		_, err := c.GetAt(ctx, "a b", revision)
@@ -84,11 +84,11 @@ func TestEveryInterfaceServesTheHistory(t *testing.T) {
 
 	versions := must(others[1].History(ctx, "a b", node.Stale(leader.Revision())))(t)
 	if len(versions) != 4 || versions[2].Revision != second {
-		t.Fatalf("in process: %+v", versions)
+		t.Fatalf("in-process History = %+v, want 4 versions", versions)
 	}
 	versions[3].Value[0] = 'X' // the caller owns it
 	if e := must(others[1].GetAt(ctx, "a b", first, node.Stale(0)))(t); string(e.Value) != "one" {
-		t.Errorf("in process: %q", e.Value)
+		t.Errorf("in-process GetAt = %q, want one", e.Value)
 	}
 }
 
@@ -103,7 +103,7 @@ func TestHistoryOfValuesLargerThanAReply(t *testing.T) {
 	versions := must(c.History(ctx, "k"))(t)
 	for i := range 3 {
 		if !bytes.Equal(versions[2-i].Value, value(i)) {
-			t.Errorf("version %d has %d bytes", i, len(versions[2-i].Value))
+			t.Errorf("version %d has the wrong value, of %d bytes", i, len(versions[2-i].Value))
 		}
 	}
 }
@@ -122,7 +122,7 @@ func TestHistorySurvivesFailoverRestartAndBackup(t *testing.T) {
 	clustertest.Stop(t, leader)
 	wantVersions(t, clientOf(t, clustertest.AwaitLeader(t, others), ""), "k", want)
 	if versions := must(clustertest.Restart(t, leader).History(wait.Bounded(t), "k", node.Stale(last)))(t); len(versions) != 3 || versions[2].Author.Name != "ann" {
-		t.Errorf("after a restart: %+v", versions)
+		t.Errorf("history after a restart = %+v, want 3 versions with their authors", versions)
 	}
 
 	restored := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -130,7 +130,7 @@ func TestHistorySurvivesFailoverRestartAndBackup(t *testing.T) {
 	c = clientOf(t, restored, "")
 	wantVersions(t, c, "k", want)
 	if plan := must(c.PlanRevert(wait.Bounded(t), ">", first))(t); len(plan) != 1 || string(plan[0].Target.Value) != "1" {
-		t.Errorf("a revert to before the restore: %+v", plan)
+		t.Errorf("plan for a revert to before the restore = %+v, want one change to 1", plan)
 	}
 
 	config := clustertest.SingleInMemory(t)
@@ -183,15 +183,15 @@ func TestOnlyAnOperatorRaisesTheFormat(t *testing.T) {
 		wantResponse(t, clustertest.Do(t, "PUT", retention, body), 400, text)
 	}
 	if _, err := c.History(ctx, "k"); !errors.Is(err, nats.ErrGone) || !strings.Contains(err.Error(), "retention on") {
-		t.Errorf("while history is off: %v", err)
+		t.Errorf("History while it is off = %v, want ErrGone with advice to turn it on", err)
 	}
 	if format := leader.Status().Format; format != fsm.FirstFormat {
-		t.Fatalf("the format rose to %d", format)
+		t.Fatalf("the format rose to %d, want FirstFormat", format)
 	}
 
 	wantResponse(t, clustertest.Do(t, "PUT", retention, `{"enabled":true,"max_bytes":100000}`), 200, `{"enabled":true,"versions":10,"max_bytes":100000,"bytes":0}`)
 	if format := leader.Status().Format; format != fsm.PrefixHistoryFormat {
-		t.Errorf("with history on, the format is %d", format)
+		t.Errorf("with history on, the format is %d; want PrefixHistoryFormat", format)
 	}
 	must(c.Put(ctx, "k", []byte("new")))(t)
 	wantVersions(t, c, "k", "put:new:ann put:old:")
@@ -281,7 +281,7 @@ func TestBadAuthorsAreRejected(t *testing.T) {
 		clustertest.WantCode(t, name, protocol.AnswerError(reply), nats.CodeBadRequest)
 		wantResponse(t, clustertest.Do(t, "PUT", n.HTTPURL()+"/v1/kv/k", "", protocol.HeaderAuthor, name), 400, "author")
 		if _, err := n.Put(wait.Bounded(t), "k", nil, node.Author(name)); !errors.Is(err, fsm.ErrBadAuthor) {
-			t.Errorf("%q in process: %v", name, err)
+			t.Errorf("in-process put by the author %q = %v, want ErrBadAuthor", name, err)
 		}
 	}
 	if n.Status().Keys != 0 {

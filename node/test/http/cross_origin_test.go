@@ -38,7 +38,7 @@ func TestAllowedOrigins(t *testing.T) {
 	} {
 		got := clustertest.Do(t, c.method, c.url, "", c.headers...)
 		if allowed := got.Head.Get("Access-Control-Allow-Origin"); got.Code != c.code || allowed != c.allowed {
-			t.Errorf("%s: %d %s, for pages of %q; want %d, %q", c.name, got.Code, got.Body, allowed, c.code, c.allowed)
+			t.Errorf("%s: %d %s, with the allowed origin %q; want %d, %q", c.name, got.Code, got.Body, allowed, c.code, c.allowed)
 		}
 		if got.Code == http.StatusForbidden && !strings.Contains(got.Body, "--http-origins https://other.example") {
 			t.Errorf("%s: no advice in %s", c.name, got.Body)
@@ -82,6 +82,6 @@ func TestRejectedOriginIsLogged(t *testing.T) {
 	clustertest.Do(t, "GET", url, "", "Origin", c.HTTP, "Sec-Fetch-Site", "same-origin")
 	lines := log.Lines("--http-origins")
 	if len(lines) != 2 || !strings.Contains(lines[0], "origin=https://writes.example") || !strings.Contains(lines[1], "origin=https://reads.example") {
-		t.Errorf("the log says %q", lines)
+		t.Errorf("logged %q, want one line for each rejected origin", lines)
 	}
 }

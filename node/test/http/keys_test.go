@@ -19,7 +19,7 @@ func TestKeysOverHTTP(t *testing.T) {
 	first := clustertest.Do(t, "PUT", url+"/v1/kv/app.color", "blue")
 	tag := first.Head.Get("ETag")
 	if first.Code != http.StatusOK || !regexp.MustCompile(`^{"revision":\d+}\n$`).MatchString(first.Body) || !strings.Contains(first.Body, strings.Trim(tag, `"`)) {
-		t.Fatalf("a put: %+v", first)
+		t.Fatalf("put = %+v, want 200 with the revision in the body and the ETag", first)
 	}
 	for _, c := range []struct {
 		method, path, body string
@@ -62,14 +62,14 @@ func TestKeysOverHTTP(t *testing.T) {
 			t.Errorf("%s %.40s %v: %d %.300q; want %d, %s", c.method, c.path, c.headers, got.Code, got.Body, c.code, c.want)
 		}
 		if got.Head.Get("X-Content-Type-Options") != "nosniff" {
-			t.Errorf("%s %.40s: a browser may guess what it is", c.method, c.path)
+			t.Errorf("%s %.40s: X-Content-Type-Options is not nosniff", c.method, c.path)
 		}
 	}
 	short := clustertest.Do(t, "GET", url+"/v1/kv/short", "")
 	if ttl := short.Head.Get("Kv-Ttl"); !strings.HasPrefix(ttl, "59m") {
-		t.Errorf("a key with an hour to live has %q", ttl)
+		t.Errorf("Kv-Ttl = %q, want just under an hour", ttl)
 	}
-	wait.Eventually(t, "this node has the key itself", func() bool { return clustertest.Do(t, "GET", url+"/v1/kv/short?stale", "").Body == "lived" })
+	wait.Eventually(t, "the key is replicated to this node", func() bool { return clustertest.Do(t, "GET", url+"/v1/kv/short?stale", "").Body == "lived" })
 }
 
 // TestRetriedRequestOverHTTP: a request that is retried with the same ID takes effect once.
@@ -79,7 +79,7 @@ func TestRetriedRequestOverHTTP(t *testing.T) {
 	first := clustertest.Do(t, "PUT", url, "v", "Idempotency-Key", "one", "If-None-Match", "*")
 	again := clustertest.Do(t, "PUT", url, "v", "Idempotency-Key", "one", "If-None-Match", "*")
 	if first.Code != http.StatusOK || again.Body != first.Body {
-		t.Errorf("the answers are %d %s and %d %s", first.Code, first.Body, again.Code, again.Body)
+		t.Errorf("the responses are %d %s and %d %s, want the same 200 twice", first.Code, first.Body, again.Code, again.Body)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestFollowerServesCurrentLists(t *testing.T) {
 		path := []string{"/v1/kv", "/v1/tree"}[i%2]
 		got := clustertest.Do(t, "GET", others[0].HTTPURL()+path, "")
 		if !strings.Contains(got.Body, value) || path == "/v1/kv" && !regexp.MustCompile(`"ttl":"(59m|1h0m0s)`).MatchString(got.Body) {
-			t.Errorf("after the put of %s, %s returns %d %s", value, path, got.Code, got.Body)
+			t.Errorf("after the put of %s, %s returns %d %s; want the new value and its TTL", value, path, got.Code, got.Body)
 		}
 	}
 }

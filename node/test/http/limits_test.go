@@ -55,7 +55,7 @@ func TestUnknownConnectionsAreLimited(t *testing.T) {
 	for range port.Strangers.Max + 1 {
 		connectAndSend(t, addr, "")
 	}
-	wait.Eventually(t, "the log says so", func() bool { return len(log.Lines("refused a connection: too many are open")) == 1 })
+	wait.Eventually(t, "the refused connection is logged", func() bool { return len(log.Lines("refused a connection: too many are open")) == 1 })
 }
 
 // TestPeerConnectionsAreNotLimited: connections between nodes do not count toward this limit.
@@ -96,7 +96,7 @@ func TestHTTPConnectionLimit(t *testing.T) {
 				}
 				idle = append(idle, conn)
 			}
-			wait.Eventually(t, "they are in", func() bool { return clustertest.Inside(n).Web.Connections() == len(idle) })
+			wait.Eventually(t, "the idle connections are accepted", func() bool { return clustertest.Inside(n).Web.Connections() == len(idle) })
 			get := func(path string) (*http.Response, string) {
 				t.Helper()
 				resp, err := client.Get(n.HTTPURL() + path)
@@ -111,17 +111,17 @@ func TestHTTPConnectionLimit(t *testing.T) {
 				return resp, string(body)
 			}
 			if resp, body := get("/v1/status"); resp.StatusCode != http.StatusServiceUnavailable || !resp.Close || !strings.Contains(body, "too many connections") {
-				t.Errorf("%s %s", resp.Status, body)
+				t.Errorf("response = %s %s, want 503 and a closed connection", resp.Status, body)
 			}
 			for _, path := range []string{"/healthz", "/readyz"} {
 				if resp, body := get(path); resp.StatusCode != http.StatusOK || !resp.Close {
-					t.Errorf("%s: %s %s", path, resp.Status, body)
+					t.Errorf("%s: %s %s; want 200 and a closed connection", path, resp.Status, body)
 				}
 			}
 			for _, conn := range idle {
 				conn.Close()
 			}
-			wait.Eventually(t, "there is room again", func() bool { resp, _ := get("/v1/status"); return resp.StatusCode == http.StatusOK })
+			wait.Eventually(t, "connections are accepted again", func() bool { resp, _ := get("/v1/status"); return resp.StatusCode == http.StatusOK })
 		})
 	}
 }
@@ -152,7 +152,7 @@ func TestMissingBodyTimesOut(t *testing.T) {
 	}
 	for request, conn := range conns {
 		if said, err := io.ReadAll(conn); err != nil {
-			t.Errorf("%s: the connection stays: %v, after %q", request, err, said)
+			t.Errorf("%s: the connection was not closed: %v, after reading %q", request, err, said)
 		}
 	}
 }
@@ -173,6 +173,6 @@ func TestSlowHeaders(t *testing.T) {
 		t.Fatal(err)
 	}
 	if said, err := io.ReadAll(bufio.NewReader(conn)); err != nil {
-		t.Errorf("the connection stays: %v, after %q", err, said)
+		t.Errorf("the connection was not closed: %v, after reading %q", err, said)
 	}
 }

@@ -134,13 +134,13 @@ func TestBadMembersRequests(t *testing.T) {
 				t.Errorf("%d %s (%v); want %d, %s, and %s", status, body, err, c.status, c.code, c.mentions)
 			}
 			if after := clustertest.MemberNames(n); strings.Join(before, " ") != strings.Join(after, " ") {
-				t.Errorf("the members are %v; they were %v", after, before)
+				t.Errorf("members = %v, want still %v", after, before)
 			}
 		})
 	}
 	for _, path := range []string{"/v1/members", "/v1/members/n1", "/v1/members/n1/promote"} {
 		if status, body := ask(t, "PUT", n.HTTPURL()+path, kind, "{}"); status != 405 {
-			t.Errorf("PUT %s: %d %s", path, status, body)
+			t.Errorf("PUT %s: %d %s; want 405", path, status, body)
 		}
 	}
 }
@@ -158,7 +158,7 @@ func TestRaftPort(t *testing.T) {
 		t.Errorf("identity: %+v, %v", who, err)
 	}
 	if err := clustertest.Inside(n).Members.Peers.Call(wait.Bounded(t), addr, "GET", "/metrics", nil, nil); err == nil || !strings.Contains(err.Error(), "404") {
-		t.Errorf("metrics on the Raft port: %v", err)
+		t.Errorf("metrics on the Raft port = %v, want 404", err)
 	}
 	for _, garbage := range []string{"\xff\xfe garbage", "\x07 no call of Raft's", "\r\n\r\n", "BLAH", "GET / HTTP/9\r\n\r\n", strings.Repeat("G", 1<<16)} {
 		conn, err := net.Dial("tcp", addr)
@@ -170,7 +170,7 @@ func TestRaftPort(t *testing.T) {
 	}
 	// The number of idle connections is limited. They are closed with the node.
 	var quiet []net.Conn
-	wait.Eventually(t, "too many are turned away", func() bool { // each one has a few seconds to send something
+	wait.Eventually(t, "excess connections are refused", func() bool { // each one has a few seconds to send something
 		conn, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)
@@ -182,7 +182,7 @@ func TestRaftPort(t *testing.T) {
 	for _, conn := range quiet {
 		conn.Close()
 	}
-	wait.Eventually(t, "those that are gone are forgotten", func() bool {
+	wait.Eventually(t, "closed connections are forgotten", func() bool {
 		return clustertest.Inside(n).Consensus.Port.Unsorted() == 0
 	})
 	clustertest.Join(t, clustertest.JoinConfig(t, n, "n2"))

@@ -34,12 +34,12 @@ func TestMetricsAreDocumented(t *testing.T) {
 	}
 	for _, name := range []string{"go_goroutines", "process_open_fds"} {
 		if !strings.Contains(body, "\n"+name+" ") {
-			t.Errorf("there is no %s", name)
+			t.Errorf("the metric %s is missing", name)
 		}
 	}
 	there, documented := names(`(?m)^# TYPE (watchcast_\w+)`, body), names("`(watchcast_\\w+)`", string(page))
 	if !slices.Equal(there, documented) {
-		t.Errorf("there are %q; documented are %q", there, documented)
+		t.Errorf("the node exports %q, but the docs list %q", there, documented)
 	}
 }
 
@@ -75,7 +75,7 @@ func TestStatusIsDocumented(t *testing.T) {
 	for _, row := range regexp.MustCompile(`(?m)^\| ([^|]*) \|`).FindAllStringSubmatch(section, -1) {
 		for _, name := range documented.FindAllStringSubmatch(row[1], -1) {
 			if _, ok := status[name[1]]; !ok {
-				t.Errorf("%s is documented, and not there", name[1])
+				t.Errorf("%s is documented, but missing from the status", name[1])
 			}
 		}
 	}
@@ -94,12 +94,12 @@ func TestVotersAndDisk(t *testing.T) {
 	}
 	const free = `watchcast_disk_free_bytes\{.*\}`
 	if room := clustertest.Metric(t, leader, free); room <= 0 || math.IsInf(room, 1) {
-		t.Errorf("the disk has room for %v bytes", room)
+		t.Errorf("free disk space = %v bytes, want a positive, finite number", room)
 	}
 	c := clustertest.SingleWithHTTP(t)
 	clustertest.InMemory(&c)
 	if room := clustertest.Metric(t, clustertest.StartReady(t, c), free); !math.IsInf(room, 1) {
-		t.Errorf("in memory the disk has room for %v bytes", room)
+		t.Errorf("free disk space of an in-memory node = %v bytes, want +Inf", room)
 	}
 }
 
@@ -120,14 +120,14 @@ func TestWriteMetrics(t *testing.T) {
 	}
 	whole, replicated := clustertest.Metric(t, n, `watchcast_write_seconds_count\{.*\}`), clustertest.Metric(t, n, `watchcast_write_replication_seconds_count\{.*\}`)
 	if whole != before+3 || replicated != whole {
-		t.Errorf("%v writes were measured before 3 more, and %v then, of which %v in their parts", before, whole, replicated)
+		t.Errorf("the write count went from %v to %v, and the replication count is %v; want 3 more, and equal counts", before, whole, replicated)
 	}
 	if whole, part := clustertest.Metric(t, n, `watchcast_write_seconds_sum\{.*\}`), clustertest.Metric(t, n, `watchcast_write_replication_seconds_sum\{.*\}`); part <= 0 || part >= whole {
-		t.Errorf("of %v s of writes, replication took %v", whole, part)
+		t.Errorf("writes took %v s and their replication %v s; want a positive fraction", whole, part)
 	}
 	for _, name := range []string{"watchcast_apply_seconds", "watchcast_log_write_seconds"} {
 		if count, sum := clustertest.Metric(t, n, name+`_count\{.*\}`), clustertest.Metric(t, n, name+`_sum\{.*\}`); count < 3 || sum <= 0 {
-			t.Errorf("%s has %v measurements of %v s in all", name, count, sum)
+			t.Errorf("%s has count %v and sum %v s, want at least 3 and a positive sum", name, count, sum)
 		}
 	}
 }
@@ -146,9 +146,9 @@ func TestFollowerLag(t *testing.T) {
 		return clustertest.Metric(t, leader, `watchcast_follower_lag_entries\{follower="`+of.ID()+`",node="`+leader.ID()+`"\}`)
 	}
 	if behind := lag(gone); behind < 10 || behind > 20 {
-		t.Errorf("a stopped member is %v entries behind after 10 writes", behind)
+		t.Errorf("a stopped member is %v entries behind after 10 writes, want 10 to 20", behind)
 	}
-	wait.Eventually(t, "the other one has all", func() bool { return lag(stays) == 0 })
+	wait.Eventually(t, "the running follower catches up", func() bool { return lag(stays) == 0 })
 	if behind := clustertest.Metric(t, stays, `watchcast_follower_lag_entries\{.*\}`); behind != -1 {
 		t.Errorf("a follower reports that another member is %v entries behind", behind)
 	}
@@ -173,7 +173,7 @@ func TestDetailedMetrics(t *testing.T) {
 		}
 	}
 	if _, body := clustertest.Fetch(t, "GET", plain.HTTPURL()+"/metrics"); strings.Contains(body, "watchcast_dispatch_") {
-		t.Error("there are histograms without DetailedMetrics")
+		t.Error("histograms are exported without DetailedMetrics")
 	}
 	// A delivery is counted after the watcher has received the event.
 	want := []string{

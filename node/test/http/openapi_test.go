@@ -52,17 +52,17 @@ func TestOpenAPI(t *testing.T) {
 					t.Errorf("%s %s returns %d %s; want an error with %q", method, path, got.Code, got.Body, want)
 				}
 			} else if got.Code != http.StatusOK {
-				t.Errorf("%s %s is described, and answered with %d %s", method, path, got.Code, got.Body)
+				t.Errorf("%s %s is in the OpenAPI description, but returns %d %s", method, path, got.Code, got.Body)
 			}
 		}
 	}
 	for operation := range rejected {
-		t.Errorf("%s is served, and not described", operation)
+		t.Errorf("%s is served, but missing from the OpenAPI description", operation)
 	}
 	known := slices.Collect(maps.Keys(described.Paths))
 	for _, path := range regexp.MustCompile(`(?m)^/[a-z0-9/]+`).FindAllString(clustertest.Do(t, "GET", url+"/", "").Body, -1) {
 		if path != "/v1/openapi" && !slices.Contains(known, path) && !slices.Contains(known, path+"{key}") {
-			t.Errorf("%s is served, and not described", path)
+			t.Errorf("%s is served, but missing from the OpenAPI description", path)
 		}
 	}
 }

@@ -79,14 +79,14 @@ func TestConditionsOverHTTP(t *testing.T) {
 				t.Errorf("%s with If-Match %s, If-None-Match %s: %d %s; want %d", c.method, c.match, c.none, got.Code, got.Body, c.code)
 			}
 			if after := clustertest.Do(t, "GET", url, ""); got.Code != 200 && after.Head.Get("ETag") != before.Head.Get("ETag") {
-				t.Errorf("%s with If-Match %s, If-None-Match %s: %d, and the key has changed", c.method, c.match, c.none, got.Code)
+				t.Errorf("%s with If-Match %s, If-None-Match %s returned %d, but changed the key", c.method, c.match, c.none, got.Code)
 			}
 		}
 		// A retry with the same ID changes nothing, even though its condition is true again.
 		first := clustertest.Do(t, "PUT", url, "once", "If-Match", "*", "Idempotency-Key", n.ID())
 		again := clustertest.Do(t, "PUT", url, "once", "If-Match", "*", "Idempotency-Key", n.ID())
 		if now := clustertest.Do(t, "GET", url, ""); first.Code != 200 || again.Code != http.StatusGatewayTimeout || now.Head.Get("ETag") != first.Head.Get("ETag") {
-			t.Errorf("a request that is repeated: %d, then %d %s; the key is at %s, and was put at %s", first.Code, again.Code, again.Body, now.Head.Get("ETag"), first.Head.Get("ETag"))
+			t.Errorf("a retried request returned %d, then %d %s, and the ETag is %s; want 200, 504 and %s", first.Code, again.Code, again.Body, now.Head.Get("ETag"), first.Head.Get("ETag"))
 		}
 	}
 }
@@ -109,10 +109,10 @@ func TestMethodsOverHTTP(t *testing.T) {
 		}
 	}
 	if got := clustertest.Do(t, "OPTIONS", url+"/v1/kv/k", ""); got.Code != http.StatusNoContent || got.Head.Get("Allow") != "DELETE, GET, HEAD, PUT" {
-		t.Errorf("OPTIONS: %+v", got)
+		t.Errorf("OPTIONS = %+v, want 204 with the allowed methods", got)
 	}
 	if got := clustertest.Do(t, "HEAD", url+"/v1/watch?match=a", ""); got.Code != http.StatusOK || got.Head.Get("Content-Type") != "text/event-stream" {
-		t.Errorf("HEAD of a watch: %+v", got)
+		t.Errorf("HEAD of a watch = %+v, want 200 and text/event-stream", got)
 	}
 }
 
@@ -159,7 +159,7 @@ func raw(t *testing.T, n *node.Node, text string) (status string, rest *bufio.Re
 	rest = bufio.NewReader(conn)
 	status, err = rest.ReadString('\n')
 	if err != nil {
-		t.Fatalf("no answer to %.40q: %v", text, err)
+		t.Fatalf("no response to %.40q: %v", text, err)
 	}
 	return strings.TrimSpace(status), rest, conn
 }
@@ -173,20 +173,20 @@ func TestExpectContinue(t *testing.T) {
 	}
 	for path, want := range map[string]string{"/v1/kv/k": "413", "/v1/kv/": "400", "/v1/nothing": "404"} {
 		if status, _, _ := raw(t, n, head(path, 1<<30)); !strings.HasPrefix(status, "HTTP/1.1 "+want) {
-			t.Errorf("a gigabyte for %s: %s; want %s", path, status, want)
+			t.Errorf("announcing a gigabyte for %s: %s; want %s", path, status, want)
 		}
 	}
 	status, rest, conn := raw(t, n, head("/v1/kv/k", 5))
 	if !strings.HasPrefix(status, "HTTP/1.1 100") {
-		t.Fatalf("five bytes: %s; want 100", status)
+		t.Fatalf("announcing five bytes: %s; want 100", status)
 	}
 	rest.ReadString('\n')
 	io.WriteString(conn, "value")
 	if status, err := rest.ReadString('\n'); err != nil || !strings.HasPrefix(status, "HTTP/1.1 200") {
-		t.Errorf("after the body: %s, %v", status, err)
+		t.Errorf("status after the body = %s, %v; want 200", status, err)
 	}
 	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/kv/k", ""); got.Body != "value" {
-		t.Errorf("the value is %+v", got)
+		t.Errorf("get = %+v, want the body value", got)
 	}
 }
 
@@ -209,12 +209,12 @@ func TestMalformedRequests(t *testing.T) {
 				t.Errorf("%s; want %s", status, c.want)
 			}
 			if _, err := io.Copy(io.Discard, rest); err != nil && strings.Contains(err.Error(), "timeout") {
-				t.Errorf("the connection stays: %v", err)
+				t.Errorf("the connection was not closed: %v", err)
 			}
 		})
 	}
 	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/kv/k", ""); got.Code != http.StatusNotFound {
-		t.Errorf("after the broken requests: %+v", got)
+		t.Errorf("get after the malformed requests = %+v, want 404", got)
 	}
 }
 
@@ -228,21 +228,21 @@ func TestHostIsChecked(t *testing.T) {
 	guarded := clustertest.StartReady(t, c).HTTPURL()
 	for _, path := range []string{"/", "/v1/members", "/v1/watchers", "/v1/backup", "/v1/kv", "/v1/watch?match=a", "/v1/nothing"} {
 		if got := clustertest.Do(t, "GET", open+path, "", "Host", "other.example:8080"); got.Code != http.StatusForbidden || !strings.Contains(got.Body, "or localhost") {
-			t.Errorf("%s: %d %.100s", path, got.Code, got.Body)
+			t.Errorf("%s with a foreign Host: %d %.100s; want 403", path, got.Code, got.Body)
 		}
 	}
 	for _, path := range []string{"/healthz", "/readyz", "/metrics", "/v1/status"} {
 		if got := clustertest.Do(t, "GET", open+path, "", "Host", "other.example"); got.Code != http.StatusOK {
-			t.Errorf("%s: %d %.100s", path, got.Code, got.Body)
+			t.Errorf("%s: %d %.100s; want 200 for any Host", path, got.Code, got.Body)
 		}
 	}
 	for _, host := range []string{"localhost:8080", "node.localhost", "127.0.0.1", "[::1]:8080", "LOCALHOST."} {
 		if got := clustertest.Do(t, "GET", open+"/v1/members", "", "Host", host); got.Code != http.StatusOK {
-			t.Errorf("asked as %s: %d %.100s", host, got.Code, got.Body)
+			t.Errorf("with the Host %s: %d %.100s; want 200", host, got.Code, got.Body)
 		}
 	}
 	if got := clustertest.Do(t, "GET", guarded+"/v1/members", "", "Host", "n1.example", "Authorization", "Bearer "+clustertest.TokenOne); got.Code != http.StatusOK {
-		t.Errorf("with a token: %d %.100s", got.Code, got.Body)
+		t.Errorf("with a token: %d %.100s; want 200", got.Code, got.Body)
 	}
 }
 
@@ -262,7 +262,7 @@ func TestHTTP2(t *testing.T) {
 		}
 		defer resp.Body.Close()
 		if resp.ProtoMajor != 2 || resp.StatusCode != http.StatusOK {
-			t.Fatalf("%s over %s", resp.Status, resp.Proto)
+			t.Fatalf("got %s over %s, want 200 over HTTP/2", resp.Status, resp.Proto)
 		}
 	}
 }
@@ -274,13 +274,13 @@ func TestUnknownPaths(t *testing.T) {
 	for _, path := range []string{"/v1/keys", "/ui/none.js", "/v1/watch/"} {
 		got := clustertest.Do(t, "GET", url+path, "")
 		if got.Code != http.StatusNotFound || got.Head.Get("Content-Type") != "application/json" || !strings.Contains(got.Body, `"not_found"`) {
-			t.Errorf("%s: %+v", path, got)
+			t.Errorf("%s: %+v; want a 404 in JSON", path, got)
 		}
 	}
 	for path, allowed := range map[string]string{"/v1/status": "GET, HEAD", "/v1/members": "GET, HEAD, POST", "/healthz": "GET, HEAD", "/metrics": "GET, HEAD", "/v1/kv/k": "DELETE, GET, HEAD, PUT"} {
 		got := clustertest.Do(t, "PATCH", url+path, "")
 		if got.Code != http.StatusMethodNotAllowed || got.Head.Get("Content-Type") != "application/json" || got.Head.Get("Allow") != allowed || !strings.Contains(got.Body, `"bad_method"`) {
-			t.Errorf("PATCH %s: %+v; want to be told of %s", path, got, allowed)
+			t.Errorf("PATCH %s: %+v; want it to mention %s", path, got, allowed)
 		}
 	}
 }

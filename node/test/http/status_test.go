@@ -76,7 +76,7 @@ func TestStatus(t *testing.T) {
 	})
 	resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/v1/status")
 	if got := resp.Header.Get("Content-Type"); got != "application/json" {
-		t.Errorf("content type is %q", got)
+		t.Errorf("content type = %q, want application/json", got)
 	}
 	var s map[string]any
 	if err := json.Unmarshal([]byte(body), &s); err != nil {
@@ -124,7 +124,7 @@ func TestStatus(t *testing.T) {
 	} {
 		family := families["watchcast_"+name]
 		if family == nil || len(family.Metric) != 1 || family.GetHelp() == "" {
-			t.Errorf("watchcast_%s is not there: %v", name, family)
+			t.Errorf("watchcast_%s = %v, want one series with a help text", name, family)
 			continue
 		}
 		m := family.Metric[0]
@@ -135,7 +135,7 @@ func TestStatus(t *testing.T) {
 			t.Errorf("watchcast_%s has labels %v; want node n1", name, m.Label)
 		}
 		if counter := m.Counter != nil; counter != strings.HasSuffix(name, "_total") {
-			t.Errorf("watchcast_%s is a counter: %v", name, counter)
+			t.Errorf("watchcast_%s: counter = %v, want true only for names that end in _total", name, counter)
 		}
 	}
 	stuck.Stop()
@@ -155,7 +155,7 @@ func TestNotReady(t *testing.T) {
 		t.Errorf("/healthz: %s %q; want 200", resp.Status, body)
 	}
 	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/v1/status"); resp.StatusCode != 200 || !strings.Contains(body, `"leader": ""`) || strings.Contains(body, "published") {
-		t.Errorf("/v1/status: %s %q", resp.Status, body)
+		t.Errorf("/v1/status: %s %q; want 200 without a leader", resp.Status, body)
 	}
 	if resp, _ := clustertest.Fetch(t, "GET", n.HTTPURL()+"/metrics"); resp.StatusCode != 200 {
 		t.Errorf("/metrics: %s; want 200", resp.Status)
@@ -221,7 +221,7 @@ func TestReadyNeedsNATS(t *testing.T) {
 		t.Fatalf("/readyz: %s %q; want 200", resp.Status, body)
 	}
 	broker.Shutdown()
-	wait.Eventually(t, "the node notices", func() bool { return !clustertest.Inside(n).Broker.Service.IsConnected() })
+	wait.Eventually(t, "the node notices the fault", func() bool { return !clustertest.Inside(n).Broker.Service.IsConnected() })
 	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, "no connection to the NATS server at "+broker.ClientURL()) {
 		t.Errorf("/readyz: %s %q; want 503", resp.Status, body)
 	}
@@ -238,6 +238,6 @@ func TestTwoNodesInOneProcess(t *testing.T) {
 		}
 	}
 	if a.Status().Cluster == b.Status().Cluster {
-		t.Errorf("two clusters have the id %s", fmt.Sprint(a.Status().Cluster))
+		t.Errorf("two clusters have the same ID, %s", fmt.Sprint(a.Status().Cluster))
 	}
 }

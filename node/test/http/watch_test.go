@@ -43,7 +43,7 @@ func TestWatchOverHTTP(t *testing.T) {
 	batch("a.2", "a.3", "c")
 	s.Wants("put a.2 x", "put a.3 x")
 	if s.ID != at {
-		t.Errorf("within a batch the id is %s; a client that reconnects with it would miss the rest", s.ID)
+		t.Errorf("the event ID within a batch is %s; a client that reconnects with it would miss the rest", s.ID)
 	}
 	s.Stop()
 	if _, err := n.Delete(wait.Bounded(t), "a.2"); err != nil {
@@ -86,7 +86,7 @@ func TestWatchOverHTTPEnds(t *testing.T) {
 	defer resp.Body.Close()
 	go n.Close()
 	if _, err := io.ReadAll(resp.Body); err != nil {
-		t.Errorf("the stream was cut off: %v", err)
+		t.Errorf("the stream was interrupted: %v", err)
 	}
 }
 
@@ -160,12 +160,12 @@ func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures
 		until(conns[i], "id: ")
 	}
 	if each := (inUse() - before) / streams; each > 48<<10 {
-		t.Errorf("an idle watch takes %d bytes", each)
+		t.Errorf("an idle watch takes %d bytes, want at most 48 KiB", each)
 	}
 	for i := range 3 {
 		value := fmt.Sprint("value-", i)
 		if got := clustertest.Do(t, "PUT", n.HTTPURL()+"/v1/kv/a.b", value); got.Code != http.StatusOK {
-			t.Fatalf("a put beside them: %+v", got)
+			t.Fatalf("put while the watches are open = %+v, want 200", got)
 		}
 		for _, conn := range conns {
 			until(conn, value)
@@ -206,7 +206,7 @@ func TestHTTPWatchResumesOnAnyNode(t *testing.T) {
 		for i, n := range others {
 			value := fmt.Sprint(3 + i)
 			if got := clustertest.Do(t, "PUT", n.HTTPURL()+"/v1/kv/a", value); got.Code != http.StatusOK {
-				t.Fatalf("a put at %s: %+v", n.ID(), got)
+				t.Fatalf("put at %s = %+v, want 200", n.ID(), got)
 			}
 		}
 		for _, n := range others {
@@ -244,17 +244,17 @@ func TestRemovedNodeEndsHTTPWatches(t *testing.T) {
 	for {
 		e, err, ok := s.Next()
 		if err != nil {
-			t.Fatalf("the watch does not end: %v", err)
+			t.Fatalf("the watch did not end: %v", err)
 		}
 		if !ok {
 			break
 		}
 		if e.Type != "" || e.Data != "" {
-			t.Errorf("it says %+v", e)
+			t.Errorf("the stream sent %+v, want no event", e)
 		}
 	}
 	if got := clustertest.Do(t, "GET", gone.HTTPURL()+"/v1/watch?match=a", ""); got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body, "removed") {
-		t.Errorf("another watch: %+v", got)
+		t.Errorf("a new watch on the removed node = %+v, want 503", got)
 	}
 }
 
@@ -272,13 +272,13 @@ func TestEventSourceReconnects(t *testing.T) {
 	defer w.Stop()
 	url := n.HTTPURL() + "/v1/watch?match=k"
 	if got := clustertest.Do(t, "GET", url, ""); got.Code != http.StatusServiceUnavailable {
-		t.Errorf("a client that is no browser: %+v", got)
+		t.Errorf("response to a plain client = %+v, want 503", got)
 	}
 	got := clustertest.Do(t, "GET", url, "", "Accept", "text/event-stream")
 	if got.Code != http.StatusOK || got.Head.Get("Content-Type") != "text/event-stream" || !strings.HasPrefix(got.Body, ": ") || !strings.Contains(got.Body, "too many watchers") {
-		t.Errorf("an EventSource: %+v", got)
+		t.Errorf("response to an EventSource = %+v, want 200 with the reason in a comment", got)
 	}
 	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/watch", "", "Accept", "text/event-stream"); got.Code != http.StatusBadRequest {
-		t.Errorf("a request that will never do: %+v", got)
+		t.Errorf("response to an invalid request = %+v, want 400", got)
 	}
 }

@@ -62,7 +62,7 @@ func TestBatch(t *testing.T) {
 		fmt.Sprintf("delete a %d<%d 1/2", revision, last),
 	} {
 		if got := describe(clustertest.Next(t, w)); got != want {
-			t.Errorf("in process: %s, want %s", got, want)
+			t.Errorf("in-process: %s, want %s", got, want)
 		}
 		if got := describe(published[i]); got != want {
 			t.Errorf("over NATS: %s, want %s", got, want)
@@ -93,7 +93,7 @@ func TestDefaultBufferHoldsBatches(t *testing.T) {
 	}
 	for i := range batches * fsm.MaxBatch {
 		if e := clustertest.Next(t, w); e.Op != fanout.Put {
-			t.Fatalf("event %d is %s", i, describe(e))
+			t.Fatalf("event %d is %s, want a put", i, describe(e))
 		}
 	}
 }
@@ -107,13 +107,13 @@ func TestBatchDependsOnOtherKeys(t *testing.T) {
 	for _, at := range []uint64{held, held + 1} {
 		_, err := c.Batch(wait.Bounded(t), []nats.Operation{{Key: "a", Value: fmt.Append(nil, at)}, {Kind: nats.OpCheck, Key: "lock", IfRevision: &at}})
 		if want := at != held; errors.Is(err, nats.ErrConflict) != want || !want && err != nil {
-			t.Errorf("with the lock at %d, and a check of %d: %v", held, at, err)
+			t.Errorf("with the lock at revision %d, a check of %d returned %v; want a conflict only if they differ", held, at, err)
 		}
 		if _, err := n.Batch(wait.Bounded(t), []node.Op{node.OpPut("b", nil), node.OpCheck("lock", at)}); errors.Is(err, fsm.ErrConflict) != (at != held) {
-			t.Errorf("in process, a check of %d: %v", at, err)
+			t.Errorf("an in-process check of revision %d returned %v; want a conflict only if the lock is at another", at, err)
 		}
 	}
 	if e, err := n.Get(wait.Bounded(t), "a"); err != nil || string(e.Value) != fmt.Sprint(held) {
-		t.Errorf("the key is %q, %v", e.Value, err)
+		t.Errorf("the key is %q, %v; want the lock's revision", e.Value, err)
 	}
 }

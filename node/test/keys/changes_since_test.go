@@ -33,11 +33,11 @@ func TestSinceAfterRestore(t *testing.T) {
 				}
 			}
 			if _, err := listOver(t, conn, subject, "", sinceHeader(restored.Revision)); err != nil {
-				t.Errorf("%s %d, that of the restore: %v", subject, restored.Revision, err)
+				t.Errorf("%s %d, the revision of the restore: %v", subject, restored.Revision, err)
 			}
 		}
 		if _, err := n.Since(wait.Bounded(t), ">", known); !errors.Is(err, fsm.ErrGone) {
-			t.Errorf("in process: %v", err)
+			t.Errorf("in-process: %v", err)
 		}
 	}
 	refuses()
@@ -58,7 +58,7 @@ func TestSinceAfterRestoreOnFollowers(t *testing.T) {
 		var gone *fsm.GoneError
 		_, err := n.Since(wait.Bounded(t), ">", known, node.Stale(restored.Revision))
 		if !errors.As(err, &gone) || gone.Oldest != restored.Revision {
-			t.Errorf("%s, since %d: %v; want that it is gone, with the oldest %d", n.ID(), known, err, restored.Revision)
+			t.Errorf("%s, since %d: %v; want the changes reported as gone, with the oldest revision %d", n.ID(), known, err, restored.Revision)
 		}
 	}
 }

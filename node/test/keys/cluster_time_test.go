@@ -36,7 +36,7 @@ func TestTimeSurvivesCleanStop(t *testing.T) {
 	clustertest.Stop(t, n)
 	n = clustertest.StartReady(t, config)
 	if now := clustertest.Inside(n).Machine.Time(); now < reached {
-		t.Errorf("the cluster's time is %v after the restart, and was %v before", now, reached)
+		t.Errorf("cluster time after the restart = %v, want at least %v", now, reached)
 	}
 }
 
@@ -57,7 +57,7 @@ func TestTimeSurvivesTransfer(t *testing.T) {
 			reached := timed(t, leader)
 			handOver(t, leader)
 			if now := clustertest.Inside(clustertest.AwaitLeader(t, others)).Machine.Time(); now < reached {
-				t.Errorf("the cluster's time is %v at the next leader, and was %v before", now, reached)
+				t.Errorf("cluster time at the next leader = %v, want at least %v", now, reached)
 			}
 		})
 	}
@@ -87,7 +87,7 @@ func TestTimeSurvivesCrash(t *testing.T) {
 	}
 	n = clustertest.StartReady(t, config)
 	if now := clustertest.Inside(n).Machine.Time(); now < reached {
-		t.Errorf("the cluster's time is %v after the crash, and was %v before", now, reached)
+		t.Errorf("cluster time after the crash = %v, want at least %v", now, reached)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestLeaderLogsClusterTime(t *testing.T) {
 	began := time.Now()
 	wait.Eventually(t, "some ticks have passed", func() bool { return time.Since(began) > 5*clustertest.Tuning(&config).Tick })
 	if n.Revision() != before {
-		t.Errorf("at revision %d after the last write, which was %d", n.Revision(), before)
+		t.Errorf("the idle node is at revision %d, want still %d", n.Revision(), before)
 	}
 	if _, err := n.Put(wait.Bounded(t), "k", nil, node.TTL(time.Hour)); err != nil {
 		t.Fatal(err)
@@ -113,7 +113,7 @@ func TestLeaderLogsClusterTime(t *testing.T) {
 	clustertest.Stop(t, n)
 	n = clustertest.StartReady(t, config)
 	if now := clustertest.Inside(n).Machine.Time(); now < reached {
-		t.Errorf("after a restart it is %v, before it was %v", now, reached)
+		t.Errorf("cluster time after a restart = %v, want at least %v", now, reached)
 	}
 }
 
@@ -136,7 +136,7 @@ func TestLeaderLogsTimeBeforeSteppingDown(t *testing.T) {
 		}
 		leader = clustertest.AwaitLeader(t, slices.DeleteFunc(slices.Clone(nodes), func(n *node.Node) bool { return n == leader }))
 		if now := clustertest.Inside(leader).Machine.Time(); now < reached {
-			t.Errorf("leader %d goes on from %v; it was %v", i+2, now, reached)
+			t.Errorf("leader %d continues from cluster time %v, want at least %v", i+2, now, reached)
 		}
 	}
 }

@@ -74,7 +74,7 @@ func TestConcurrentWriters(t *testing.T) {
 		for i := range count {
 			e := next(i)
 			if got := e.Key + "=" + string(e.Value); wrote[e.Revision] != got || !wanted(e.Key) {
-				t.Fatalf("%s received %s at revision %d; written was %q", who, got, e.Revision, wrote[e.Revision])
+				t.Fatalf("%s received %s at revision %d, want %q", who, got, e.Revision, wrote[e.Revision])
 			}
 			if e.Revision <= before || e.PrevRevision != chain[e.Key] {
 				t.Fatalf("%s received revision %d (previous %d) after %d, and the key was at %d", who, e.Revision, e.PrevRevision, before, chain[e.Key])
@@ -92,7 +92,7 @@ func TestConcurrentWriters(t *testing.T) {
 	check("the watcher of a key", func(int) *fanout.Event { return clustertest.Next(t, one) }, writers*each/keys, func(key string) bool { return key == "key.0" })
 	for key, revision := range newer {
 		if e, err := n.Get(wait.Bounded(t), key); err != nil || e.Revision != revision {
-			t.Errorf("%s is at %d, %v; the newest write has %d", key, e.Revision, err, revision)
+			t.Errorf("%s is at revision %d, %v; want the newest write, %d", key, e.Revision, err, revision)
 		}
 	}
 }
@@ -170,10 +170,10 @@ func TestCompletedWritesAreNotInFlight(t *testing.T) {
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	for i := range 2 * consensus.FreeWrites {
 		if _, err := n.CompareAndSet(t.Context(), "k", uint64(i%2*1_000_000), []byte("v")); i > 0 && err == nil {
-			t.Fatal("a condition that does not hold was met")
+			t.Fatal("CompareAndSet succeeded with the wrong revision")
 		}
 	}
-	wait.Eventually(t, "nothing is under way", func() bool { return clustertest.Inside(n).Consensus.Inflight.Count() == 0 })
+	wait.Eventually(t, "nothing is in flight", func() bool { return clustertest.Inside(n).Consensus.Inflight.Count() == 0 })
 }
 
 // TestDiskFailureUnderLoad: a node whose disk fails during many writes completes each of them, and can be
@@ -194,14 +194,14 @@ func TestDiskFailureUnderLoad(t *testing.T) {
 				}
 			})
 		}
-		wait.Eventually(t, "they write", func() bool { return puts.Load() > int64(10*writers) })
+		wait.Eventually(t, "the writers make progress", func() bool { return puts.Load() > int64(10*writers) })
 		clustertest.Inside(n).Consensus.Store.FailWrite(syscall.ENOSPC)
-		wait.Within(t, "every write is answered", func() struct{} {
+		wait.Within(t, "every write", func() struct{} {
 			wg.Wait()
 			return struct{}{}
 		})
 		if _, err := n.Put(wait.Bounded(t), "k", nil); !errors.Is(err, node.ErrStorage) {
-			t.Errorf("the next write: %v", err)
+			t.Errorf("the next write = %v, want ErrStorage", err)
 		}
 		wait.Within(t, "the node closes", n.Close)
 	}
@@ -223,21 +223,21 @@ func TestDiskFailureWhileApplying(t *testing.T) {
 			_, err := n.Put(context.Background(), "k", nil)
 			answers <- err
 		}()
-		wait.Eventually(t, "it is to be applied", func() bool { return r.AppliedIndex() > last })
+		wait.Eventually(t, "the entry is handed to the state machine", func() bool { return r.AppliedIndex() > last })
 	}
 	clustertest.Inside(n).Consensus.Store.FailWrite(syscall.ENOSPC)
 	<-n.Failed()
 	last := r.LastIndex()
 	future := r.Apply(nil, 0) // fails, because the log cannot be written
 	if err := future.Error(); err == nil || r.LastIndex() != last {
-		t.Fatalf("%v, at %d after %d", err, r.LastIndex(), last)
+		t.Fatalf("error = %v and last index = %d; want an error and still %d", err, r.LastIndex(), last)
 	}
 	wait.Eventually(t, "an election timeout passes", func() bool { return r.State() == raft.Candidate || r.State() == raft.Shutdown })
 	held()
-	wait.Within(t, "every write is answered", func() struct{} {
+	wait.Within(t, "every write", func() struct{} {
 		for range writes {
 			if err := <-answers; err != nil {
-				t.Errorf("a write that a majority had: %v", err)
+				t.Errorf("a write that a quorum had stored failed: %v", err)
 			}
 		}
 		return struct{}{}
@@ -249,6 +249,6 @@ func TestDiskFailureWhileApplying(t *testing.T) {
 func TestPutAllocatesNoCommand(t *testing.T) {
 	value := []byte("v")
 	if n := testing.AllocsPerRun(100, func() { node.OpPut("k", value) }); n != 0 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("OpPut made %v allocations, want 0", n)
 	}
 }

@@ -59,11 +59,11 @@ func TestNodeAndClientShareErrors(t *testing.T) {
 		&nats.Error{Code: nats.CodeUnavailable}: nats.ErrUnavailable,
 	} {
 		if !errors.Is(err, want) {
-			t.Errorf("%v is not %v", err, want)
+			t.Errorf("%v does not match %v", err, want)
 		}
 	}
 	if err := errors.New("another"); errors.Is(&nats.Error{Code: nats.CodeBadRequest}, err) {
-		t.Error("a bad request is any error")
+		t.Error("CodeBadRequest matches an unrelated error")
 	}
 }
 
@@ -96,7 +96,7 @@ func TestClientWithExternalNATS(t *testing.T) {
 	config := clustertest.SingleInMemory(t)
 	config.NATS, config.NATSURL = "", broker.ClientURL()
 	if _, err := clustertest.Start(t, config).Client(); !errors.Is(err, node.ErrConfig) {
-		t.Errorf("the error is %v", err)
+		t.Errorf("Client = %v, want ErrConfig", err)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestClientFailsAfterNodeCloses(t *testing.T) {
 		_, err = w.Next(wait.Bounded(t))
 	}
 	if !errors.Is(err, natsgo.ErrConnectionClosed) {
-		t.Errorf("the watch has ended with %v", err)
+		t.Errorf("the watch ended with %v, want ErrConnectionClosed", err)
 	}
 }
 
@@ -158,7 +158,7 @@ func TestNilContext(t *testing.T) {
 	}
 	for m := range n.WatchMembers(none) {
 		if len(m.Members) != 1 {
-			t.Errorf("the members are %+v", m)
+			t.Errorf("members = %+v, want one", m)
 		}
 		break
 	}
@@ -172,10 +172,10 @@ func TestNilOptions(t *testing.T) {
 		t.Error(err)
 	}
 	if e, err := n.Get(ctx, "k", nil); err != nil || string(e.Value) != "v" {
-		t.Errorf("k is %q, %v", e.Value, err)
+		t.Errorf("k = %q, %v; want v", e.Value, err)
 	}
 	none, err := node.Start(ctx, node.Config{ID: "two words"})
 	if err == nil || none.Close() != nil {
-		t.Errorf("a node with a bad id: %v", err)
+		t.Errorf("start with a bad ID = %v, want an error and a node that is safe to close", err)
 	}
 }

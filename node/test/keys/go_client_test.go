@@ -61,10 +61,10 @@ func TestClient(t *testing.T) {
 		t.Error(err)
 	}
 	if e, err := c.Get(ctx, "short", nats.StaleRead(second)); err != nil || len(e.Value) != 0 {
-		t.Errorf("stale get: %+v, %v", e, err)
+		t.Errorf("stale get = %+v, %v; want an empty value", e, err)
 	}
 	if e, err := c.Get(ctx, "short"); err != nil || e.TTL <= 0 || e.TTL > time.Hour {
-		t.Errorf("get of a key that expires: %+v, %v", e, err)
+		t.Errorf("get of a key with a TTL = %+v, %v; want a TTL of up to an hour", e, err)
 	}
 	both, err := c.Batch(ctx, []nats.Operation{
 		{Key: "x", Value: []byte{0xfe}},
@@ -90,14 +90,14 @@ func TestClient(t *testing.T) {
 	clustertest.WantCode(t, "a value longer than a message", err, nats.CodeTooLarge)
 	again, err := c.Put(ctx, "id", nil, nats.RequestID("mine"))
 	if repeat, err2 := c.Put(ctx, "id", nil, nats.RequestID("mine")); err != nil || err2 != nil || repeat != again {
-		t.Errorf("the same request twice: %d and %d, %v, %v", again, repeat, err, err2)
+		t.Errorf("the same request twice returned revisions %d and %d, %v, %v; want the same revision", again, repeat, err, err2)
 	}
 	revisions := make(map[uint64]string)
 	longest := strings.Repeat("x", fsm.MaxRequestIDBytes)
 	for _, id := range []string{"a b", "a b ", " a b", "a\nb", "a\r\nb", " ", longest, longest + " "} {
 		revision, err := c.Put(ctx, "id", nil, nats.RequestID(id))
 		if other, taken := revisions[revision]; err != nil || taken {
-			t.Errorf("request %q gets revision %d like request %q, %v", id, revision, other, err)
+			t.Errorf("request %q got revision %d, the same as request %q, %v", id, revision, other, err)
 		}
 		revisions[revision] = id
 	}
@@ -148,7 +148,7 @@ func TestClientLists(t *testing.T) {
 		got[e.Key] = e.Op
 	}
 	if len(got) != 2 || got["k.007"] != fanout.Delete || got["k.008"] != fanout.Put || changes.Revision() != last {
-		t.Errorf("since %d, through %d: %v", before, changes.Revision(), got)
+		t.Errorf("changes since %d, through %d = %v; want the delete of k.007 and the put of k.008", before, changes.Revision(), got)
 	}
 	_, err = c.Since(ctx, ">", last+1000)
 	clustertest.WantCode(t, "since a revision that is to come", err, nats.CodeGone)
@@ -183,7 +183,7 @@ func TestClientGivesUp(t *testing.T) {
 	if err := deaf.Flush(); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "a put that somebody has received fails with an unknown outcome", func() bool {
+	wait.Eventually(t, "a put that was received fails with an unknown outcome", func() bool {
 		_, err := c.Put(context.Background(), "k", nil) // the timeout may end before it is sent
 		return errors.Is(err, &nats.Error{Code: nats.CodeUnknown})
 	})
@@ -191,6 +191,6 @@ func TestClientGivesUp(t *testing.T) {
 	cause := errors.New("enough")
 	stop(cause)
 	if _, err := c.Put(canceled, "k", nil); !errors.Is(err, cause) {
-		t.Errorf("put with a context that has ended: %v", err)
+		t.Errorf("put with a canceled context = %v, want the context's cause", err)
 	}
 }

@@ -48,7 +48,7 @@ func TestHeldKeys(t *testing.T) {
 		go func() { ended <- c.Hold(holding, fmt.Sprintf("svc.%d", i), []byte("10.0.0.5:80"), ttl) }()
 	}
 	present := func(want int) func() bool { return func() bool { return n.Status().Keys == want } }
-	wait.Eventually(t, "all are registered", present(services))
+	wait.Eventually(t, "all services are registered", present(services))
 	for range 3 {
 		clustertest.Advance(t, n, ttl*2/3)
 		for i := range services {
@@ -67,35 +67,35 @@ func TestHeldKeys(t *testing.T) {
 		events++
 	}
 	if events != services {
-		t.Errorf("%d services made %d events", services, events)
+		t.Errorf("%d services caused %d events, want one each", services, events)
 	}
 	if _, err := c.Delete(t.Context(), "svc.7"); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "a key that was lost is back", present(services))
+	wait.Eventually(t, "the lost key is recreated", present(services))
 	if _, err := c.Put(t.Context(), "svc.7", []byte("another one")); err != nil {
 		t.Fatal(err)
 	}
 	if err := natstest.Receive(t, natstest.Context(t), "the holder of a key that was taken over ends", ended); !errors.Is(err, nats.ErrConflict) {
-		t.Errorf("it ends with %v", err)
+		t.Errorf("Hold returned %v, want ErrConflict", err)
 	}
 	end()
 	for range services - 1 {
 		if err := <-ended; !errors.Is(err, context.Canceled) {
-			t.Errorf("Hold returns %v", err)
+			t.Errorf("Hold returned %v, want context.Canceled", err)
 		}
 	}
 	if keys := n.Status().Keys; keys != 1 {
-		t.Errorf("%d keys are left, want that of the other owner", keys)
+		t.Errorf("%d keys are left, want only the other owner's", keys)
 	}
 	go func() { ended <- c.Hold(t.Context(), "svc.8", nil, ttl) }()
-	wait.Eventually(t, "another one is registered", present(2))
+	wait.Eventually(t, "another service is registered", present(2))
 	c.Close()
 	if keys := n.Status().Keys; keys != 1 {
-		t.Errorf("%d keys are left when the client is closed", keys)
+		t.Errorf("%d keys are left after the client was closed, want 1", keys)
 	}
 	if err := <-ended; !errors.Is(err, nats.ErrClientClosed) {
-		t.Errorf("Hold returns %v", err)
+		t.Errorf("Hold returned %v, want ErrClientClosed", err)
 	}
 }
 
@@ -112,16 +112,16 @@ func TestHoldThroughAnOutage(t *testing.T) {
 	})
 	go c.Hold(t.Context(), "svc.a", []byte("10.0.0.5:80"), ttl)
 	var registered fsm.Entry
-	wait.Eventually(t, "it is registered", func() (ok bool) {
+	wait.Eventually(t, "the key is registered", func() (ok bool) {
 		var err error
 		registered, err = n.Get(wait.Bounded(t), "svc.a")
 		return err == nil
 	})
 	k.Refuse()
-	wait.Eventually(t, "it says that the key may be missing", func() bool { return len(log.Lines("no node responds, so a held key may be missing")) == 1 })
+	wait.Eventually(t, "the client logs that the key may be missing", func() bool { return len(log.Lines("no node responds, so a held key may be missing")) == 1 })
 	clustertest.Advance(t, n, ttl/2)
 	k.Allow()
-	wait.Eventually(t, "it is renewed", func() bool {
+	wait.Eventually(t, "the key is renewed", func() bool {
 		e, err := n.Get(wait.Bounded(t), "svc.a")
 		if err != nil || e.Revision != registered.Revision {
 			t.Fatalf("after the outage the key is at revision %d, %v; want %d", e.Revision, err, registered.Revision)
@@ -129,7 +129,7 @@ func TestHoldThroughAnOutage(t *testing.T) {
 		left, _ := n.Remaining(e)
 		return left == ttl
 	})
-	wait.Eventually(t, "it says that nodes are responding again", func() bool { return len(log.Lines("nodes are responding again")) == 1 })
+	wait.Eventually(t, "the client logs that nodes are responding again", func() bool { return len(log.Lines("nodes are responding again")) == 1 })
 }
 
 // TestHoldThroughRejections: a key that has expired comes back once the store has room and the user has permission
@@ -195,7 +195,7 @@ func TestHoldThroughRejections(t *testing.T) {
 			}
 			wait.Eventually(t, "the recovery is logged", func() bool { return log.Lines("the held key was accepted") != nil })
 			if !held() || log.Lines("rewritten repeatedly") != nil {
-				t.Errorf("held: %v; the log is %q", held(), log.Lines(""))
+				t.Errorf("held = %v, want true and no warning about rewrites; logged %q", held(), log.Lines(""))
 			}
 		})
 	}
@@ -223,7 +223,7 @@ func TestHoldIsRejected(t *testing.T) {
 		}
 	}
 	if e, err := n.Get(wait.Bounded(t), "permanent"); err != nil || string(e.Value) != "of somebody else" {
-		t.Errorf("the key that does not expire is %q, %v", e.Value, err)
+		t.Errorf("the key without a TTL is %q, %v; want it unchanged", e.Value, err)
 	}
 }
 
@@ -252,7 +252,7 @@ func TestListResumesAfterDisconnect(t *testing.T) {
 		began, count := time.Now(), 0
 		for _, err := range l.All() {
 			if err != nil {
-				t.Fatalf("after %d entries: %v", count, err)
+				t.Fatalf("the list failed after %d entries: %v", count, err)
 			}
 			count++
 			if count == keys/10 {
@@ -260,7 +260,7 @@ func TestListResumesAfterDisconnect(t *testing.T) {
 			}
 		}
 		if count != keys {
-			t.Fatalf("%d of %d entries came", count, keys)
+			t.Fatalf("listed %d entries, want %d", count, keys)
 		}
 		return time.Since(began)
 	})

@@ -40,18 +40,18 @@ func TestRetryAtNextLeaderIsIdempotent(t *testing.T) {
 	clustertest.Put(t, next, "b", "")
 	revision := next.Revision()
 	if again, err := next.Put(ctx, "a", []byte("1"), node.IfRevision(0), node.RequestID("made")); err != nil || again != made {
-		t.Errorf("repeated: revision %d, %v; at first %d", again, err, made)
+		t.Errorf("the retry returned revision %d, %v; want %d", again, err, made)
 	}
 	if _, err := next.Delete(ctx, "b", node.RequestID("refused")); !errors.Is(err, fsm.ErrNotFound) {
-		t.Errorf("repeated: %v; at first there was no such key", err)
+		t.Errorf("the retry returned %v; want ErrNotFound, like the first attempt", err)
 	}
 	if _, err := next.Batch(ctx, []node.Op{node.OpPut("a", nil)}, node.RequestID("made")); !errors.Is(err, fsm.ErrRequestReused) {
-		t.Errorf("another request with the same id: %v", err)
+		t.Errorf("another request with the same ID = %v, want ErrRequestReused", err)
 	}
 	byNATS.Reply = ""
 	again, err := clustertest.Connect(t, next.NATSURL()).RequestMsgWithContext(ctx, byNATS)
 	if err != nil || again.Header.Get(protocol.HeaderRev) != first.Header.Get(protocol.HeaderRev) {
-		t.Errorf("repeated over NATS: %v, %v; at first %v", again, err, first.Header)
+		t.Errorf("the retry over NATS returned %v, %v; want the revision of %v", again, err, first.Header)
 	}
 	if e, err := next.Get(ctx, "a"); err != nil || e.Revision != made {
 		t.Errorf("a is %+v, %v; want revision %d", e, err, made)
@@ -68,16 +68,16 @@ func TestBadRequestID(t *testing.T) {
 	before := n.Revision()
 	long := string(make([]byte, fsm.MaxRequestIDBytes+1))
 	if _, err := n.Put(wait.Bounded(t), "k", nil, node.RequestID(long)); !errors.Is(err, fsm.ErrBadRequestID) {
-		t.Errorf("too long: %v", err)
+		t.Errorf("a request ID that is too long: %v", err)
 	}
 	if _, err := n.Batch(wait.Bounded(t), []node.Op{node.OpPut("k", nil, node.RequestID("x"))}); !errors.Is(err, fsm.ErrBadBatch) {
-		t.Errorf("of an operation in a batch: %v", err)
+		t.Errorf("a request ID on an operation in a batch = %v, want ErrBadBatch", err)
 	}
 	if _, err := n.Batch(wait.Bounded(t), []node.Op{node.OpPut("k", nil)}, node.IfRevision(1)); !errors.Is(err, fsm.ErrBadBatch) {
-		t.Errorf("a condition of a batch: %v", err)
+		t.Errorf("IfRevision on a whole batch = %v, want ErrBadBatch", err)
 	}
 	if n.Revision() != before {
-		t.Errorf("at revision %d, before at %d", n.Revision(), before)
+		t.Errorf("revision = %d, want still %d", n.Revision(), before)
 	}
 }
 

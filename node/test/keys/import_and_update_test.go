@@ -71,10 +71,10 @@ func TestImport(t *testing.T) {
 	}
 	found := valuesOf(ctx, t, c, ">")
 	if len(found) != 301 || found["a.0"] != "later" || found["a.299"] != "later" || found["a.298"] != "\xff\x2a" || found["long2"] != string(long) {
-		t.Errorf("there are %d keys; a.0 is %q", len(found), found["a.0"])
+		t.Errorf("found %d keys and a.0 = %q; want 301 keys with their last values", len(found), found["a.0"])
 	}
 	if e, err := c.Get(ctx, "a.2"); err != nil || e.TTL <= 59*time.Minute {
-		t.Errorf("a.2 lives %v, %v", e.TTL, err)
+		t.Errorf("a.2 has a TTL of %v, %v; want about an hour", e.TTL, err)
 	}
 }
 
@@ -98,14 +98,14 @@ func TestImportStops(t *testing.T) {
 		t.Errorf("%d operations, %v; want 200 and a conflict with revision %d", written, err, present)
 	}
 	if found := valuesOf(ctx, t, c, "a.>"); len(found) != 200 {
-		t.Errorf("%d keys were written", len(found))
+		t.Errorf("%d keys were written, want 200", len(found))
 	}
 	broken := errors.New("broken file")
 	written, err = c.Import(ctx, func(yield func(nats.Operation, error) bool) {
 		_ = yield(nats.Operation{Key: "b"}, nil) && yield(nats.Operation{}, broken)
 	}, nil)
 	if found := valuesOf(ctx, t, c, "b"); written != 0 || !errors.Is(err, broken) || len(found) != 0 {
-		t.Errorf("%d operations of a broken file, %v; found %v", written, err, found)
+		t.Errorf("import of a broken file = %d, %v, and wrote %v; want its error and no writes", written, err, found)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestDeleteAll(t *testing.T) {
 		}
 	}
 	if left := valuesOf(ctx, t, c, ">"); len(left) != 2 {
-		t.Errorf("left are %v", left)
+		t.Errorf("remaining keys = %v, want 2", left)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestUpdateResults(t *testing.T) {
 		})
 	}
 	if revision, err := update(nil, nil, nil); revision != 0 || err != nil {
-		t.Errorf("nothing to delete: %d, %v", revision, err)
+		t.Errorf("deleting a missing key = %d, %v; want revision 0", revision, err)
 	}
 	first, err := c.Put(ctx, "k", nil, nats.TTL(time.Hour))
 	if err != nil {
@@ -184,19 +184,19 @@ func TestUpdateResults(t *testing.T) {
 		t.Errorf("an equal value: %d, %v; want %d", revision, err, first)
 	}
 	if revision, err := update([]byte{}, []byte("v"), nil); revision <= first || err != nil {
-		t.Errorf("another value: %d, %v", revision, err)
+		t.Errorf("update to another value = %d, %v; want a new revision", revision, err)
 	}
 	if e, err := c.Get(ctx, "k"); err != nil || string(e.Value) != "v" || e.TTL < 59*time.Minute {
-		t.Errorf("got %+v, %v", e, err)
+		t.Errorf("get = %+v, %v; want v with its TTL", e, err)
 	}
 	failed := errors.New("failed")
 	if _, err := update([]byte("v"), nil, failed); err != failed {
-		t.Errorf("error is %v, want the one of the function", err)
+		t.Errorf("error = %v, want the function's error", err)
 	}
 	if _, err := update([]byte("v"), nil, nil); err != nil {
 		t.Errorf("delete: %v", err)
 	}
 	if _, err := c.Get(ctx, "k"); !errors.Is(err, nats.ErrNotFound) {
-		t.Errorf("after the delete: %v", err)
+		t.Errorf("get after the delete = %v, want ErrNotFound", err)
 	}
 }

@@ -105,7 +105,7 @@ func (k keyProbe) check(t *testing.T, key string) error {
 		return err
 	}
 	if e, err := k.n.Get(ctx, key); err != nil || string(e.Value) != "by NATS" || e.Revision != revision {
-		return fmt.Errorf("get by Go: %+v, %w", e, err)
+		return fmt.Errorf("in-process get: %+v, %w", e, err)
 	}
 	return received("by NATS", revision)
 }
@@ -133,6 +133,6 @@ func TestMalformedSubjects(t *testing.T) {
 		}
 	}
 	if n.Revision() != before {
-		t.Errorf("malformed requests took the revision from %d to %d", before, n.Revision())
+		t.Errorf("malformed requests advanced the revision from %d to %d", before, n.Revision())
 	}
 }

@@ -28,13 +28,13 @@ func TestLinearizableReadsOnAnyNode(t *testing.T) {
 		m.Header.Set(protocol.HeaderMinRev, protocol.Current)
 		reply, err := conns[i%2].RequestMsgWithContext(wait.Bounded(t), m)
 		if err != nil || string(reply.Data) != fmt.Sprint(i) {
-			t.Fatalf("after put %d the other node answers %+v, %v", i, reply, err)
+			t.Fatalf("after put %d the other node replied %+v, %v; want that value", i, reply, err)
 		}
 		header := sinceHeader(revision - 1)
 		header[protocol.HeaderMinRev] = []string{protocol.Current}
 		l, err := listOver(t, conns[i%2], "kv.stale.since", "none.>\napp.k\napp.*", header)
 		if err != nil || l.revision < revision || len(l.entries) != 1 || l.entries[0].revision != revision || l.entries[0].value != fmt.Sprint(i) {
-			t.Fatalf("after put %d at revision %d the changes are %v at %d, %v", i, revision, l.strings(), l.revision, err)
+			t.Fatalf("after put %d at revision %d, the changes are %v at %d, %v; want only that put", i, revision, l.strings(), l.revision, err)
 		}
 	}
 	begun := time.Now()
@@ -44,10 +44,10 @@ func TestLinearizableReadsOnAnyNode(t *testing.T) {
 		}
 	}
 	if took := time.Since(begun); took < 4*10*time.Millisecond { // at least 10 ms pass between two requests
-		t.Errorf("a node has asked the leader 5 times in %v", took)
+		t.Errorf("a node queried the leader 5 times in %v, want at least 10 ms between queries", took)
 	}
 	if n := others[0]; n.Leader() != leader.ID() {
-		t.Fatalf("%s leads; the test needs followers", n.Leader())
+		t.Fatalf("the leader changed to %s; the test needs this node to be a follower", n.Leader())
 	}
 }
 
@@ -78,16 +78,16 @@ func TestReadIncludesWatchedChanges(t *testing.T) {
 	for _, key := range []string{"first", "second"} { // the leader's state machine blocks after the first one
 		last := clustertest.Inside(leader).Consensus.Raft.LastIndex()
 		go leader.Put(context.Background(), key, nil)
-		wait.Eventually(t, "it is committed", func() bool { return clustertest.Inside(leader).Consensus.Raft.CommitIndex() > last })
+		wait.Eventually(t, "the write is committed", func() bool { return clustertest.Inside(leader).Consensus.Raft.CommitIndex() > last })
 	}
-	wait.Eventually(t, "a follower has both", func() bool {
+	wait.Eventually(t, "a follower applies both writes", func() bool {
 		_, err := others[0].Get(wait.Bounded(t), "second", node.Stale(0))
 		return err == nil
 	})
 	hasty, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if _, err := leader.Get(hasty, "second"); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a read while the state machine is behind: %v", err)
+		t.Errorf("a read while the state machine is behind = %v, want it to wait until its deadline", err)
 	}
 	release()
 	if _, err := leader.Get(wait.Bounded(t), "second"); errors.Is(err, fsm.ErrNotFound) || err != nil {

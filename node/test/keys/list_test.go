@@ -36,7 +36,7 @@ func TestList(t *testing.T) {
 		t.Fatal(err)
 	}
 	if l.Revision != n.Revision() {
-		t.Errorf("the listing is of revision %d, the node at %d", l.Revision, n.Revision())
+		t.Errorf("the listing is at revision %d, want %d", l.Revision, n.Revision())
 	}
 	clustertest.Put(t, n, "app.a", "new")
 	clustertest.Put(t, n, "app.aa", "new")
@@ -48,7 +48,7 @@ func TestList(t *testing.T) {
 		t.Errorf("listed %q, want %q", got, want)
 	}
 	if _, err := n.List(ctx, "app.>.x"); !errors.Is(err, fanout.ErrBadPattern) {
-		t.Errorf("a bad pattern: %v", err)
+		t.Errorf("List with a bad pattern = %v, want ErrBadPattern", err)
 	}
 }
 
@@ -99,7 +99,7 @@ func listOver(t *testing.T, conn *natsgo.Conn, subject, pattern string, header n
 		}
 		l.chunks++
 		if m.Header.Get(protocol.HeaderChunk) != strconv.Itoa(l.chunks) || l.revision > 0 && l.revision != revision {
-			t.Fatalf("%s: chunk %d at %d has %v", subject, l.chunks, l.revision, m.Header)
+			t.Fatalf("%s: chunk %d at revision %d has the wrong headers %v", subject, l.chunks, l.revision, m.Header)
 		}
 		l.revision = revision
 		for rest := m.Data; len(rest) > 0; {
@@ -108,7 +108,7 @@ func listOver(t *testing.T, conn *natsgo.Conn, subject, pattern string, header n
 			revision, err1 := strconv.ParseUint(fields[1], 10, 64)
 			n, err2 := strconv.Atoi(fields[4])
 			if err := errors.Join(err1, err2); err != nil || len(fields) != 6 || value[n] != '\n' {
-				t.Fatalf("%s: an entry begins with %q, %v", subject, line, err)
+				t.Fatalf("%s: malformed entry header %q, %v", subject, line, err)
 			}
 			l.entries = append(l.entries, listed{fields[0], fields[2], fields[3], fields[5], string(value[:n]), revision})
 			rest = value[n+1:]
@@ -143,7 +143,7 @@ func TestListOverNATS(t *testing.T) {
 			t.Fatalf("%s %s %v: %v", subject, pattern, header, err)
 		}
 		if l.revision != n.Revision() {
-			t.Errorf("%s %s %v is of %d, the node at %d", subject, pattern, header, l.revision, n.Revision())
+			t.Errorf("%s %s %v is at revision %d, want %d", subject, pattern, header, l.revision, n.Revision())
 		}
 		return l
 	}
@@ -172,10 +172,10 @@ func TestListOverNATS(t *testing.T) {
 	at, err := time.Parse(time.RFC3339Nano, withTTL.time)
 	ttl, err2 := time.ParseDuration(withTTL.ttl)
 	if err != nil || err2 != nil || time.Since(at) > wait.Timeout || ttl > time.Hour || ttl < time.Hour-wait.Timeout {
-		t.Errorf("the entry with a time to live is %+v", withTTL)
+		t.Errorf("the entry with a TTL = %+v, want a recent time and a TTL of about an hour", withTTL)
 	}
 	if l := list("kv.list", "app.a", nil).entries[0]; l.ttl != "-" {
-		t.Errorf("the entry without a time to live is %+v", l)
+		t.Errorf("the entry without a TTL = %+v, want - as its TTL", l)
 	}
 
 	want(list("kv.since", "", sinceHeader(before)))
@@ -192,22 +192,22 @@ func TestListOverNATS(t *testing.T) {
 		want(list("kv."+op, "other", sinceHeader(before)))
 		_, err := listOver(t, conn, "kv."+op, "", sinceHeader(gone+1))
 		if err == nil || !strings.HasPrefix(err.Error(), "410: ") || !strings.HasSuffix(err.Error(), "(0)") {
-			t.Errorf("since a revision that is not there yet: %v", err)
+			t.Errorf("since a future revision = %v, want 410", err)
 		}
 	}
 	changes, err := n.Since(wait.Bounded(t), "app.>", before)
 	if err != nil || changes.Revision != n.Revision() {
-		t.Fatalf("in process: through %d, %v", changes.Revision, err)
+		t.Fatalf("in-process Since: through %d, %v; want the node's revision", changes.Revision, err)
 	}
 	seen := 0
 	for c := range changes.All() {
 		seen++
 		if c.Revision != four && c.Revision != gone {
-			t.Errorf("in process: %+v", c)
+			t.Errorf("in-process Since returned the unexpected change %+v", c)
 		}
 	}
 	if seen != 2 {
-		t.Errorf("in process: %d changes, want 2", seen)
+		t.Errorf("in-process Since: %d changes, want 2", seen)
 	}
 }
 
@@ -221,18 +221,18 @@ func TestStaleListOnFollower(t *testing.T) {
 		for range 10 { // any node may answer
 			l, err := listOver(t, conn, "kv.stale.list", "k", natsgo.Header{protocol.HeaderMinRev: {fmt.Sprint(revision)}})
 			if err != nil || l.revision < revision || len(l.entries) != 1 {
-				t.Fatalf("%v at %d, %v", l.strings(), l.revision, err)
+				t.Fatalf("listed %v at revision %d, %v; want one entry, including the last write", l.strings(), l.revision, err)
 			}
 		}
-		wait.Eventually(t, "the current leader answers", func() bool {
+		wait.Eventually(t, "the current leader replies", func() bool {
 			l, err := listOver(t, conn, "kv.list", "", nil)
 			return err == nil && len(l.entries) == 1
 		})
 		if _, err := n.Since(wait.Bounded(t), ">", 0); !errors.Is(err, node.ErrNotLeader) {
-			t.Errorf("a linearizable since of a follower: %v", err)
+			t.Errorf("a linearizable Since on a follower = %v, want ErrNotLeader", err)
 		}
 		if c, err := n.Since(wait.Bounded(t), ">", 0, node.Stale(revision)); err != nil || c.Revision < revision {
-			t.Errorf("a stale since: through %d, %v", c.Revision, err)
+			t.Errorf("a stale Since: through %d, %v; want it to include the last write", c.Revision, err)
 		}
 	}
 }
@@ -270,12 +270,12 @@ func TestLongListWhileItChanges(t *testing.T) {
 		t.Fatal(err)
 	}
 	if l.revision != first || len(l.entries) != keys || l.chunks < 4*protocol.MaxOpenChunks {
-		t.Errorf("the list has %d entries at %d, in %d chunks; it began at %d", len(l.entries), l.revision, l.chunks, first)
+		t.Errorf("the list has %d entries at revision %d, in %d chunks; want all keys at %d, in many chunks", len(l.entries), l.revision, l.chunks, first)
 	}
 	state := map[string]listed{}
 	for _, e := range l.entries {
 		if _, twice := state[e.key]; twice || e.revision > l.revision {
-			t.Fatalf("%v is there twice: %v; the list is of %d", e, twice, l.revision)
+			t.Fatalf("%v is a duplicate (%v), or newer than the list's revision %d", e, twice, l.revision)
 		}
 		state[e.key] = e
 	}
@@ -285,25 +285,25 @@ func TestLongListWhileItChanges(t *testing.T) {
 	}
 	for _, e := range changed.entries {
 		if e.revision <= l.revision || e.revision > changed.revision || e.op != "put" {
-			t.Fatalf("%v is there, from %d through %d", e, l.revision, changed.revision)
+			t.Fatalf("got the change %v, want only puts after %d and through %d", e, l.revision, changed.revision)
 		}
 		state[e.key] = e
 	}
 	now, err := listOver(t, conn, "kv.list", "", nil)
 	if err != nil || now.revision != changed.revision {
-		t.Fatalf("the state is of %d, the changes went through %d, %v", now.revision, changed.revision, err)
+		t.Fatalf("the state is at revision %d, but the changes went through %d, %v", now.revision, changed.revision, err)
 	}
 	if len(now.entries) < keys {
-		t.Errorf("there are %d keys", len(now.entries))
+		t.Errorf("listed only %d keys", len(now.entries))
 	}
 	for _, e := range now.entries {
 		if state[e.key] != e {
-			t.Fatalf("after the changes there is %v, want %v", state[e.key], e)
+			t.Fatalf("the state after the changes contains %v, want %v", state[e.key], e)
 		}
 		delete(state, e.key)
 	}
 	if len(state) > 0 {
-		t.Errorf("%d keys are there that do not exist", len(state))
+		t.Errorf("the state contains %d keys that are not in the store", len(state))
 	}
 }
 
@@ -333,10 +333,10 @@ func TestListAfterKey(t *testing.T) {
 		}
 		now, err := rest("b.>", "a", 1)
 		if err != nil || now.revision != n.Revision() || len(now.entries) != 0 {
-			t.Errorf("the rest of the present state: %v at %d, %v", now.strings(), now.revision, err)
+			t.Errorf("the rest of the current state: %v at %d, %v; want no entries at the node's revision", now.strings(), now.revision, err)
 		}
 		if _, err := rest("b", "a", began-1); err == nil {
-			t.Error("a list of one key has a function After")
+			t.Error("resuming a list of a single key succeeded, want an error")
 		}
 	})
 	if err != nil {

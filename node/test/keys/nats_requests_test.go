@@ -71,7 +71,7 @@ func TestService(t *testing.T) {
 	clustertest.WantValue(t, n, "k", "two", second)
 	gone := ok(ask("kv.delete.k", "", "Kv-If-Rev", fmt.Sprint(second)))
 	if gone <= second {
-		t.Errorf("the delete has revision %d; the put had %d", gone, second)
+		t.Errorf("the delete has revision %d, want it above the put's %d", gone, second)
 	}
 	if _, code := ask("kv.get.k", ""); code != "404" {
 		t.Errorf("get of a deleted key: code %q; want 404", code)
@@ -87,7 +87,7 @@ func TestService(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(info.Endpoints) != 10 || info.Metadata["node"] != node.DefaultID || info.Metadata["cluster"] == "" {
-		t.Errorf("the service shows itself as %s", reply.Data)
+		t.Errorf("service info = %s, want 10 endpoints and the node's and cluster's IDs", reply.Data)
 	}
 }
 
@@ -99,9 +99,9 @@ func TestPipelinedRequests(t *testing.T) {
 		if pipelinedRequests(t) {
 			return
 		}
-		t.Log("the machine paused until the broker closed the node's connection, and lost the requests on it")
+		t.Log("retrying: the host paused until the NATS server closed the node's connection, which lost the requests on it")
 	}
-	t.Errorf("this machine paused for too long, %d times", clustertest.Attempts)
+	t.Errorf("the host paused for too long in all %d attempts", clustertest.Attempts)
 }
 
 // pipelinedRequests returns false if a reply is missing because the node had to reconnect to its NATS server.
@@ -139,7 +139,7 @@ func pipelinedRequests(t *testing.T) (answered bool) {
 	}
 	for i, e := range published.Seen(last) {
 		if string(e.Value) != fmt.Sprint(i) {
-			t.Fatalf("event %d is of request %s", i, e.Value)
+			t.Fatalf("event %d belongs to request %s, want the order of the requests", i, e.Value)
 		}
 	}
 	published.NoResets()

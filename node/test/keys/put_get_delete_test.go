@@ -36,7 +36,7 @@ func TestPutGetDelete(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !(first < second && second < gone) || n.Revision() != gone {
-		t.Fatalf("revisions %d, %d, %d, and the node is at %d; want them to grow", first, second, gone, n.Revision())
+		t.Fatalf("revisions %d, %d, %d, and the node is at %d; want them to increase", first, second, gone, n.Revision())
 	}
 	if _, err := n.Get(ctx, "app.color"); !errors.Is(err, fsm.ErrNotFound) || !strings.Contains(err.Error(), `"app.color"`) {
 		t.Fatalf("get of a deleted key: %v; want %v with its name", err, fsm.ErrNotFound)
@@ -76,7 +76,7 @@ func TestIfRevision(t *testing.T) {
 	conflict("put of a key that does not exist, if at 7", err, 0)
 	first, err := n.Put(ctx, "k", []byte("x"), node.IfRevision(0))
 	if err != nil {
-		t.Fatalf("put if it does not exist: %v", err)
+		t.Fatalf("put with IfRevision(0): %v", err)
 	}
 	_, err = n.Put(ctx, "k", []byte("y"), node.IfRevision(0))
 	conflict("put of an existing key if it does not exist", err, first)
@@ -84,16 +84,16 @@ func TestIfRevision(t *testing.T) {
 	conflict("delete if at an older revision", err, first)
 	second, err := n.Put(ctx, "k", []byte("y"), node.IfRevision(first))
 	if err != nil {
-		t.Fatalf("put if at %d: %v", first, err)
+		t.Fatalf("put with IfRevision(%d): %v", first, err)
 	}
 	clustertest.WantValue(t, n, "k", "y", second)
 	gone, err := n.Delete(ctx, "k", node.IfRevision(second))
 	if err != nil {
-		t.Fatalf("delete if at %d: %v", second, err)
+		t.Fatalf("delete with IfRevision(%d): %v", second, err)
 	}
 	for _, want := range []uint64{first, second, gone} {
 		if e := clustertest.Next(t, w); e.Revision != want {
-			t.Fatalf("received %+v; want revision %d: a refused write makes no event", e, want)
+			t.Fatalf("received %+v; want revision %d, because a rejected write causes no event", e, want)
 		}
 	}
 }
@@ -131,7 +131,7 @@ func TestRejectedWrites(t *testing.T) {
 		}
 	}
 	if after := n.Status(); after.Revision != before.Revision || after.Keys != before.Keys {
-		t.Errorf("refused writes took the node from revision %d with %d keys to %d with %d", before.Revision, before.Keys, after.Revision, after.Keys)
+		t.Errorf("rejected writes took the node from revision %d with %d keys to %d with %d", before.Revision, before.Keys, after.Revision, after.Keys)
 	}
 }
 
@@ -145,17 +145,17 @@ func TestValueLimitIsFixedAtBootstrap(t *testing.T) {
 	config.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	clustertest.Stop(t, clustertest.StartReady(t, config))
 	if lines := log.Lines("value_limit"); len(lines) > 0 {
-		t.Errorf("the first start logged %q", lines)
+		t.Errorf("the first start logged %q, want nothing about the limit", lines)
 	}
 	config.MaxPayload = 1 << 20
 	n := clustertest.StartReady(t, config)
-	wait.Eventually(t, "the node logs that the limit stays", func() bool { return len(log.Lines("value_limit=61440")) == 1 })
+	wait.Eventually(t, "the node logs that it keeps the cluster's limit", func() bool { return len(log.Lines("value_limit=61440")) == 1 })
 	before := n.Revision()
 	if _, err := n.Put(wait.Bounded(t), "k", make([]byte, 64<<10)); !errors.Is(err, fsm.ErrValueTooLarge) {
 		t.Fatalf("put over the cluster's limit: %v; want %v", err, fsm.ErrValueTooLarge)
 	}
 	if n.Revision() != before {
-		t.Fatalf("a refused put took the revision from %d to %d", before, n.Revision())
+		t.Fatalf("a rejected put advanced the revision from %d to %d", before, n.Revision())
 	}
 }
 
@@ -170,7 +170,7 @@ func TestLargestValueIsPublished(t *testing.T) {
 	revision := clustertest.Put(t, n, key, strings.Repeat("x", 1<<20-clustertest.ValueHeadroom))
 	events := published.Seen(revision)
 	if e := events[len(events)-1]; e.Key != key || len(e.Value) != 1<<20-clustertest.ValueHeadroom {
-		t.Fatalf("received a value of %d bytes", len(e.Value))
+		t.Fatalf("received a value of %d bytes, want the largest allowed", len(e.Value))
 	}
 	published.NoResets()
 }
@@ -198,7 +198,7 @@ func TestDeadline(t *testing.T) {
 			t.Fatalf("put: %v; want the context's cause", err)
 		}
 		if now := clustertest.Put(t, n, "other", "x"); err != nil && !errors.Is(err, node.ErrUnknownOutcome) && now != before+1 {
-			t.Fatalf("the next change is %d, after %d and %v, which is no %v", now, before, err, node.ErrUnknownOutcome)
+			t.Fatalf("the next revision is %d after %d, so the write took effect; it returned %v, want %v", now, before, err, node.ErrUnknownOutcome)
 		}
 		if _, err := n.Get(ctx, "k"); err != nil && !errors.Is(err, cause) && !errors.Is(err, fsm.ErrNotFound) {
 			t.Fatalf("get: %v; want the context's cause", err)
@@ -236,11 +236,11 @@ func TestWriteWithCanceledContext(t *testing.T) {
 	before := n.Revision()
 	for range 20 {
 		if revision, err := n.Put(ctx, "k", nil); !errors.Is(err, gone) || errors.Is(err, node.ErrUnknownOutcome) {
-			t.Errorf("a put gives %d, %v; want %v, and that nothing was changed", revision, err, gone)
+			t.Errorf("put = %d, %v; want %v and a note that nothing was changed", revision, err, gone)
 		}
 	}
 	if revision := clustertest.Put(t, n, "other", "v"); revision != before+1 {
-		t.Errorf("the next change is %d, after %d", revision, before)
+		t.Errorf("the next revision is %d, want the one after %d", revision, before)
 	}
 }
 
@@ -294,10 +294,10 @@ func TestCallersOwnTheirBytes(t *testing.T) {
 	for e := range every.Entries() {
 		keys++
 		if string(e.Value) != "secret" {
-			t.Errorf("%s is %q after callers have modified their bytes", e.Key, e.Value)
+			t.Errorf("%s changed to %q when callers modified their slices", e.Key, e.Value)
 		}
 	}
 	if keys != 3 {
-		t.Errorf("%d keys", keys)
+		t.Errorf("found %d keys, want 3", keys)
 	}
 }

@@ -69,15 +69,15 @@ func TestStaleReads(t *testing.T) {
 	clustertest.Stop(t, others[1])
 	clustertest.Stop(t, leader)
 	if e, err := follower.Get(ctx, "k", node.Stale(revision)); err != nil || string(e.Value) != "v" {
-		t.Errorf("a stale read without a majority: %+v, %v", e, err)
+		t.Errorf("a stale read without quorum = %+v, %v; want v", e, err)
 	}
-	wait.Eventually(t, "the node that is left answers stale reads over NATS", func() bool {
+	wait.Eventually(t, "the remaining node serves stale reads over NATS", func() bool {
 		// The NATS server may send the request to a node that has just stopped.
 		reply, err := conn.Request("kv.stale.get.k", nil, time.Second)
 		return err == nil && string(reply.Data) == "v"
 	})
 	if _, err := follower.Get(ctx, "missing", node.Stale(0)); !errors.Is(err, fsm.ErrNotFound) {
-		t.Errorf("a stale read of a missing key: %v", err)
+		t.Errorf("a stale read of a missing key = %v, want ErrNotFound", err)
 	}
 	closing := make(chan error, 1)
 	begun := make(chan struct{})
@@ -89,7 +89,7 @@ func TestStaleReads(t *testing.T) {
 	<-begun
 	clustertest.Stop(t, follower)
 	if err := <-closing; !errors.Is(err, node.ErrClosed) {
-		t.Errorf("a stale read of a node that closes: %v; want ErrClosed", err)
+		t.Errorf("a stale read on a closing node: %v; want ErrClosed", err)
 	}
 	if _, err := follower.Get(ctx, "k", node.Stale(0)); !errors.Is(err, node.ErrClosed) {
 		t.Errorf("a stale read of a closed node: %v; want ErrClosed", err)
@@ -152,7 +152,7 @@ func TestStaleReadsAfterStart(t *testing.T) {
 			clustertest.Stop(t, n)
 			n = clustertest.Start(t, config)
 			if found, err := read(wait.Bounded(t), n); err != nil || !found {
-				t.Errorf("k is there: %v, %v", found, err)
+				t.Errorf("found k = %v, %v; want true", found, err)
 			}
 		})
 	}
@@ -169,7 +169,7 @@ func TestLeaderServesStaleReads(t *testing.T) {
 	client := clustertest.Connect(t, n.NATSURL())
 	clustertest.WaitReady(t, n)
 	if reply, err := client.Request("kv.stale.get.k", nil, wait.Timeout); err != nil || string(reply.Data) != "v" {
-		t.Errorf("k is %+v, %v", reply, err)
+		t.Errorf("stale get of k = %+v, %v; want v", reply, err)
 	}
 }
 
@@ -211,7 +211,7 @@ func TestStaleReadsWithoutQuorum(t *testing.T) {
 			found, err := read(ctx, n)
 			// On a busy host, the deadline may pass before the read has looked at the node.
 			if !errors.Is(err, node.ErrBehind) && !errors.Is(err, context.DeadlineExceeded) {
-				t.Fatalf("%s: k is there: %v, %v; want ErrBehind", name, found, err)
+				t.Fatalf("%s: found k = %v, %v; want ErrBehind", name, found, err)
 			}
 			return errors.Is(err, node.ErrBehind)
 		})
@@ -229,7 +229,7 @@ func TestStaleReadsWithoutQuorum(t *testing.T) {
 				return false // the node leaves the request to other nodes first
 			}
 			if code := reply.Header.Get("Nats-Service-Error-Code"); err != nil || code != strconv.Itoa(int(nats.CodeUnavailable)) {
-				t.Fatalf("%s: %v %q, %v", subject, reply.Header, reply.Data, err)
+				t.Fatalf("%s: %v %q, %v; want CodeUnavailable", subject, reply.Header, reply.Data, err)
 			}
 			return true
 		})
@@ -258,10 +258,10 @@ func TestStaleReadsWithoutQuorum(t *testing.T) {
 	}
 	for name, read := range staleReads {
 		if found, err := read(wait.Bounded(t), n); err != nil || !found {
-			t.Errorf("%s with a leader: k is there: %v, %v", name, found, err)
+			t.Errorf("%s with a leader: found k = %v, %v; want true", name, found, err)
 		}
 	}
-	wait.Eventually(t, "k is there over NATS", func() bool {
+	wait.Eventually(t, "k is readable over NATS", func() bool {
 		reply, err := client.Request("kv.stale.get.k", nil, wait.Timeout)
 		return err == nil && string(reply.Data) == "v"
 	})
@@ -288,7 +288,7 @@ func TestRecoveryWithTruncatedLog(t *testing.T) {
 	giveUp()
 	for range uncommitted {
 		if <-results == nil {
-			t.Fatal("a leader without followers has committed a write")
+			t.Fatal("a leader without followers committed a write")
 		}
 	}
 	alone := clustertest.ConfigOf(leader)
@@ -300,7 +300,7 @@ func TestRecoveryWithTruncatedLog(t *testing.T) {
 	clustertest.AwaitLeader(t, back)
 	n := clustertest.Start(t, alone)
 	if clustertest.Inside(back[0]).Consensus.Raft.LastIndex() >= clustertest.Inside(n).Consensus.Store.Last {
-		t.Fatalf("the others have %d entries, and it began with %d", clustertest.Inside(back[0]).Consensus.Raft.LastIndex(), clustertest.Inside(n).Consensus.Store.Last)
+		t.Fatalf("the other nodes' logs end at %d, but the test needs them shorter than this node's initial %d", clustertest.Inside(back[0]).Consensus.Raft.LastIndex(), clustertest.Inside(n).Consensus.Store.Last)
 	}
 	if _, err := n.Get(wait.Bounded(t), "k", node.Stale(0)); err != nil {
 		t.Errorf("k: %v", err)

@@ -27,7 +27,7 @@ func TestRenewalsCauseNoEvents(t *testing.T) {
 		t.Fatal(err)
 	}
 	if e := clustertest.Next(t, w); e.Op != fanout.Put {
-		t.Fatalf("received %+v", e)
+		t.Fatalf("received %+v, want a put", e)
 	}
 	for range 4 {
 		clustertest.Advance(t, leader, ttl/2)
@@ -40,10 +40,10 @@ func TestRenewalsCauseNoEvents(t *testing.T) {
 	}
 	clustertest.Advance(t, leader, ttl)
 	if e := clustertest.Next(t, w); e.Op != fanout.Expire || e.PrevRevision != revision {
-		t.Errorf("after the registration the watcher receives %+v", e)
+		t.Errorf("the first event after the registration is %+v, want the expiry", e)
 	}
 	if err := c.Renew(wait.Bounded(t), "svc.a", ttl); !errors.Is(err, nats.ErrNotFound) {
-		t.Errorf("renewing an expired key: %v", err)
+		t.Errorf("renewing an expired key = %v, want ErrNotFound", err)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestRenewalsShareEntries(t *testing.T) {
 	before := n.Revision()
 	renew(-1)
 	if entries := n.Revision() - before; entries > keys/3 {
-		t.Errorf("%d renewals took %d entries", keys, entries)
+		t.Errorf("%d renewals took %d log entries, want at most a third as many", keys, entries)
 	}
 	if _, err := n.Delete(wait.Bounded(t), "svc.7"); err != nil {
 		t.Fatal(err)

@@ -26,7 +26,7 @@ func wantExpiry(t *testing.T, w *fanout.Watcher, key string, asked time.Time, tt
 		t.Fatalf("received %v %s, want the expiry of %s", e.Op, e.Key, key)
 	}
 	if lived := time.Since(asked); lived < ttl {
-		t.Fatalf("%s has lived for %v, want %v", key, lived, ttl)
+		t.Fatalf("%s expired after %v, want %v", key, lived, ttl)
 	}
 }
 
@@ -64,15 +64,15 @@ func TestTTL(t *testing.T) {
 	}
 	entry, err := n.Get(ctx, "long")
 	if ttl, expires := n.Remaining(entry); err != nil || !expires || ttl > time.Hour || ttl < 59*time.Minute {
-		t.Errorf("it lives still for %v, %v, %v; want an hour", ttl, expires, err)
+		t.Errorf("the remaining TTL is %v, %v, %v; want an hour", ttl, expires, err)
 	}
 	reply := clustertest.Request(t, client, "kv.get.long", nil)
 	if ttl, err := time.ParseDuration(reply.Header.Get(protocol.HeaderTTL)); err != nil || ttl > time.Hour || ttl < 59*time.Minute {
-		t.Errorf("over NATS it lives still for %v, %v; want an hour", ttl, err)
+		t.Errorf("over NATS the remaining TTL is %v, %v; want an hour", ttl, err)
 	}
 	clustertest.Put(t, n, "ever", "")
 	if reply := clustertest.Request(t, client, "kv.get.ever", nil); reply.Header.Get(protocol.HeaderTTL) != "" {
-		t.Errorf("a key without a time to live has %v", reply.Header)
+		t.Errorf("a key without a TTL has the headers %v, want no Kv-TTL", reply.Header)
 	}
 
 	const ttl = 150 * time.Millisecond
@@ -88,10 +88,10 @@ func TestTTL(t *testing.T) {
 	}
 	wantExpiry(t, w, "short", asked, ttl)
 	if _, err := n.Get(ctx, "short"); !errors.Is(err, fsm.ErrNotFound) {
-		t.Errorf("a key whose time is up: %v", err)
+		t.Errorf("get of an expired key = %v, want ErrNotFound", err)
 	}
 	if e := subscribed.Collect(4)[3]; e.Op != fanout.Expire || e.Key != "short" || e.PrevRevision != revision {
-		t.Errorf("over NATS: %+v", e)
+		t.Errorf("received %+v over NATS, want the expiry of short", e)
 	}
 	for what, err := range map[string]error{
 		"negative": second(n.Put(ctx, "k", nil, node.TTL(-1))),
@@ -128,7 +128,7 @@ func TestManyKeysExpireTogether(t *testing.T) {
 	for range batches * fsm.MaxBatch {
 		e := clustertest.Next(t, w)
 		if e.Op != fanout.Expire || seen[e.Key] {
-			t.Fatalf("%v %s", e.Op, e.Key)
+			t.Fatalf("received %v %s, want one expiry per key", e.Op, e.Key)
 		}
 		seen[e.Key] = true
 	}
@@ -164,7 +164,7 @@ func TestTTLSurvivesRestart(t *testing.T) {
 			clustertest.Advance(t, n, ttl/2) // past the first TTL of the other keys
 			clustertest.Put(t, n, "last", "")
 			if e := clustertest.Next(t, w); e.Key != "last" {
-				t.Errorf("received %v %s", e.Op, e.Key)
+				t.Errorf("received %v %s, want the key last", e.Op, e.Key)
 			}
 		})
 	}
@@ -206,7 +206,7 @@ func TestExpiryDuringRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	due := clustertest.Inside(n).Machine.Time() + ttl
-	wait.Eventually(t, "its time is up", func() bool { return clustertest.Inside(n).Time() > due+50*time.Millisecond })
+	wait.Eventually(t, "the key's TTL elapses", func() bool { return clustertest.Inside(n).Time() > due+50*time.Millisecond })
 	clustertest.Inside(n).RestoreGate.Open()
 	wantExpiry(t, w, "k", asked, ttl)
 	clustertest.Stop(t, n)

@@ -125,16 +125,16 @@ func TestCheckerRejectsInvalidHistories(t *testing.T) {
 		h := historyOf(c.ops)
 		err := h.check(t.TempDir())
 		if err == nil {
-			t.Errorf("%s: the checker finds nothing wrong", name)
+			t.Errorf("%s: the checker accepted an invalid history", name)
 			continue
 		}
 		if c.want != search && !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: the checker says %v; want %q", name, err, c.want)
+			t.Errorf("%s: the checker returned %v; want %q", name, err, c.want)
 		}
 		// Some errors show in the revisions alone, before the search.
 		for _, ops := range h.ops {
 			if c.want == search && porcupine.CheckOperations(model, ops) {
-				t.Errorf("%s: the search finds nothing wrong", name)
+				t.Errorf("%s: the search accepted an invalid history", name)
 			}
 		}
 	}
@@ -183,7 +183,7 @@ func TestCheckerAcceptsUnknownOutcomes(t *testing.T) {
 			{4, 5, getOf("k"), read("a", 6)}},
 	} {
 		if err := historyOf(ops).check(t.TempDir()); err != nil {
-			t.Errorf("%s: the checker says %v", name, err)
+			t.Errorf("%s: the checker rejected a valid history: %v", name, err)
 		}
 	}
 }
@@ -229,7 +229,7 @@ func TestThinningPreservesVerdict(t *testing.T) {
 		thinned := thin(ops)
 		want := porcupine.CheckOperations(model, ops)
 		if got := porcupine.CheckOperations(model, thinned); got != want {
-			t.Fatalf("%v before, %v after:\n%s\n%s", want, got, list(ops), list(thinned))
+			t.Fatalf("linearizable = %v before thinning and %v after:\n%s\n%s", want, got, list(ops), list(thinned))
 		}
 		if want {
 			right++
@@ -239,6 +239,6 @@ func TestThinningPreservesVerdict(t *testing.T) {
 		}
 	})
 	if right == 0 || fewer == 0 {
-		t.Errorf("%d histories were right, %d got shorter; this test compares nothing", right, fewer)
+		t.Errorf("%d histories were valid and %d were shortened; the test needs some of each", right, fewer)
 	}
 }

@@ -281,12 +281,12 @@ func (c *natsClient) do(ctx context.Context, in input) (output, bool) {
 	case "429":
 		return output{why: code}, false
 	default:
-		c.t.Errorf("%s: %s %s, which nothing here can cause", in, code, reply.Header.Get("Nats-Service-Error"))
+		c.t.Errorf("%s: unexpected error %s %s", in, code, reply.Header.Get("Nats-Service-Error"))
 		return output{result: unknown}, true
 	}
 	revision, err := strconv.ParseUint(reply.Header.Get(protocol.HeaderRev), 10, 64)
 	if err != nil {
-		c.t.Errorf("%s: the answer has the revision %q", in, reply.Header.Get(protocol.HeaderRev))
+		c.t.Errorf("%s: the reply has the invalid revision %q", in, reply.Header.Get(protocol.HeaderRev))
 	}
 	return output{value: string(reply.Data), revision: revision}, true
 }

@@ -110,7 +110,7 @@ func (h *history) check(dir string) error {
 		if verdict == porcupine.Unknown {
 			return fmt.Errorf("the operations on %s were not checked within %v; see %s:\n%s", key, checkTimeout, path, list(ops))
 		}
-		return fmt.Errorf("no order explains the operations on %s; see %s:\n%s%s", key, path, list(ops), strings.Join(h.rejected[key], "\n"))
+		return fmt.Errorf("the operations on %s are not linearizable; see %s:\n%s%s", key, path, list(ops), strings.Join(h.rejected[key], "\n"))
 	}
 	return nil
 }
@@ -131,7 +131,7 @@ func checkRevisions(ops []porcupine.Operation, counts func(input) bool) error {
 			continue
 		}
 		if other, ok := changes[out.revision]; ok {
-			return fmt.Errorf("two changes have one revision: %s and %s", describe(op), describe(other))
+			return fmt.Errorf("two changes have the same revision: %s and %s", describe(op), describe(other))
 		}
 		changes[out.revision] = op
 	}
@@ -149,7 +149,7 @@ func checkRevisions(ops []porcupine.Operation, counts func(input) bool) error {
 		}
 		in, revision := op.Input.(input), op.Output.(output).revision
 		if counts(in) && (revision < at || revision == at && in.operation != get) {
-			return fmt.Errorf("%s began after %s had returned", describe(op), describe(newest))
+			return fmt.Errorf("%s has too low a revision: it started after %s had returned", describe(op), describe(newest))
 		}
 	}
 	return nil

@@ -97,7 +97,7 @@ func (h *inProcessCluster) restart(i int) {
 	wait.Eventually(h.t, "the ports of "+id(i)+" are free again", func() bool {
 		err := h.start(i)
 		if err != nil && !errors.Is(err, node.ErrListen) {
-			h.t.Fatalf("start %s again: %v", id(i), err)
+			h.t.Fatalf("restart %s: %v", id(i), err)
 		}
 		return err == nil
 	})

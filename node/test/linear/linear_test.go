@@ -84,7 +84,7 @@ func torture(t *testing.T, c cluster, net network, clients, readers []api, last 
 	for i, a := range readers {
 		wg.Go(func() { l.reader(ctx, len(clients)+i, seed, a) })
 	}
-	wait.Eventually(t, "the clients get on", func() bool { return l.done.Load() > 100 })
+	wait.Eventually(t, "the clients make progress", func() bool { return l.done.Load() > 100 })
 
 	f := &faults{t: t, cluster: c, net: net, rng: rand.New(rand.NewPCG(seed, 0))}
 	breaking, stop := context.WithTimeout(ctx, *duration)
@@ -93,7 +93,7 @@ func torture(t *testing.T, c cluster, net network, clients, readers []api, last 
 	t.Logf("faults: %s", f)
 
 	mended := l.done.Load()
-	wait.Eventually(t, "the clients get on again", func() bool { return l.done.Load() > mended+100 })
+	wait.Eventually(t, "the clients make progress again", func() bool { return l.done.Load() > mended+100 })
 	cancel()
 	wg.Wait()
 	reading, enough := context.WithTimeout(context.Background(), wait.Timeout)
@@ -118,7 +118,7 @@ func TestPausedLeader(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), wait.Timeout)
 		defer cancel()
 		var leader int
-		wait.Eventually(t, "there is a leader", func() bool { leader = a.leader(); return leader >= 0 })
+		wait.Eventually(t, "a leader is elected", func() bool { leader = a.leader(); return leader >= 0 })
 		// Without the frequent pings of newNATSClient, this connection outlasts a long pause. Requests have a
 		// short limit, because one may be lost with a route.
 		asker := &natsClient{t, natstest.Connect(t, a.url(leader)), electionTimeout}
@@ -151,7 +151,7 @@ func TestPausedLeader(t *testing.T) {
 		if err := asker.conn.FlushWithContext(ctx); err != nil && !errors.Is(err, natsgo.ErrConnectionClosed) {
 			t.Fatal(err)
 		}
-		wait.Eventually(t, "reads at the broker of the paused node reach the new leader", func() bool {
+		wait.Eventually(t, "reads through the paused node's NATS server reach the new leader", func() bool {
 			out, ok := asker.do(ctx, input{operation: get, key: "k"})
 			return ok && out.revision >= revision
 		})
@@ -160,7 +160,7 @@ func TestPausedLeader(t *testing.T) {
 			// The revision may be higher, because an earlier attempt of the write may have
 			// taken effect.
 			if at, err := strconv.ParseUint(m.Header.Get(protocol.HeaderRev), 10, 64); err == nil && at < revision {
-				t.Fatalf("round %d: a leader that had been paused answered %q at %d, after %d had been acknowledged by another", round, m.Data, at, revision)
+				t.Fatalf("round %d: the resumed leader returned %q at revision %d, after its successor had acknowledged %d", round, m.Data, at, revision)
 			}
 		}
 	}

@@ -46,7 +46,7 @@ func wantAddresses(t *testing.T, nodes ...*node.Node) {
 		}
 		for _, m := range n.Members() {
 			if strings.Contains(m.Raft, "/") || !transport.Dialable(m.Raft) {
-				t.Errorf("%s tells people that %s is at %s", n.ID(), m.ID, m.Raft)
+				t.Errorf("%s lists %s with the address %s, want a plain, dialable one", n.ID(), m.ID, m.Raft)
 			}
 		}
 	}
@@ -158,14 +158,14 @@ func TestOldDiskOfReplacedNodeHasNoVote(t *testing.T) {
 	revision := clustertest.Put(t, leader, "k", "new")
 	clustertest.Stop(t, anew)
 	// Until then, the others would mistake the old disk for a second process with the same ID, and shut it down.
-	wait.Eventually(t, "the others have noticed", func() bool {
+	wait.Eventually(t, "the other nodes notice the disconnect", func() bool {
 		return !clustertest.Inside(leader).Consensus.Auth.Connected(anew.ID()) &&
 			!clustertest.Inside(other).Consensus.Auth.Connected(anew.ID())
 	})
 	soon := clustertest.ConfigOf(replaced)
 	soon.ElectionTimeout = 500 * time.Millisecond // it asks the others after twice this time without a leader
 	misplaced := clustertest.Start(t, soon)
-	wait.Eventually(t, "it says that it has the wrong directory", func() bool {
+	wait.Eventually(t, "the node reports that it has the wrong data directory", func() bool {
 		return strings.Contains(clustertest.Inside(misplaced).Unready(), "joined with the data directory")
 	})
 	clustertest.Stop(t, misplaced)
@@ -176,9 +176,9 @@ func TestOldDiskOfReplacedNodeHasNoVote(t *testing.T) {
 	leader = clustertest.Restart(t, leader, clustertest.KeepDeadLeader)
 	from := clustertest.Impersonate(t, anew)
 	from.HandOver(leader)
-	wait.Eventually(t, "the old disk is refused", func() bool { return len(log.Lines("running on a different data directory")) > 0 })
+	wait.Eventually(t, "the old disk is rejected", func() bool { return len(log.Lines("running on a different data directory")) > 0 })
 	if leader.Leader() != "" || old.Leader() != "" {
-		t.Errorf("%q leads with the old disk's vote", leader.Leader())
+		t.Errorf("%q was elected with the old disk's vote", leader.Leader())
 	}
 	clustertest.Stop(t, old)
 	from.Depose(leader, 0) // as a candidate it would ask again only after an election timeout
@@ -205,7 +205,7 @@ func TestLostIdentityIsRecoveredFromLog(t *testing.T) {
 	}
 	again := clustertest.Start(t, clustertest.ConfigOf(others[0]))
 	if now := clustertest.Inside(again).Members.Identity.Get(); now.Directory != was.Directory {
-		t.Errorf("its directory is %s; it was %s", now.Directory, was.Directory)
+		t.Errorf("the directory ID is %s, want still %s", now.Directory, was.Directory)
 	}
 	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{leader, again}), "k", "v", revision)
 }
@@ -236,7 +236,7 @@ func TestOlderReleaseCannotJoin(t *testing.T) {
 	err := leader.AddNonvoter(wait.Bounded(t), "n2", old.Listener.Addr().String())
 	errstest.OneLine(t, err, node.ErrBadMember, "n2", "older version")
 	if members := leader.Members(); len(members) != 1 {
-		t.Errorf("the members are %v", members)
+		t.Errorf("members = %v, want one", members)
 	}
 }
 
@@ -264,7 +264,7 @@ func TestNodeWithTwoAddressesHasOneVote(t *testing.T) {
 	ctx, cancel := context.WithTimeout(wait.Bounded(t), 5*time.Second) // long enough for an election
 	defer cancel()
 	if err := n1.WaitReady(ctx); !errors.Is(err, node.ErrNoLeader) {
-		t.Fatalf("of two nodes of five, %q leads: %v; want %v", n1.Leader(), err, node.ErrNoLeader)
+		t.Fatalf("with two of five nodes, the leader is %q: %v; want %v", n1.Leader(), err, node.ErrNoLeader)
 	}
 	nodes := []*node.Node{n1, n2, run("n4")}
 	wait.Eventually(t, "three of five accept a write", func() bool { // on a busy host, the leader may change
@@ -295,18 +295,18 @@ func TestMemberRestartsAtNewAddress(t *testing.T) {
 			nowhere := config
 			nowhere.RaftAdvertise = freeport.Address(t)
 			n = clustertest.Start(t, nowhere)
-			wait.Eventually(t, "it says where it is looked for", func() bool {
+			wait.Eventually(t, "the node reports the address at which the cluster expects it", func() bool {
 				reason := clustertest.Inside(n).Unready()
 				return strings.Contains(reason, before) && strings.Contains(reason, nowhere.RaftAdvertise) && strings.Contains(reason, "remove it")
 			})
 			if lines := log.Lines("for this node, but it is at"); len(lines) != 1 || !strings.Contains(lines[0], before) {
-				t.Errorf("its log says %q", lines)
+				t.Errorf("logged %q, want one line with the old address", lines)
 			}
 			clustertest.Stop(t, n)
 
 			n = clustertest.Start(t, config)
-			wait.Eventually(t, "it is ready at its new address", func() bool { return clustertest.Inside(n).Unready() == "" })
-			wait.Eventually(t, "the leader has the new address", func() bool {
+			wait.Eventually(t, "the node is ready at its new address", func() bool { return clustertest.Inside(n).Unready() == "" })
+			wait.Eventually(t, "the leader records the new address", func() bool {
 				m, _ := clustertest.Inside(leader).Members.Member("n2")
 				return string(m.Address) == config.Raft
 			})
@@ -331,7 +331,7 @@ func TestMovedNodeKeepsAddressDespiteStalePeers(t *testing.T) {
 	nodes = []*node.Node{leader, others[1], moved}
 	clustertest.WaitReady(t, moved)
 	var revision uint64
-	wait.Eventually(t, "a leader takes a write", func() bool { // another node may lead by now
+	wait.Eventually(t, "a leader accepts a write", func() bool { // another node may lead by now
 		var err error
 		revision, err = clustertest.AwaitLeader(t, nodes).Put(wait.Bounded(t), "k", []byte("v"))
 		return err == nil
@@ -341,7 +341,7 @@ func TestMovedNodeKeepsAddressDespiteStalePeers(t *testing.T) {
 	}
 	wantAddresses(t, nodes...)
 
-	wait.Eventually(t, "it leads", func() bool {
+	wait.Eventually(t, "the node becomes the leader", func() bool {
 		leader := clustertest.AwaitLeader(t, nodes)
 		if leader == moved {
 			return true
@@ -359,7 +359,7 @@ func TestMovedNodeKeepsAddressDespiteStalePeers(t *testing.T) {
 	clustertest.Stop(t, moved)
 	moved = clustertest.Start(t, config)
 	if at := clustertest.Inside(moved).Consensus.Address(); string(at) != config.Raft {
-		t.Errorf("after a restart it is at %s; want %s", at, config.Raft)
+		t.Errorf("after a restart the address is %s; want %s", at, config.Raft)
 	}
 }
 
@@ -393,9 +393,9 @@ func TestBriefPartitionChangesNoAddress(t *testing.T) {
 	}
 	wait.Eventually(t, "the follower has no leader", func() bool { return follower.Leader() == "" })
 	alone, before := time.Now(), clustertest.Inside(leader).Members.AddressOf(follower.ID())
-	wait.Eventually(t, "the leader has another address for it", func() bool { return clustertest.Inside(leader).Members.AddressOf(follower.ID()) != before })
+	wait.Eventually(t, "the leader updates the follower's address", func() bool { return clustertest.Inside(leader).Members.AddressOf(follower.ID()) != before })
 	// It asks first after two election timeouts, and again after one.
 	if took := time.Since(alone); took < 5*clustertest.ConfigOf(follower).ElectionTimeout/2 {
-		t.Errorf("that took %v; one answer was enough", took)
+		t.Errorf("the node reacted after only %v; want it to wait for more than one response", took)
 	}
 }

@@ -37,7 +37,7 @@ func awaitOutside(t *testing.T, n *node.Node, reason string) {
 	t.Helper()
 	wait.Eventually(t, n.ID()+" reports: "+reason, func() bool {
 		if acceptsRaft(n) || len(n.Members()) > 0 {
-			t.Fatalf("%s takes part in a cluster of %v", n.ID(), n.Members())
+			t.Fatalf("%s already participates in a cluster of %v", n.ID(), n.Members())
 		}
 		return strings.Contains(clustertest.Inside(n).Unready(), reason)
 	})

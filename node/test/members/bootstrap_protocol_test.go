@@ -158,7 +158,7 @@ func TestBootstrapProtocol(t *testing.T) {
 		for _, id := range f.peers {
 			c := f.nodes[id]
 			if member := cluster[id] == c.directory; member != (c.recorded != nil) || !member && !c.needsOperator {
-				t.Errorf("seed %d: %s with directory %s has bootstrapped %v, and the cluster has %v; the node asks for help: %v", seed, id, c.directory, c.recorded, cluster, c.needsOperator)
+				t.Errorf("seed %d: %s with directory %s bootstrapped %v, but the cluster consists of %v; needs an operator = %v", seed, id, c.directory, c.recorded, cluster, c.needsOperator)
 			}
 			c.kill()
 		}
@@ -191,7 +191,7 @@ func TestBootstrapReportsWhyItWaits(t *testing.T) {
 		d := membership.Bootstrap{Peers: peers}.Decide(datadir.Identity{Node: "n1", Directory: "n1"},
 			map[string]membership.Introduction{"n2": c.answer}, map[string]error{"n3": errors.New("refused")})
 		if d.InitialMembers != nil || d.Propose != nil {
-			t.Errorf("%s: it decides for %v, and proposes %v", c.name, d.InitialMembers, d.Propose)
+			t.Errorf("%s: initial members = %v and proposal = %v, want neither", c.name, d.InitialMembers, d.Propose)
 		}
 		why := errors.New(d.Why)
 		errstest.OneLine(t, why, why, c.want...)

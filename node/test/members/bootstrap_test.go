@@ -40,12 +40,12 @@ func TestBootstrapWaitsForAllInitialMembers(t *testing.T) {
 	t.Parallel()
 	configs := clustertest.BootstrapConfigs(t, 3)
 	first := clustertest.Start(t, configs[0])
-	wait.Eventually(t, "it waits for both", func() bool { return strings.Contains(clustertest.Inside(first).Unready(), "not reached yet: n2, n3") })
+	wait.Eventually(t, "the node waits for n2 and n3", func() bool { return strings.Contains(clustertest.Inside(first).Unready(), "not reached yet: n2, n3") })
 	second := clustertest.Start(t, configs[1])
 	for _, n := range []*node.Node{first, second} {
-		wait.Eventually(t, "it waits for the last one", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), "not reached yet: n3 ") })
+		wait.Eventually(t, "the node waits for n3", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), "not reached yet: n3 ") })
 		if acceptsRaft(n) || len(n.Members()) > 0 {
-			t.Errorf("%s takes part already, with %v", n.ID(), n.Members())
+			t.Errorf("%s already participates in Raft, with the members %v", n.ID(), n.Members())
 		}
 	}
 	nodes := []*node.Node{first, second, clustertest.Start(t, configs[2])}
@@ -55,7 +55,7 @@ func TestBootstrapWaitsForAllInitialMembers(t *testing.T) {
 		if got := clustertest.Inside(n).Members.Identity.InitialMembers(); len(got) != 3 ||
 			!maps.Equal(got, clustertest.Inside(first).Members.Identity.InitialMembers()) ||
 			clustertest.Inside(n).Members.ClusterID() != datadir.DeriveClusterID(got) {
-			t.Errorf("%s has bootstrapped %s with %v", n.ID(), clustertest.Inside(n).Members.ClusterID(), got)
+			t.Errorf("%s bootstrapped cluster %s, want the ID derived from %v", n.ID(), clustertest.Inside(n).Members.ClusterID(), got)
 		}
 	}
 }
@@ -84,7 +84,7 @@ func TestDuplicateInitialMemberStops(t *testing.T) {
 	wait.Within(t, "the second process stops", func() struct{} { return <-second.Failed() })
 	errstest.OneLine(t, second.Err(), node.ErrSameID, "n1", clustertest.ConfigOf(first).Raft)
 	if err := first.Err(); err != nil {
-		t.Errorf("the first one has stopped, too: %v", err)
+		t.Errorf("the first process also stopped: %v", err)
 	}
 }
 
@@ -177,17 +177,17 @@ func TestWipedInitialMemberStaysOut(t *testing.T) {
 	config := clustertest.ConfigOf(emptied)
 	config.DataDir = t.TempDir()
 	emptied, lags = clustertest.Start(t, config), clustertest.Start(t, clustertest.ConfigOf(lags))
-	wait.Eventually(t, "it says why it waits", func() bool {
+	wait.Eventually(t, "the node reports why it is waiting", func() bool {
 		why := clustertest.Inside(emptied).Unready()
 		return strings.Contains(why, lags.ID()+" already belongs to a cluster") && strings.Contains(why, "watchcast remove "+emptied.ID())
 	})
 	if acceptsRaft(emptied) {
-		t.Error("its Raft accepts connections")
+		t.Error("the emptied node accepts Raft connections")
 	}
 	leader = clustertest.Start(t, clustertest.ConfigOf(leader))
 	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{leader, lags}), "k", "new", revision)
 	if clustertest.Inside(emptied).Unready() == "" || len(emptied.Members()) > 0 {
-		t.Errorf("it is a member, with %v", emptied.Members())
+		t.Errorf("the emptied node is ready or has members: %v", emptied.Members())
 	}
 }
 
@@ -264,7 +264,7 @@ func TestStartFailsWithoutRaftLog(t *testing.T) {
 			}
 			if name != "without one" {
 				if _, err := node.BackupDir(wait.Bounded(t), config.DataDir, t.TempDir(), io.Discard); err != nil {
-					t.Errorf("no backup of the snapshot that is left: %v", err)
+					t.Errorf("back up the remaining snapshot: %v", err)
 				}
 			}
 			if err := errors.Join(os.Remove(raft), os.Rename(elsewhere, raft)); err != nil { // the new directory is empty
@@ -300,7 +300,7 @@ func TestFormerInitialMembersDoNotBootstrapAgain(t *testing.T) {
 			return strings.Contains(clustertest.Inside(n).Unready(), "led by n2") && strings.Contains(clustertest.Inside(n).Unready(), "--join")
 		})
 		if len(n.Members()) > 0 {
-			t.Errorf("%s it has bootstrapped a cluster", name)
+			t.Errorf("%s, the node bootstrapped a cluster", name)
 		}
 		clustertest.Stop(t, n)
 	}
@@ -313,12 +313,12 @@ func TestEmptyNodeServesNoStaleReads(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
 	clustertest.Put(t, leader, "k", "1")
-	wait.Eventually(t, "the other follower has the key", func() bool { _, err := others[1].Get(wait.Bounded(t), "k", node.Stale(0)); return err == nil })
+	wait.Eventually(t, "the other follower receives the key", func() bool { _, err := others[1].Get(wait.Bounded(t), "k", node.Stale(0)); return err == nil })
 	clustertest.Stop(t, others[0])
 	config := clustertest.ConfigOf(others[0])
 	config.DataDir = t.TempDir()
 	emptied := clustertest.Start(t, config)
-	wait.Eventually(t, "the brokers are connected, and the node waits", func() bool {
+	wait.Eventually(t, "the NATS servers are connected, and the node is waiting", func() bool {
 		return clustertest.Inside(leader).Broker.Routes()[emptied.ID()] != 0 && strings.Contains(clustertest.Inside(emptied).Unready(), "this data directory is empty")
 	})
 	c := clustertest.ClientOn(t, clustertest.Connect(t, leader.NATSURL(), nats.ClientConn()...))
@@ -330,6 +330,6 @@ func TestEmptyNodeServesNoStaleReads(t *testing.T) {
 	soon, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if _, err := emptied.Get(soon, "k", node.Stale(0)); !errors.Is(err, node.ErrBehind) {
-		t.Errorf("the node itself answers %v; want %v", err, node.ErrBehind)
+		t.Errorf("the node itself returned %v; want %v", err, node.ErrBehind)
 	}
 }

@@ -29,7 +29,7 @@ func wantRejected(t *testing.T, n *node.Node, change func() error, is error, men
 	err := wait.Within(t, "the change", change)
 	errstest.OneLine(t, err, is, mentions...)
 	if after := clustertest.MemberNames(n); !slices.Equal(before, after) {
-		t.Errorf("after %v the members are %v; they were %v", err, after, before)
+		t.Errorf("after the error %v, members = %v; want still %v", err, after, before)
 	}
 }
 
@@ -111,12 +111,12 @@ func TestInvalidChangesAreRejected(t *testing.T) {
 		}
 	}
 	if after := clustertest.MemberNames(leader); strings.Join(before, " ") != strings.Join(after, " ") {
-		t.Errorf("the members are %v; they were %v", after, before)
+		t.Errorf("members = %v, want still %v", after, before)
 	}
 
 	// One voter stops, which leaves no quorum.
 	clustertest.Stop(t, n2)
-	wait.Eventually(t, "the leader has noticed", func() bool { return !clustertest.Inside(leader).Leads() })
+	wait.Eventually(t, "the leader steps down", func() bool { return !clustertest.Inside(leader).Leads() })
 	short, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 	defer cancel()
 	wantRejected(t, leader, func() error { return leader.Remove(short, "n3") }, node.ErrNoLeader)
@@ -183,10 +183,10 @@ func TestLaggingNonvoterIsNotPromoted(t *testing.T) {
 	c.Nonvoter = true
 	n := clustertest.Join(t, c)
 	clustertest.Put(t, leader, "k", "v")
-	wait.Eventually(t, "n2 follows", func() bool { return n.Revision() == leader.Revision() })
+	wait.Eventually(t, "n2 becomes a follower", func() bool { return n.Revision() == leader.Revision() })
 	term := clustertest.Inside(leader).Consensus.Raft.CurrentTerm()
 	clustertest.Stop(t, n)
-	wait.Eventually(t, "the leader has noticed", func() bool { return !clustertest.Inside(leader).Consensus.IsResponsive("n2", term) })
+	wait.Eventually(t, "the leader notices that n2 is unresponsive", func() bool { return !clustertest.Inside(leader).Consensus.IsResponsive("n2", term) })
 	promote := func() error { return leader.Promote(wait.Bounded(t), "n2") }
 	wantRejected(t, leader, promote, node.ErrNotCaughtUp, "n2", c.Raft, "is it running")
 
@@ -237,10 +237,10 @@ func TestUncommittedRemovalIsNotReported(t *testing.T) {
 	asking, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if clustertest.Inside(n).Members.LeaderDeniesMembership(asking) {
-		t.Error("the leader tells of a removal that no majority has stored")
+		t.Error("the leader reports a removal that no quorum has stored")
 	}
 	works()
-	wait.Eventually(t, "the leader tells of the removal", func() bool { return clustertest.Inside(n).Members.LeaderDeniesMembership(wait.Bounded(t)) })
+	wait.Eventually(t, "the leader reports the removal", func() bool { return clustertest.Inside(n).Members.LeaderDeniesMembership(wait.Bounded(t)) })
 }
 
 // TestRetryOfUncommittedChangeIsBusy: the other voters' disks hang, so a membership change is in the leader's log but
@@ -274,7 +274,7 @@ func TestRetryOfUncommittedChangeIsBusy(t *testing.T) {
 		moves()
 	}
 	if err := leader.Demote(wait.Bounded(t), id); err != nil {
-		t.Errorf("when the disks work again: %v", err)
+		t.Errorf("Demote after the disks recovered: %v", err)
 	}
 	clustertest.AwaitMember(t, others[1], id, false)
 }
@@ -290,7 +290,7 @@ func TestUncommittedRemovalWhileJoining(t *testing.T) {
 	asked := links[leader.ID()]
 	asked.Hold(true, false)
 	n := clustertest.Join(t, clustertest.JoinConfig(t, leader, "n4"))
-	wait.Eventually(t, "it asks for its vote", func() bool {
+	wait.Eventually(t, "the vote request is sent", func() bool {
 		return asked.Held(faultnet.ToServer) > 0
 	})
 	for _, other := range others {
@@ -305,6 +305,6 @@ func TestUncommittedRemovalWhileJoining(t *testing.T) {
 	}
 	clustertest.AwaitMember(t, clustertest.AwaitLeader(t, others), "n4", true)
 	if clustertest.Inside(n).Members.Removed.Load() {
-		t.Error("it says that it was removed")
+		t.Error("the node considers itself removed")
 	}
 }

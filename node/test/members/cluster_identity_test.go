@@ -28,7 +28,7 @@ func TestClusterIDIsStoredBeforeFirstWrite(t *testing.T) {
 	clustertest.Put(t, n, "k", "v")
 	data, err := os.ReadFile(filepath.Join(config.DataDir, "identity"))
 	if err != nil || !strings.Contains(string(data), n.Status().Cluster) {
-		t.Errorf("the record is %s, %v; the cluster is %s", data, err, n.Status().Cluster)
+		t.Errorf("the identity file contains %s, %v; want the cluster ID %s", data, err, n.Status().Cluster)
 	}
 }
 
@@ -40,7 +40,7 @@ func TestFailedStartDoesNotClaimDirectory(t *testing.T) {
 	config := clustertest.SingleWithHTTP(t)
 	config.ID, config.HTTP = "wrong", strings.TrimPrefix(running.HTTPURL(), "http://")
 	if _, err := node.Start(wait.Bounded(t), config); !errors.Is(err, node.ErrListen) {
-		t.Fatalf("a node starts with a port that is taken: %v", err)
+		t.Fatalf("start with a port in use = %v, want ErrListen", err)
 	}
 	config.ID, config.HTTP = "right", "127.0.0.1:0"
 	n := clustertest.StartReady(t, config)
@@ -48,7 +48,7 @@ func TestFailedStartDoesNotClaimDirectory(t *testing.T) {
 	clustertest.Stop(t, n)
 	config.ID = "wrong"
 	if _, err := node.Start(wait.Bounded(t), config); !errors.Is(err, node.ErrDataDir) {
-		t.Errorf("another node starts with the directory of one that has run: %v", err)
+		t.Errorf("start with another node's data directory = %v, want ErrDataDir", err)
 	}
 }
 
@@ -89,10 +89,10 @@ func TestNoWriteWithoutIdentity(t *testing.T) {
 	t.Cleanup(func() { close(log.end) })
 	wait.Within(t, "the failure", func() struct{} { return <-n.Failed() })
 	if err := n.Err(); !errors.Is(err, node.ErrStorage) {
-		t.Errorf("it stopped for %v; want %v", err, node.ErrStorage)
+		t.Errorf("the node stopped with %v; want %v", err, node.ErrStorage)
 	}
 	if revision, err := clustertest.RevisionOf(clustertest.Request(t, clustertest.Connect(t, n.NATSURL()), "kv.put.k", []byte("v"))); err == nil {
-		t.Errorf("a write is acknowledged at %d", revision)
+		t.Errorf("a write was acknowledged at revision %d, want an error", revision)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestOtherClusterCannotStopNodeWithQuorum(t *testing.T) {
 		t.Helper()
 		for _, n := range nodes {
 			if err := n.Err(); err != nil {
-				t.Errorf("%s has stopped: %v", n.ID(), err)
+				t.Errorf("%s stopped: %v", n.ID(), err)
 			}
 		}
 		clustertest.Put(t, clustertest.AwaitLeader(t, nodes), "k", "v")

@@ -62,7 +62,7 @@ func TestJoin(t *testing.T) {
 			t.Fatalf("key.%d is %q at %d, %v; want revision %d", i, e.Value, e.Revision, err, revision)
 		}
 	}
-	wait.Eventually(t, "the join is over", func() bool {
+	wait.Eventually(t, "the join completes", func() bool {
 		return !clustertest.Inside(n).Dir.Joining() && !clustertest.Inside(n).Members.Joining.Load()
 	})
 
@@ -77,7 +77,7 @@ func TestJoin(t *testing.T) {
 	n = clustertest.Start(t, config)
 	clustertest.WaitReady(t, n)
 	if revision := clustertest.Put(t, clustertest.AwaitLeader(t, []*node.Node{leader, others[0], n}), "k", "again"); revision == 0 {
-		t.Fatal("no revision")
+		t.Fatal("the put returned revision 0")
 	}
 }
 
@@ -90,7 +90,7 @@ func TestJoinAsNonvoter(t *testing.T) {
 	config.Nonvoter = true
 	n := clustertest.Join(t, config)
 	clustertest.AwaitMember(t, leader, "n2", false)
-	wait.Eventually(t, "the join is over", func() bool {
+	wait.Eventually(t, "the join completes", func() bool {
 		return !clustertest.Inside(n).Dir.Joining() && !clustertest.Inside(n).Members.Joining.Load()
 	})
 	revision := clustertest.Put(t, leader, "k", "v")
@@ -118,12 +118,12 @@ func TestDemotedStaysDemoted(t *testing.T) {
 	leader := clustertest.StartSeed(t)
 	config := clustertest.JoinConfig(t, leader, "n2")
 	n := clustertest.Join(t, config)
-	wait.Eventually(t, "the join is over", func() bool {
+	wait.Eventually(t, "the join completes", func() bool {
 		return !clustertest.Inside(n).Dir.Joining() && !clustertest.Inside(n).Members.Joining.Load()
 	})
 	leader = clustertest.AwaitLeader(t, []*node.Node{leader, n})
 	if leader == n {
-		t.Fatal("the new node leads, although no node has stopped")
+		t.Fatal("the new node became the leader, although no node stopped")
 	}
 	if err := leader.Demote(wait.Bounded(t), "n2"); err != nil {
 		t.Fatal(err)
@@ -137,7 +137,7 @@ func TestDemotedStaysDemoted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if clustertest.Inside(n).Members.Joining.Load() || clustertest.Inside(n).Members.IsVoter("n2") {
-		t.Errorf("n2 joins again: %v", clustertest.MemberNames(leader))
+		t.Errorf("n2 is rejoining; members: %v", clustertest.MemberNames(leader))
 	}
 }
 
@@ -153,7 +153,7 @@ func stoppedNonvoter(t *testing.T) (leader, n *node.Node, config node.Config) {
 	if _, err := n.Get(wait.Bounded(t), "k", node.Stale(revision)); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the join is over", func() bool { return !clustertest.Inside(n).Members.Joining.Load() })
+	wait.Eventually(t, "the join completes", func() bool { return !clustertest.Inside(n).Members.Joining.Load() })
 	clustertest.Stop(t, n)
 	return leader, n, config
 }
@@ -169,7 +169,7 @@ func TestJoinAfterCrash(t *testing.T) {
 	}
 	n = clustertest.Join(t, config)
 	clustertest.AwaitMember(t, leader, "n2", true)
-	wait.Eventually(t, "the join is over", func() bool {
+	wait.Eventually(t, "the join completes", func() bool {
 		return !clustertest.Inside(n).Dir.Joining() && !clustertest.Inside(n).Members.Joining.Load()
 	})
 }
@@ -185,14 +185,14 @@ func TestJoinAfterCrashWithVote(t *testing.T) {
 	clustertest.AwaitMember(t, leader, "n3", true)
 	n := clustertest.Join(t, config)
 	clustertest.AwaitMember(t, leader, "n2", true)
-	wait.Eventually(t, "the join is over", func() bool { return !clustertest.Inside(n).Members.Joining.Load() })
+	wait.Eventually(t, "the join completes", func() bool { return !clustertest.Inside(n).Members.Joining.Load() })
 	clustertest.Stop(t, n)
 	clustertest.AwaitLeader(t, []*node.Node{leader, n3})
 	if err := clustertest.Inside(n).Dir.RecordAdmitted(); err != nil {
 		t.Fatal(err)
 	}
 	n = clustertest.Join(t, config)
-	wait.Eventually(t, "the join is over", func() bool {
+	wait.Eventually(t, "the join completes", func() bool {
 		return !clustertest.Inside(n).Dir.Joining() && !clustertest.Inside(n).Members.Joining.Load()
 	})
 	clustertest.AwaitMember(t, n, "n2", true)
@@ -213,11 +213,11 @@ func TestRemovedWhileJoining(t *testing.T) {
 	for range 2 {
 		n = clustertest.Start(t, config)
 		wantRemoved(t, n, "k")
-		wait.Eventually(t, "the join is over", func() bool {
+		wait.Eventually(t, "the join completes", func() bool {
 			return !clustertest.Inside(n).Dir.Joining() && !clustertest.Inside(n).Members.Joining.Load()
 		})
 		if _, ok := clustertest.Inside(leader).Members.Member("n2"); ok {
-			t.Errorf("n2 has joined again: %v", clustertest.MemberNames(leader))
+			t.Errorf("n2 rejoined; members: %v", clustertest.MemberNames(leader))
 		}
 		clustertest.Stop(t, n)
 	}
@@ -241,13 +241,13 @@ func TestJoinWaitsForALeader(t *testing.T) {
 		n, err := node.Start(wait.Bounded(t), joins)
 		done <- result{n, err}
 	}()
-	wait.Eventually(t, "the node that joins listens", func() bool {
+	wait.Eventually(t, "the joining node listens", func() bool {
 		var who membership.Introduction
 		return transport.NewClient(nil).Get(wait.Bounded(t), joins.Raft, membership.IdentityPath, &who) == nil && who.ID == "n2"
 	})
 	select {
 	case r := <-done:
-		t.Fatalf("it has joined without a cluster: %v", r.err)
+		t.Fatalf("the join returned although there is no cluster: %v", r.err)
 	default:
 	}
 	leader := clustertest.Start(t, c)
@@ -352,7 +352,7 @@ func TestConcurrentJoins(t *testing.T) {
 	}
 	all.Wait()
 	if said := log.Lines("was removed from its cluster"); len(said) > 0 {
-		t.Errorf("a node says %s", said[0])
+		t.Errorf("a node logged a removal: %s", said[0])
 	}
 }
 
@@ -366,12 +366,12 @@ func TestJoiningNodeReportsWhyItIsNotReady(t *testing.T) {
 	go func() {
 		defer close(ended)
 		if n, err := node.Start(ctx, c); err == nil {
-			t.Error("it has joined")
+			t.Error("the node joined, want an error")
 			n.Close()
 		}
 	}()
 	defer func() { cancel(); <-ended }()
-	wait.Eventually(t, "it tells that the connection is refused", func() bool {
+	wait.Eventually(t, "the node reports that the connection is refused", func() bool {
 		resp, err := http.Get("http://" + c.HTTP + "/readyz")
 		if err != nil {
 			return false
@@ -422,7 +422,7 @@ func TestRejectedJoinChangesNothing(t *testing.T) {
 				t.Errorf("start: %v, %v; want %v", n, err, c.is)
 			}
 			if _, err := os.Stat(filepath.Join(config.DataDir, "joining")); err == nil {
-				t.Error("the directory is still joining")
+				t.Error("the joining marker is still in the data directory")
 			}
 			n = clustertest.Join(t, config)
 			clustertest.AwaitMember(t, leader, "n3", true)
@@ -447,12 +447,12 @@ func TestRejectedJoinChangesNothing(t *testing.T) {
 			defer cancel()
 			started := make(chan error, 1)
 			go func() { _, err := node.Start(ctx, config); started <- err }()
-			wait.Eventually(t, "it has asked twice", func() bool { return len(log.Lines("not admitted to the cluster yet")) >= 2 })
+			wait.Eventually(t, "the node tries to join twice", func() bool { return len(log.Lines("not admitted to the cluster yet")) >= 2 })
 			cancel()
 			err := wait.Within(t, "Start", func() error { return <-started })
 			errstest.OneLine(t, err, node.ErrJoin, mention, "is this its address")
 			if strings.Contains(err.Error(), "secret") {
-				t.Errorf("%v shows the password", err)
+				t.Errorf("the error %v contains the password", err)
 			}
 		})
 	}
@@ -542,13 +542,13 @@ func TestJoinRejectsUnlabeledForeignData(t *testing.T) {
 			}, node.ErrOtherCluster, append(c.mentions, leader.HTTPURL())...)
 			before.WantUnchanged(t, filepath.Join(config.DataDir, "snapshots"), "")
 			if now, err := os.ReadFile(filepath.Join(config.DataDir, "identity")); err != nil || string(now) != string(who) {
-				t.Errorf("the identity is %s, %v; it was %s", now, err, who)
+				t.Errorf("the identity is %s, %v; want still %s", now, err, who)
 			}
 			clustertest.WantValue(t, leader, "k", "v", revision)
 			if !strings.Contains(c.name, "leader") {
 				n := clustertest.StartReady(t, config)
 				if e, err := n.Get(wait.Bounded(t), "k"); err != nil || string(e.Value) != "of another cluster" {
-					t.Errorf("its own data: %q, %v", e.Value, err)
+					t.Errorf("the node's own data = %q, %v; want it intact", e.Value, err)
 				}
 				clustertest.Stop(t, n)
 			}

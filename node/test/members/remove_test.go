@@ -79,7 +79,7 @@ func TestRemoveFollower(t *testing.T) {
 	leader, others := clustertest.Split(t, nodes)
 	gone, rest := others[0], others[1]
 	revision := clustertest.Put(t, leader, "k", "v")
-	wait.Eventually(t, "it has the data", func() bool { return gone.Revision() >= revision })
+	wait.Eventually(t, "the node catches up", func() bool { return gone.Revision() >= revision })
 	term := leader.Status().Term
 	if err := leader.Remove(wait.Bounded(t), gone.ID()); err != nil {
 		t.Fatal(err)
@@ -92,10 +92,10 @@ func TestRemoveFollower(t *testing.T) {
 	wantRemoved(t, gone, "k")
 	clustertest.Put(t, leader, "k", "goes on")
 	if now := leader.Status().Term; now != term {
-		t.Errorf("term %d was disturbed: it is %d", term, now)
+		t.Errorf("the term changed from %d to %d", term, now)
 	}
 	if err := gone.Leave(wait.Bounded(t)); err != nil {
-		t.Errorf("leave once more: %v", err)
+		t.Errorf("a second Leave: %v", err)
 	}
 	clustertest.Stop(t, gone)
 
@@ -126,12 +126,12 @@ func TestRemoveLeader(t *testing.T) {
 				t.Fatal(err)
 			}
 			if !clustertest.Inside(leader).Members.Removed.Load() {
-				t.Error("it does not know at once that it was removed, though it was answered")
+				t.Error("the node does not consider itself removed after the removal returned")
 			}
 			next := clustertest.AwaitLeader(t, others)
 			clustertest.WantValue(t, next, "k", "v", revision)
 			if now := next.Status().Term; now != term+1 {
-				t.Errorf("the term is %d after one hand-over from %d", now, term)
+				t.Errorf("the term is %d after one leadership transfer, want the one after %d", now, term)
 			}
 			clustertest.AwaitGone(t, next, leader.ID())
 			wantRemoved(t, leader, "k")
@@ -164,18 +164,18 @@ func TestLeaveFromFollower(t *testing.T) {
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
 	revision := clustertest.Put(t, leader, "k", "v")
-	wait.Eventually(t, "it has the data", func() bool { return others[0].Revision() >= revision })
+	wait.Eventually(t, "the follower catches up", func() bool { return others[0].Revision() >= revision })
 	if err := wait.Within(t, "leave", func() error { return others[0].Leave(wait.Bounded(t)) }); err != nil {
 		t.Fatal(err)
 	}
 	if !clustertest.Inside(others[0]).Members.Removed.Load() {
-		t.Error("it does not know at once that it has left")
+		t.Error("the node does not consider itself removed after Leave returned")
 	}
 	clustertest.AwaitGone(t, leader, others[0].ID())
 	wantRemoved(t, others[0], "k")
 	wantData(t, others[0], "k")
-	if err := wait.Within(t, "leave again", func() error { return others[0].Leave(wait.Bounded(t)) }); err != nil {
-		t.Errorf("leave again: %v", err)
+	if err := wait.Within(t, "a second Leave", func() error { return others[0].Leave(wait.Bounded(t)) }); err != nil {
+		t.Errorf("a second Leave: %v", err)
 	}
 }
 
@@ -190,7 +190,7 @@ func TestLeaveAfterLostResponse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !clustertest.Inside(others[0]).Members.Removed.Load() {
-		t.Error("it does not know at once that it has left")
+		t.Error("the node does not consider itself removed after Leave returned")
 	}
 }
 
@@ -202,7 +202,7 @@ func TestRemovedWhileOffline(t *testing.T) {
 	leader, others := clustertest.Split(t, nodes)
 	gone := others[0]
 	revision := clustertest.Put(t, leader, "k", "v")
-	wait.Eventually(t, "it has the data", func() bool { return gone.Revision() >= revision })
+	wait.Eventually(t, "the node catches up", func() bool { return gone.Revision() >= revision })
 	clustertest.Stop(t, gone)
 	leader = clustertest.AwaitLeader(t, []*node.Node{leader, others[1]})
 	if err := leader.Remove(wait.Bounded(t), gone.ID()); err != nil {
@@ -214,10 +214,10 @@ func TestRemovedWhileOffline(t *testing.T) {
 	gone = clustertest.Start(t, config)
 	wantRemoved(t, gone, "k")
 	if clustertest.Inside(gone).Consensus.Raft.State().String() != "Shutdown" {
-		t.Errorf("its Raft is %v", clustertest.Inside(gone).Consensus.Raft.State())
+		t.Errorf("Raft state = %v, want Shutdown", clustertest.Inside(gone).Consensus.Raft.State())
 	}
 	if now := leader.Status().Term; now != term {
-		t.Errorf("term %d was disturbed: it is %d", term, now)
+		t.Errorf("the term changed from %d to %d", term, now)
 	}
 	clustertest.Put(t, leader, "k", "goes on")
 }
@@ -245,7 +245,7 @@ func TestOtherClusterAtMemberAddressIsNotARemoval(t *testing.T) {
 	other := clustertest.Start(t, clustertest.ConfigOf(nodes[2]))
 	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{alone, other}), "k", "v", revision)
 	if clustertest.Inside(alone).Members.Removed.Load() || clustertest.Inside(other).Members.Removed.Load() {
-		t.Error("one says that it was removed")
+		t.Error("a node considers itself removed")
 	}
 }
 
@@ -261,7 +261,7 @@ func TestNodeFindsRemovalInItsOwnLog(t *testing.T) {
 	}
 	wantRemoved(t, leader, "k")
 	wantData(t, leader, "k")
-	wait.Eventually(t, "its Raft follows, and has not ended", func() bool { return clustertest.Inside(leader).Consensus.Raft.State() == raft.Follower })
+	wait.Eventually(t, "Raft keeps running as a follower", func() bool { return clustertest.Inside(leader).Consensus.Raft.State() == raft.Follower })
 	clustertest.Put(t, clustertest.AwaitLeader(t, others), "k", "goes on")
 }
 
@@ -273,7 +273,7 @@ func TestCommittedRemovalIsFinal(t *testing.T) {
 	clustertest.Inside(n).Consensus.Inflight.Enter()
 	left := make(chan struct{})
 	go func() { clustertest.Inside(n).Members.Left(); close(left) }()
-	wait.Eventually(t, "it knows", func() bool { return clustertest.Inside(n).Members.Removed.Load() })
+	wait.Eventually(t, "the node learns of its removal", func() bool { return clustertest.Inside(n).Members.Removed.Load() })
 	clustertest.Inside(n).Members.NoteRemoval()
 	if !clustertest.Inside(n).Members.Removed.Load() {
 		t.Error("the node counts itself as a member again")
@@ -313,7 +313,7 @@ func TestAddVoter(t *testing.T) {
 		}
 	}
 	clustertest.AwaitMember(t, n, n.ID(), true)
-	wait.Eventually(t, "it knows that it is back", func() bool { return !clustertest.Inside(n).Members.Removed.Load() })
+	wait.Eventually(t, "the node learns that it is a member again", func() bool { return !clustertest.Inside(n).Members.Removed.Load() })
 	clustertest.WaitReady(t, n)
 	revision := clustertest.Put(t, leader, "k", "after")
 	if _, err := n.Get(wait.Bounded(t), "k", node.Stale(revision)); err != nil {
@@ -371,11 +371,11 @@ func TestWipedVoterStaysOut(t *testing.T) {
 	stopped := heartbeats.Begun
 	heartbeats.Mu.Unlock()
 	first := joins(slow.URL)
-	wait.Eventually(t, "the leader has tried to reach it", func() bool {
+	wait.Eventually(t, "the leader tries to reach the emptied node", func() bool {
 		k, ok := heartbeats.Of(clustertest.RaftID(emptied), clustertest.Inside(leader).Consensus.Raft.CurrentTerm())
 		heard := ok && k.Begun > stopped && k.LastIndex > 0
 		if heard {
-			t.Error("it has taken of the log")
+			t.Error("the emptied node accepted log entries")
 		}
 		return heard || silent() > before
 	})
@@ -419,11 +419,11 @@ func TestReplacedNodeIgnoresOldConfigurations(t *testing.T) {
 			config.Logger = slog.New(slog.NewTextHandler(log, nil))
 			links[lost.ID()].Slow(400_000, 0) // the node keeps the old configuration for a while between requests
 			n := clustertest.Join(t, config)
-			wait.Eventually(t, "the join is over", func() bool { return !clustertest.Inside(n).Members.Joining.Load() })
+			wait.Eventually(t, "the join completes", func() bool { return !clustertest.Inside(n).Members.Joining.Load() })
 			clustertest.AwaitMember(t, leader, n.ID(), !nonvoter)
 			clustertest.AwaitMember(t, n, n.ID(), !nonvoter)
 			if said := log.Lines("removed"); len(said) > 0 {
-				t.Errorf("the node says %q", said)
+				t.Errorf("the node logged a removal: %q", said)
 			}
 		})
 	}
@@ -454,11 +454,11 @@ func TestNodesOfAbandonedClusterStop(t *testing.T) {
 			// A Listen of 0 selects the default.
 			nodes = append(nodes, clustertest.Restart(t, n, hasty, func(c *node.Config) { clustertest.Tuning(c).Listen = 0 }))
 		}
-		wait.Eventually(t, "the lost nodes stop themselves", func() bool {
+		wait.Eventually(t, "the lost nodes shut down", func() bool {
 			for _, n := range nodes {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 				if _, err := n.Put(ctx, "k", nil); err == nil {
-					t.Fatalf("%s has taken a write", n.ID())
+					t.Fatalf("%s accepted a write", n.ID())
 				}
 				cancel()
 			}
@@ -480,7 +480,7 @@ func TestNodesOfAbandonedClusterStop(t *testing.T) {
 		}
 		b, err := protocol.DecodeBeacon(m)
 		if err != nil || b.Cluster != replacement.Status().Cluster {
-			t.Fatalf("there was a beacon of %s: %+v, %v", b.Node, b, err)
+			t.Fatalf("received a beacon from %s: %+v, %v; want only the new cluster's", b.Node, b, err)
 		}
 		waiting = b.Published < replacement.Revision()
 	}

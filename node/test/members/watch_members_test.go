@@ -6,6 +6,7 @@ import (
 	"iter"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,7 +27,7 @@ func follow(t *testing.T, n *node.Node) (until func(what string, ok func(node.Me
 		for {
 			m, more := next()
 			if !more {
-				t.Fatalf("%s: not before the end; the last is %+v", what, last)
+				t.Fatalf("%s: the watch ended first; its last value was %+v", what, last)
 			}
 			last = m
 			if ok(m) {
@@ -104,7 +105,7 @@ func TestWatchMembersAfterSnapshot(t *testing.T) {
 	away.Nonvoter, new.Nonvoter = true, true
 	n := clustertest.Join(t, away)
 	clustertest.AwaitMember(t, n, "n4", false)
-	wait.Eventually(t, "the join is over", func() bool { return !clustertest.Inside(n).Members.Joining.Load() })
+	wait.Eventually(t, "the join completes", func() bool { return !clustertest.Inside(n).Members.Joining.Load() })
 	clustertest.Stop(t, n)
 	clustertest.Join(t, new)
 	clustertest.Put(t, leader, "k", "v")
@@ -121,7 +122,7 @@ func TestWatchMembersEnds(t *testing.T) {
 	n := clustertest.StartSeed(t)
 	for m := range n.WatchMembers(t.Context()) {
 		if len(m.Members) != 1 || m.Members[0].ID != "n1" {
-			t.Errorf("at once there is %+v", m)
+			t.Errorf("the first value is %+v, want only n1", m)
 		}
 		break
 	}
@@ -147,9 +148,9 @@ func TestWatchMembersEnds(t *testing.T) {
 	wait.Within(t, "the first leader", func() struct{} { return <-leads })
 	clustertest.Put(t, n, "k", "v")
 	clustertest.Stop(t, n)
-	wait.Within(t, "the watch of a node that closes", func() struct{} { <-ended; return struct{}{} })
+	wait.Within(t, "the watch of a closing node", func() struct{} { <-ended; return struct{}{} })
 	if repeats > 0 {
-		t.Errorf("%d values came twice", repeats)
+		t.Errorf("%d values were yielded twice", repeats)
 	}
 	for m := range n.WatchMembers(context.Background()) {
 		t.Errorf("a closed node yields %+v", m)
@@ -161,7 +162,7 @@ func TestMemberWithoutAddress(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	if members := n.Members(); len(members) != 1 || members[0] != (node.Member{ID: n.ID(), Voter: true, Leader: true}) {
-		t.Errorf("the members are %+v", members)
+		t.Errorf("members = %+v, want only this node, as the leader", members)
 	}
 }
 
@@ -171,11 +172,11 @@ func TestOnlyLeaderReportsContacts(t *testing.T) {
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
 	clustertest.Put(t, leader, "k", "v")
-	wait.Eventually(t, "the leader knows that the others have its log", func() bool {
+	wait.Eventually(t, "the leader sees that the followers have caught up", func() bool {
 		for _, m := range leader.Members() {
 			if m.ID == leader.ID() {
 				if !m.Leader || !m.Voter || m.Contact != nil || m.Raft != clustertest.ConfigOf(leader).Raft {
-					t.Fatalf("the leader is %+v", m)
+					t.Fatalf("the leader's entry = %+v, want a voter at its Raft address without a contact", m)
 				}
 				continue
 			}
@@ -187,12 +188,12 @@ func TestOnlyLeaderReportsContacts(t *testing.T) {
 		return len(leader.Members()) == 3
 	})
 	members := others[0].Members()
-	if !slices.IsSortedFunc(members, func(a, b node.Member) int { return len(a.ID) - len(b.ID) }) || len(members) != 3 {
-		t.Errorf("members are %+v", members)
+	if !slices.IsSortedFunc(members, func(a, b node.Member) int { return strings.Compare(a.ID, b.ID) }) || len(members) != 3 {
+		t.Errorf("members = %+v, want three, sorted by ID", members)
 	}
 	for _, m := range members {
 		if m.Contact != nil || m.Leader != (m.ID == leader.ID()) {
-			t.Errorf("on %s: %+v", others[0].ID(), m)
+			t.Errorf("%s lists %+v, want the right leader and no contact", others[0].ID(), m)
 		}
 	}
 }

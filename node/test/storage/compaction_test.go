@@ -34,17 +34,17 @@ func TestLogIsBounded(t *testing.T) {
 	c := clustertest.Inside(n).Consensus.Store
 	// Includes entries that arrive while a snapshot is written.
 	const few = consensus.MinTrailing + 3*consensus.MinLogBytes/(64<<10)
-	wait.Eventually(t, "the log is short", func() bool {
+	wait.Eventually(t, "the log is compacted", func() bool {
 		first, err := c.Log.FirstIndex()
 		return err == nil && last-first < few
 	})
 	list, err := c.Snapshots().List()
 	if err != nil || len(list) == 0 {
-		t.Fatalf("snapshots are %v, %v", list, err)
+		t.Fatalf("snapshots = %v, %v; want at least one", list, err)
 	}
 	wait.Eventually(t, "no snapshot is due", func() bool { log := n.Status().Log; return log.Weight < log.Limit })
 	if log := n.Status().Log; log.Limit != max(consensus.MinLogBytes, 2*log.Snapshot) || log.Snapshot < int64(4*len(value)) {
-		t.Errorf("the node says that the log is %+v; the snapshot has 4 values of %d bytes", log, len(value))
+		t.Errorf("log status = %+v, want a snapshot of at least 4 values of %d bytes and a limit derived from it", log, len(value))
 	}
 	clustertest.Stop(t, n)
 	n = clustertest.Start(t, config)
@@ -71,12 +71,12 @@ func TestCompactedEntriesAreNotReturned(t *testing.T) {
 		}
 		first, err := clustertest.Inside(n).Consensus.Store.Log.FirstIndex()
 		if err != nil || first < 3 {
-			t.Fatalf("the log begins at %d, %v", first, err)
+			t.Fatalf("the log starts at %d, %v; want at least 3", first, err)
 		}
 		for index := range first + 1 {
 			var l raft.Log
 			if err := clustertest.Inside(n).Consensus.Store.Log.GetLog(index, &l); errors.Is(err, raft.ErrLogNotFound) != (index < first) {
-				t.Errorf("entry %d of a log that begins at %d: %v", index, first, err)
+				t.Errorf("entry %d of a log that starts at %d: %v; want ErrLogNotFound only before the start", index, first, err)
 			}
 		}
 	})
@@ -87,7 +87,7 @@ func startSnapshot(t *testing.T, n *node.Node) (ended <-chan error) {
 	t.Helper()
 	result := make(chan error, 1)
 	go func() { result <- clustertest.Inside(n).Consensus.Raft.Snapshot().Error() }()
-	wait.Eventually(t, "a snapshot is being made", func() bool {
+	wait.Eventually(t, "a snapshot is in progress", func() bool {
 		list, err := datadir.Named(clustertest.Inside(n).Dir.Snapshots(), "", raftstore.UnfinishedSuffix)
 		return err == nil && len(list) == 1
 	})
@@ -109,7 +109,7 @@ func TestSnapshotWaitsForPublishedRecord(t *testing.T) {
 		ended := startSnapshot(t, n)
 		n.Close() // returns an error about unpublished events
 		if err := wait.Within(t, "the snapshot", func() error { return <-ended }); err == nil {
-			t.Error("a snapshot is whole though what it has was not announced")
+			t.Error("a snapshot completed although its changes were not published")
 		}
 		if got := clustertest.ReadRecord(t, config).Revision; got >= last {
 			t.Fatalf("recorded %d, want less than %d", got, last)
@@ -138,7 +138,7 @@ func TestCloseCancelsSnapshot(t *testing.T) {
 	for i := range 8 {
 		last = clustertest.Put(t, n, fmt.Sprintf("k.%d", i), strings.Repeat("x", 200<<10))
 	}
-	wait.Eventually(t, "all is announced", func() bool { known, _ := clustertest.Inside(n).Publishing.Record.Get(); return known.Revision >= last })
+	wait.Eventually(t, "all changes are published", func() bool { known, _ := clustertest.Inside(n).Publishing.Record.Get(); return known.Revision >= last })
 	asked, over := 0, clustertest.Inside(n).Consensus.Compaction.Over
 	clustertest.Inside(n).Consensus.Compaction.Over = func() error {
 		asked++
@@ -150,13 +150,13 @@ func TestCloseCancelsSnapshot(t *testing.T) {
 	}
 	if err := clustertest.Inside(n).Consensus.Raft.Snapshot().Error(); err == nil ||
 		!strings.Contains(err.Error(), node.ErrClosed.Error()) {
-		t.Errorf("error is %v; want that the node closes", err)
+		t.Errorf("error = %v; want one that the node is closing", err)
 	}
 	if files, err := os.ReadDir(clustertest.Inside(n).Dir.Snapshots()); err != nil || len(files) > 0 {
 		t.Errorf("snapshots are %v, %v; want none", files, err)
 	}
 	if asked != 3 {
-		t.Errorf("it went on until it had looked %d times; want 3", asked)
+		t.Errorf("the snapshot continued for %d checks; want 3", asked)
 	}
 }
 
@@ -178,9 +178,9 @@ func TestRestoreDuringSnapshot(t *testing.T) {
 	ended := startSnapshot(t, leader)
 	clustertest.RestoreInto(t, leader, backup)
 	if err := wait.Within(t, "the snapshot", func() error { return <-ended }); err == nil {
-		t.Error("a snapshot of what was there before the restore is whole")
+		t.Error("a snapshot of the state from before the restore completed")
 	}
 	last := clustertest.Put(t, leader, "after", "v")
 	again := clustertest.Start(t, clustertest.ConfigOf(down))
-	wait.Eventually(t, "the node that was away has caught up", func() bool { return again.Revision() >= last })
+	wait.Eventually(t, "the restarted node catches up", func() bool { return again.Revision() >= last })
 }

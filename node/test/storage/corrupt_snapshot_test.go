@@ -90,7 +90,7 @@ func newestDir(t *testing.T, n *node.Node) string {
 	t.Helper()
 	list, err := clustertest.Inside(n).Consensus.Store.Snapshots().List()
 	if err != nil || len(list) == 0 {
-		t.Fatalf("%d snapshots, %v", len(list), err)
+		t.Fatalf("found %d snapshots, %v; want at least one", len(list), err)
 	}
 	return filepath.Join(clustertest.Inside(n).Dir.Snapshots(), list[0].ID)
 }
@@ -129,17 +129,17 @@ func TestLeaderReplacesCorruptSnapshot(t *testing.T) {
 				t.Fatal(err)
 			}
 			again := clustertest.Start(t, clustertest.ConfigOf(down))
-			wait.Eventually(t, "the node that was away has caught up", func() bool { return again.Revision() >= last })
+			wait.Eventually(t, "the restarted node catches up", func() bool { return again.Revision() >= last })
 			if got := leader.Status().Log.Damaged; got != 1 {
-				t.Errorf("%d damaged snapshots are counted; want 1", got)
+				t.Errorf("%d corrupt snapshots are counted; want 1", got)
 			}
 			if got := log.Lines("snapshot is corrupt"); len(got) != 1 {
-				t.Errorf("%q tell of it; want one line", got)
+				t.Errorf("logged %q; want one line", got)
 			}
 			config := clustertest.ConfigOf(leader)
 			clustertest.Stop(t, leader)
 			if n := clustertest.Start(t, config); n.Status().Log.Damaged != 0 {
-				t.Error("a start finds it damaged again")
+				t.Error("the snapshot is still corrupt after a restart")
 			}
 		})
 	}
@@ -162,33 +162,33 @@ func TestSnapshotReplacementIsRetried(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := clustertest.Start(t, clustertest.ConfigOf(down))
-	wait.Eventually(t, "the leader says that it cannot", func() bool { return len(log.Lines("cannot replace the corrupt snapshot")) > 0 })
+	wait.Eventually(t, "the leader logs that it cannot replace the snapshot", func() bool { return len(log.Lines("cannot replace the corrupt snapshot")) > 0 })
 	last := clustertest.Put(t, leader, "k", "v")
 	if again.Revision() >= last {
-		t.Error("the other node has all already")
+		t.Error("the other node has already caught up")
 	}
 	answer, backup := clustertest.Fetch(t, http.MethodGet, leader.HTTPURL()+"/v1/backup")
 	info, err := fsm.CheckBackup(strings.NewReader(backup))
 	if answer.StatusCode != http.StatusOK || err != nil || info.Revision < last {
-		t.Errorf("the backup is %s, of revision %d, %v; want one of %d at least", answer.Status, info.Revision, err, last)
+		t.Errorf("backup: status %s, revision %d, %v; want at least revision %d", answer.Status, info.Revision, err, last)
 	}
 	if answer, body := clustertest.Fetch(t, http.MethodGet, leader.HTTPURL()+"/readyz"); answer.StatusCode != http.StatusOK {
-		t.Errorf("it is not ready: %s %s", answer.Status, body)
+		t.Errorf("/readyz: %s %s; want 200", answer.Status, body)
 	}
 	_, metrics := clustertest.Fetch(t, http.MethodGet, leader.HTTPURL()+"/metrics")
 	if want := `watchcast_damaged_snapshots_total{node="` + leader.ID() + `"} 1`; !strings.Contains(metrics, want) {
-		t.Errorf("the metrics have no %s", want)
+		t.Errorf("/metrics lacks %s", want)
 	}
 	if got := leader.Status().Log.Damaged; got != 1 {
-		t.Errorf("%d damaged snapshots are counted; want 1", got)
+		t.Errorf("%d corrupt snapshots are counted; want 1", got)
 	}
 	if err := errors.Join(os.Remove(dir), os.Rename(dir+".away", dir),
 		flip(filepath.Join(newestDir(t, leader), raftstore.StateFile))); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the node that was away has caught up", func() bool { return again.Revision() >= last })
+	wait.Eventually(t, "the restarted node catches up", func() bool { return again.Revision() >= last })
 	if got := log.Lines("snapshot is corrupt"); len(got) != 1 {
-		t.Errorf("%q tell of it; want one line", got)
+		t.Errorf("logged %q; want one line about the corrupt snapshot", got)
 	}
 }
 
@@ -208,15 +208,15 @@ func TestSnapshotReplacementIsRateLimited(t *testing.T) {
 		}
 		_, _, err := clustertest.Inside(n).Consensus.Store.Snapshots().Open(filepath.Base(dir))
 		if !errors.Is(err, raftstore.ErrCorruptSnapshot) {
-			t.Fatalf("error is %v; want that it is damaged", err)
+			t.Fatalf("error = %v; want a corrupt snapshot", err)
 		}
-		wait.Eventually(t, "another one takes its place", func() bool { return newestDir(t, n) != dir })
+		wait.Eventually(t, "a new snapshot replaces the corrupt one", func() bool { return newestDir(t, n) != dir })
 	}
 	if got := time.Since(began); got < clustertest.Tuning(&c).ReplacePeriod {
-		t.Errorf("two were replaced within %v; want %v between them", got, clustertest.Tuning(&c).ReplacePeriod)
+		t.Errorf("two snapshots were replaced within %v; want at least %v between them", got, clustertest.Tuning(&c).ReplacePeriod)
 	}
 	if got := n.Status().Log.Damaged; got != 2 {
-		t.Errorf("%d damaged snapshots are counted; want 2", got)
+		t.Errorf("%d corrupt snapshots are counted; want 2", got)
 	}
 }
 
@@ -249,7 +249,7 @@ func TestStartFromOlderSnapshot(t *testing.T) {
 			if d.name == "gone" {
 				return // nothing shows that it existed
 			}
-			wait.Eventually(t, "it has a sound snapshot", func() bool {
+			wait.Eventually(t, "the node has an intact snapshot", func() bool {
 				list, err := clustertest.Inside(n).Consensus.Store.Snapshots().List()
 				if err != nil || len(list) == 0 || filepath.Join(clustertest.Inside(n).Dir.Snapshots(), list[0].ID) == dir {
 					return false
@@ -257,7 +257,7 @@ func TestStartFromOlderSnapshot(t *testing.T) {
 				return raftstore.CheckSnapshot(clustertest.Inside(n).Consensus.Store.Snapshots(), list[0].ID) == nil
 			})
 			if got := log.Lines("snapshot is corrupt"); len(got) != 1 {
-				t.Errorf("%q tell of it; want one line", got)
+				t.Errorf("logged %q; want one line about the corrupt snapshot", got)
 			}
 			clustertest.Stop(t, n)
 			clustertest.WantValue(t, clustertest.StartReady(t, config), "k", "2", last)
@@ -338,7 +338,7 @@ func TestSnapshotCorruptedInTransitIsRejected(t *testing.T) {
 	if err := clustertest.Inside(leader).Consensus.Compact(consensus.MinTrailing); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "it has applied that", func() bool { return n.Revision() >= last })
+	wait.Eventually(t, "the node applies the writes", func() bool { return n.Revision() >= last })
 	meta, in := clustertest.NewestSnapshot(t, leader)
 	whole, err := io.ReadAll(in)
 	if err != nil {
@@ -353,16 +353,16 @@ func TestSnapshotCorruptedInTransitIsRejected(t *testing.T) {
 		bad := bytes.Clone(whole)
 		bad[at] ^= 1
 		if answer, err := from.Install(n, term, &above, bytes.NewReader(bad)); err == nil && answer.Success {
-			t.Errorf("with byte %d flipped it is taken", at)
+			t.Errorf("the snapshot was accepted with byte %d flipped", at)
 		}
 	}
 	if files, err := datadir.Named(clustertest.Inside(n).Dir.Snapshots(), "", ""); err != nil || len(files) > 0 {
-		t.Errorf("left are %q, %v; want nothing", files, err)
+		t.Errorf("files left: %q, %v; want none", files, err)
 	}
 	clustertest.WantEntry(t, n, "k", "w")
 	clustertest.Stop(t, n)
 	again := clustertest.Start(t, clustertest.ConfigOf(n))
 	clustertest.AwaitLeader(t, []*node.Node{again, clustertest.Start(t, clustertest.ConfigOf(others[1]))})
-	wait.Eventually(t, "it has all again", func() bool { return again.Revision() >= last })
+	wait.Eventually(t, "the node catches up again", func() bool { return again.Revision() >= last })
 	clustertest.WantEntry(t, again, "k", "w")
 }

@@ -56,7 +56,7 @@ func TestDirectoryNameWithGlobCharacters(t *testing.T) {
 		clustertest.WantValue(t, n, "k", "v", revision)
 		for _, path := range leftovers {
 			if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
-				t.Errorf("%s is still there: %v", path, err)
+				t.Errorf("%s was not removed: %v", path, err)
 			}
 		}
 	}
@@ -118,7 +118,7 @@ func TestInMemory(t *testing.T) {
 		t.Errorf("left on disk: %v, %v", left, err)
 	}
 	if _, err := os.Stat(node.DefaultDataDir); err == nil {
-		t.Errorf("a node in memory made %s", node.DefaultDataDir)
+		t.Errorf("an in-memory node created %s", node.DefaultDataDir)
 	}
 }
 
@@ -152,28 +152,28 @@ func TestNoNextSegment(t *testing.T) {
 		}
 	}
 	if !errors.Is(err, node.ErrUnknownOutcome) {
-		t.Errorf("the write that the log does not take: %v; want %v", err, node.ErrUnknownOutcome)
+		t.Errorf("the write that the log cannot store: %v; want %v", err, node.ErrUnknownOutcome)
 	}
 	select {
 	case <-n.Failed():
 	case <-wait.Bounded(t).Done():
-		t.Fatal("the node keeps running")
+		t.Fatal("the node kept running, want it to shut down")
 	}
 	errstest.OneLine(t, n.Err(), node.ErrStorage, config.DataDir, "append to the Raft log: create its next segment", "file exists", "restart the node")
 	if _, err := n.Put(wait.Bounded(t), "k", nil); !errors.Is(err, node.ErrStorage) {
-		t.Errorf("a write to the node that has stopped: %v; want %v", err, node.ErrStorage)
+		t.Errorf("a write to the stopped node: %v; want %v", err, node.ErrStorage)
 	}
 	if _, err := n.Get(wait.Bounded(t), "k0"); !errors.Is(err, node.ErrStorage) {
-		t.Errorf("a read of it: %v; want %v", err, node.ErrStorage)
+		t.Errorf("a read from the stopped node: %v; want %v", err, node.ErrStorage)
 	}
 	if e, err := n.Get(wait.Bounded(t), "k0", node.Stale(0)); err != nil || e.Revision != acknowledged["k0"] {
-		t.Errorf("a stale read of it: revision %d, %v; want %d", e.Revision, err, acknowledged["k0"])
+		t.Errorf("a stale read from the stopped node: revision %d, %v; want %d", e.Revision, err, acknowledged["k0"])
 	}
 	if reason := clustertest.Inside(n).Unready(); !strings.Contains(reason, "the node shut down after a failure: cannot write to the data directory") {
-		t.Errorf("it is not ready because %q", reason)
+		t.Errorf("the node is unready because %q, want the storage failure", reason)
 	}
 	if err := w.Err(); err != nil {
-		t.Errorf("its watcher ended: %v", err)
+		t.Errorf("the node's watcher ended: %v", err)
 	}
 	clustertest.Stop(t, n)
 
@@ -184,7 +184,7 @@ func TestNoNextSegment(t *testing.T) {
 	}
 	n = clustertest.StartReady(t, config)
 	if n.Err() != nil {
-		t.Errorf("it has failed already: %v", n.Err())
+		t.Errorf("the node failed right after its start: %v", n.Err())
 	}
 	for key, revision := range acknowledged {
 		if e, err := n.Get(wait.Bounded(t), key); err != nil || e.Revision != revision || len(e.Value) != size {

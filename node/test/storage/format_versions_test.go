@@ -28,10 +28,10 @@ import (
 func TestNewFormatWithADeadNode(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.FirstFormat))
-	wait.Eventually(t, "the leader has asked the other nodes", func() bool { return len(clustertest.Inside(leader).Dir.Routes()) == 2 })
+	wait.Eventually(t, "the leader queries the other nodes", func() bool { return len(clustertest.Inside(leader).Dir.Routes()) == 2 })
 	clustertest.Stop(t, others[0])
 	if err := leader.Renew(wait.Bounded(t), "none", time.Minute); !errors.Is(err, fsm.ErrNotFound) {
-		t.Errorf("a renewal of a key that does not exist: %v", err)
+		t.Errorf("renewing a missing key = %v, want ErrNotFound", err)
 	}
 }
 
@@ -50,7 +50,7 @@ func TestFormatAfterRestore(t *testing.T) {
 	later, info := clustertest.BackupOf(t, n)
 	clustertest.RestoreInto(t, n, older)
 	if now := clustertest.Inside(n).Machine.Format(); now != info.Format || now == fsm.FirstFormat {
-		t.Errorf("after the restore the format is %d; it was %d", now, info.Format)
+		t.Errorf("after the restore the format is %d, want the backup's %d", now, info.Format)
 	}
 
 	n = clustertest.StartSeed(t, clustertest.InMemory, clustertest.FirstFormat)
@@ -97,7 +97,7 @@ func TestNewerData(t *testing.T) {
 	clustertest.Stop(t, n)
 	states, err := filepath.Glob(filepath.Join(clustertest.Inside(n).Dir.Snapshots(), "*", raftstore.StateFile))
 	if err != nil || len(states) != 1 {
-		t.Fatalf("snapshots %q, %v", states, err)
+		t.Fatalf("snapshots = %q, %v; want one", states, err)
 	}
 	for _, c := range []struct {
 		file    string
@@ -155,16 +155,16 @@ func TestNewerCommand(t *testing.T) {
 	command := fsm.Command{Op: fsm.CommandPut, Key: "k", Value: []byte("new")}.Append(nil)
 	command[0] = 2
 	clustertest.Inside(n).Consensus.Raft.ApplyLog(raft.Log{Data: command}, 0)
-	wait.Within(t, "the node to stop by itself", func() struct{} { return <-n.Failed() })
+	wait.Within(t, "the node shuts down", func() struct{} { return <-n.Failed() })
 	const says = "a newer version of watchcast wrote the log entry: it has format 2, and this binary supports format 1"
 	if err := n.Err(); !errors.Is(err, node.ErrNewer) || !strings.Contains(err.Error(), says) {
 		t.Errorf("%v; want %q", err, says)
 	}
 	if _, err := clustertest.Inside(n).Machine.Get("k"); err != nil {
-		t.Errorf("stale reads have ended: %v", err)
+		t.Errorf("a stale read failed: %v", err)
 	}
 	clustertest.Stop(t, n)
 	if _, err := node.BackupDir(wait.Bounded(t), config.DataDir, t.TempDir(), nil); !errors.Is(err, node.ErrNewer) {
-		t.Errorf("a backup without that command: %v", err)
+		t.Errorf("backup of a log with an unknown command = %v, want ErrNewer", err)
 	}
 }

@@ -48,11 +48,11 @@ func TestSnapshotOnFullDisk(t *testing.T) {
 		free := disk.Free()
 		for range 3 {
 			if err := clustertest.Inside(n).Consensus.Raft.Snapshot().Error(); err == nil || !strings.Contains(err.Error(), "no space left") {
-				t.Fatalf("a snapshot of 4 MB in %d: %v", room, err)
+				t.Fatalf("a snapshot of 4 MB with %d bytes free = %v, want no space left", room, err)
 			}
 		}
 		if names := clustertest.DirNames(t, clustertest.Inside(n).Dir.Snapshots()); len(names) > 0 {
-			t.Errorf("%q is left of it", names)
+			t.Errorf("the failed snapshot left %q behind", names)
 		}
 		wantFree(t, disk, free-clustertest.MiB/2)
 	}
@@ -104,17 +104,17 @@ func TestFailedSnapshotCleanup(t *testing.T) {
 		disk.Fill(0)
 		write(sink, 1) // written only when the sink is closed
 		if other, err := begin(10); !errors.Is(err, syscall.ENOSPC) {
-			t.Fatalf("no snapshot can be begun, and there is %v, %v", other, err)
+			t.Fatalf("starting a snapshot on a full disk = %v, %v; want ENOSPC", other, err)
 		}
 		if names := clustertest.DirNames(t, store.Dir); !slices.Equal(names, []string{sink.ID() + raftstore.UnfinishedSuffix}) {
-			t.Errorf("next to a snapshot that is being written there is %q", names)
+			t.Errorf("the directory contains %q, want only the unfinished snapshot", names)
 		}
 		if err := end(sink); !errors.Is(err, syscall.ENOSPC) {
-			t.Errorf("the end of a snapshot that does not fit: %v", err)
+			t.Errorf("finishing a snapshot that does not fit = %v, want ENOSPC", err)
 		}
 		disk.MakeRoom()
 		if names := clustertest.DirNames(t, store.Dir); len(names) > 0 {
-			t.Errorf("there is %q", names)
+			t.Errorf("the directory contains %q, want nothing", names)
 		}
 		wantFree(t, disk, free)
 		runtime.KeepAlive(sink)
@@ -132,7 +132,7 @@ func TestFailedSnapshotCleanup(t *testing.T) {
 		}
 		_, state, err := store.Open(sink.ID()) // Open checks the snapshot
 		if err != nil {
-			t.Fatalf("a snapshot of which the end said %v: %v", complains, err)
+			t.Fatalf("open the snapshot (finishing it returned %v): %v", complains, err)
 		}
 		state.Close()
 	}
@@ -165,7 +165,7 @@ func TestRestoreOnFullDisk(t *testing.T) {
 	_, err := n.Restore(wait.Bounded(t), bytes.NewReader(backup))
 	errstest.OneLine(t, err, syscall.ENOSPC, "receive the backup", c.DataDir)
 	if after := files(); !slices.Equal(before, after) {
-		t.Errorf("the directory has %q; had %q", after, before)
+		t.Errorf("the directory contains %q, want still %q", after, before)
 	}
 	clustertest.WantLarge(t, n, revisions)
 	clustertest.WantValue(t, n, "later", "v", later)
@@ -187,7 +187,7 @@ func TestNoRoomForLogAfterRestore(t *testing.T) {
 	began := time.Now()
 	_, err := n.Restore(context.Background(), bytes.NewReader(backup))
 	if took := time.Since(began); took >= 30*time.Second { // how long a restore waits for a quorum
-		t.Errorf("it took %v", took)
+		t.Errorf("the restore took %v, want it to return before the quorum timeout", took)
 	}
 	errstest.OneLine(t, err, node.ErrUnknownOutcome, "restore it again", "no space left on device")
 	errstest.OneLine(t, n.Err(), node.ErrStorage, c.DataDir, "no space left on device", "free up disk space")
@@ -200,7 +200,7 @@ func TestNoRoomForLogAfterRestore(t *testing.T) {
 		}
 	}
 	if _, err := n.Get(wait.Bounded(t), "later"); !errors.Is(err, fsm.ErrNotFound) {
-		t.Errorf("what the backup does not have: %v", err)
+		t.Errorf("get of a key that is not in the backup = %v, want ErrNotFound", err)
 	}
 	clustertest.Put(t, n, "later", "again")
 }

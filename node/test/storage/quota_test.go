@@ -82,7 +82,7 @@ func TestEveryNodeRejectsGrowthWith507(t *testing.T) {
 		}
 		resp := clustertest.Do(t, "PUT", n.HTTPURL()+"/v1/kv/new", "x")
 		if resp.Code != 507 || !strings.Contains(resp.Body, `"quota_exceeded"`) || !strings.Contains(resp.Body, "2000 of 2000 bytes") {
-			t.Errorf("over HTTP: %d %s", resp.Code, resp.Body)
+			t.Errorf("over HTTP: %d %s; want 507 with the usage", resp.Code, resp.Body)
 		}
 	}
 }
@@ -97,7 +97,7 @@ func TestFullStoreServesEverythingButGrowth(t *testing.T) {
 	_, err = n.Batch(ctx, []node.Op{node.OpPut(quotaKey(0), nil), node.OpPut(quotaKey(3), quotaValue)})
 	wantFull(t, "a batch", err)
 	if !errors.Is(err, node.ErrQuotaExceeded) || n.Revision() != before {
-		t.Errorf("%v, and the revision went from %d to %d", err, before, n.Revision())
+		t.Errorf("error = %v and the revision went from %d to %d; want ErrQuotaExceeded and no change", err, before, n.Revision())
 	}
 
 	w, err := n.WatchKey(ctx, quotaKey(0))
@@ -207,7 +207,7 @@ func TestDefaultsFollowTheMemoryLimit(t *testing.T) {
 			}
 		})
 		if s := n.Status(); s.Data.Limit != c.want*mib || s.Log.Limit != c.log*mib {
-			t.Errorf("%+v: the quota is %d bytes, and the limit of the log %d", c, s.Data.Limit, s.Log.Limit)
+			t.Errorf("%+v: wrong limits: the quota is %d bytes and the log limit %d", c, s.Data.Limit, s.Log.Limit)
 		}
 		if debug.SetMemoryLimit(-1) != c.memory*mib {
 			t.Error("the node changed the memory limit of its process")
@@ -222,7 +222,7 @@ func TestNegativeQuotaIsRejected(t *testing.T) {
 		n.Close()
 	}
 	if !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), "MaxDataBytes is -1") {
-		t.Errorf("got %v", err)
+		t.Errorf("error = %v, want ErrConfig for MaxDataBytes", err)
 	}
 }
 

@@ -30,10 +30,10 @@ func TestLateSnapshot(t *testing.T) {
 	}
 	clustertest.Stop(t, others[1]) // only the other follower stores the next entries
 	node := others[0]
-	wait.Eventually(t, "it has applied that", func() bool { return node.Status().Keys == 1 })
+	wait.Eventually(t, "the node applies the write", func() bool { return node.Status().Keys == 1 })
 	w := clustertest.Watch(t, node, ">")
 	last := clustertest.Put(t, leader, "k", "now")
-	wait.Eventually(t, "it has committed that", func() bool { return clustertest.Inside(node).Consensus.Raft.CommitIndex() >= last })
+	wait.Eventually(t, "the node commits the write", func() bool { return clustertest.Inside(node).Consensus.Raft.CommitIndex() >= last })
 	sendSnapshot(t, leader, node)
 	if e := clustertest.Next(t, w); e.Revision != last {
 		t.Errorf("a watcher received %+v; want revision %d", e, last)
@@ -46,7 +46,7 @@ func TestLateSnapshot(t *testing.T) {
 	clustertest.WantValue(t, node, "k", "now", last)
 	after := clustertest.Put(t, node, "k", "after")
 	if e := clustertest.Next(t, w); e.Revision != after {
-		t.Errorf("then it received %+v; want revision %d", e, after)
+		t.Errorf("the next event is %+v; want revision %d", e, after)
 	}
 }
 
@@ -56,7 +56,7 @@ func sendSnapshot(t *testing.T, leader, to *node.Node) {
 	meta, data := clustertest.NewestSnapshot(t, leader)
 	term := clustertest.Inside(leader).Consensus.Raft.CurrentTerm()
 	if answer, err := clustertest.Impersonate(t, leader).Install(to, term, meta, data); err != nil || !answer.Success {
-		t.Fatalf("%+v, %v", answer, err)
+		t.Fatalf("Install = %+v, %v; want success", answer, err)
 	}
 }
 
@@ -81,14 +81,14 @@ func TestSnapshotSentTwice(t *testing.T) {
 		t.Helper()
 		snapshot, data := clustertest.NewestSnapshot(t, leader)
 		if answer, err := clustertest.Impersonate(t, leader).Install(node, term, snapshot, data); err != nil || !answer.Success {
-			t.Fatalf("%+v, %v", answer, err)
+			t.Fatalf("Install = %+v, %v; want success", answer, err)
 		}
 	}
 	send()
 	told := clustertest.Next(t, w).Revision
 	send()
 	if again := clustertest.Inside(node).Ring.Revision(); again != told {
-		t.Errorf("its watchers were told to read again up to revision %d, and then up to %d", told, again)
+		t.Errorf("watchers were reset at revision %d, and again at %d; want one reset", told, again)
 	}
 }
 
@@ -110,7 +110,7 @@ func TestLeaderStallsDuringSnapshot(t *testing.T) {
 			meta, io.MultiReader(bytes.NewReader(make([]byte, size/2)), rest))
 		sent <- err
 	}()
-	wait.Eventually(t, "it is sent the first half", func() bool {
+	wait.Eventually(t, "the first half of the snapshot arrives", func() bool {
 		written, err := datadir.Named(clustertest.Inside(others[0]).Dir.Snapshots(), "", raftstore.UnfinishedSuffix)
 		return err == nil && len(written) > 0
 	})
@@ -118,7 +118,7 @@ func TestLeaderStallsDuringSnapshot(t *testing.T) {
 	clustertest.Put(t, clustertest.AwaitLeader(t, others), "k", "w")
 	silent.Close()
 	if err := wait.Within(t, "the snapshot", func() error { return <-sent }); err == nil {
-		t.Error("half a snapshot was taken")
+		t.Error("half a snapshot was accepted")
 	}
 }
 
@@ -137,7 +137,7 @@ func TestNoVoteBelowSnapshot(t *testing.T) {
 		}
 		snapshot, data := clustertest.NewestSnapshot(t, leader)
 		end := clustertest.Inside(leader).Consensus.Raft.LastIndex()
-		wait.Eventually(t, "it has all", func() bool { return clustertest.Inside(n).Consensus.Raft.AppliedIndex() >= end })
+		wait.Eventually(t, "the node applies all entries", func() bool { return clustertest.Inside(n).Consensus.Raft.AppliedIndex() >= end })
 		clustertest.Stop(t, leader)
 		clustertest.Stop(t, other)
 		from, candidate := clustertest.Impersonate(t, leader), clustertest.Impersonate(t, other)
@@ -150,17 +150,17 @@ func TestNoVoteBelowSnapshot(t *testing.T) {
 		older := raft.Log{Index: last.Index + 40, Term: term + 1}
 		snapshot.Index, snapshot.Term = last.Index+10, term+2
 		if answer, err := from.Install(n, term+2, snapshot, data); err != nil || !answer.Success {
-			t.Fatalf("the snapshot: %+v, %v", answer, err)
+			t.Fatalf("Install = %+v, %v; want success", answer, err)
 		}
 		if candidate.Votes(n, term+3, older) {
-			t.Error("it votes for a log without what the snapshot has committed")
+			t.Error("the node voted for a log that lacks the snapshot's entries")
 		}
 		from.Append(n, term+4, raft.Log{Index: snapshot.Index, Term: snapshot.Term}, 1)
 		if candidate.Votes(n, term+5, older) {
-			t.Error("it votes for a log that is older than its own")
+			t.Error("the node voted for a log that is older than its own")
 		}
 		if !candidate.Votes(n, term+6, raft.Log{Index: snapshot.Index + 1, Term: term + 4}) {
-			t.Error("it does not vote for a log like its own")
+			t.Error("the node did not vote for a log equal to its own")
 		}
 	})
 }
@@ -214,7 +214,7 @@ func newDivergedNode(t *testing.T, adjust func(*node.Config)) *divergedNode {
 func (s *divergedNode) send() {
 	s.t.Helper()
 	if answer, err := s.from.Install(s.node, s.term, s.snapshot, bytes.NewReader(s.data)); err != nil || !answer.Success {
-		s.t.Fatalf("the snapshot: %+v, %v", answer, err)
+		s.t.Fatalf("Install = %+v, %v; want success", answer, err)
 	}
 	if got := s.node.Revision(); got != s.revision {
 		s.t.Fatalf("the node is at revision %d; want %d", got, s.revision)
@@ -230,7 +230,7 @@ func (s *divergedNode) follow(behind raft.Log, term uint64, n int) (last raft.Lo
 		request.Entries = append(request.Entries, &raft.Log{Index: behind.Index, Term: term, Type: raft.LogNoop})
 	}
 	if !s.from.Send(s.node, request) {
-		s.t.Fatalf("%d entries after %d are refused", n, request.PrevLogEntry)
+		s.t.Fatalf("%d entries after %d were rejected", n, request.PrevLogEntry)
 	}
 	return behind
 }
@@ -315,7 +315,7 @@ func commitBeyondSnapshot(t *testing.T, s *divergedNode) {
 		t.Helper()
 		if !s.from.Send(s.node, &raft.AppendEntriesRequest{RPCHeader: s.from.Header(), Term: s.term, PrevLogEntry: s.end().Index,
 			PrevLogTerm: s.end().Term, Entries: entries, LeaderCommitIndex: above}) {
-			t.Fatalf("%d entries after the snapshot are refused", len(entries))
+			t.Fatalf("%d entries after the snapshot were rejected", len(entries))
 		}
 	}
 	request()
@@ -346,7 +346,7 @@ func crashesAroundSnapshot(t *testing.T, s *divergedNode) {
 	s.follow(acknowledged, s.term, 2)
 	if left, err := filepath.Glob(filepath.Join(clustertest.Inside(s.node).Dir.Snapshots(), "*")); err != nil ||
 		len(left) > raftstore.SnapshotsKept {
-		t.Errorf("it keeps %q, %v", left, err)
+		t.Errorf("the node keeps too many snapshots: %q, %v", left, err)
 	}
 }
 
@@ -379,10 +379,10 @@ func noVoteForShorterLog(t *testing.T, s *divergedNode) {
 	last = s.follow(last, s.snapshot.Term, int(s.before.Index-last.Index))
 	s.follow(last, s.term, 1)
 	if s.other.Votes(s.node, s.term+1, less) {
-		t.Errorf("it votes for a log that is older than its own")
+		t.Errorf("the node voted for a log that is older than its own")
 	}
 	if !s.other.Votes(s.node, s.term+2, raft.Log{Index: last.Index + 1, Term: s.term}) {
-		t.Error("it does not vote for a log like its own")
+		t.Error("the node did not vote for a log equal to its own")
 	}
 }
 

@@ -99,7 +99,7 @@ func TestStartupReportsProgress(t *testing.T) {
 		}
 		started <- n
 	}()
-	wait.Within(t, "Raft's reading of the log", func() bool { <-during; return true })
+	wait.Within(t, "Raft's log replay", func() bool { <-during; return true })
 	state := fmt.Sprintf("starting: reading its log, entry %d of %[1]d", last)
 	for _, page := range []struct {
 		path, mentions string
@@ -116,7 +116,7 @@ func TestStartupReportsProgress(t *testing.T) {
 			t.Errorf("%s: %s %q; want %d with %q", page.path, resp.Status, body, page.code, page.mentions)
 		}
 	}
-	wait.Eventually(t, "the log says how far it is", func() bool { return log.has(`state="` + state) })
+	wait.Eventually(t, "the log reports the startup progress", func() bool { return log.has(`state="` + state) })
 	if log.has("waiting for a leader") {
 		t.Error("the log blames the other nodes")
 	}
@@ -128,7 +128,7 @@ func TestStartupReportsProgress(t *testing.T) {
 	defer clustertest.Stop(t, n)
 	clustertest.WaitReady(t, n)
 	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != http.StatusOK {
-		t.Errorf("/readyz after the start: %s %q", resp.Status, body)
+		t.Errorf("/readyz after the start: %s %q; want 200", resp.Status, body)
 	}
 }
 
@@ -165,10 +165,10 @@ func TestStartupCanBeCancelled(t *testing.T) {
 				}
 			}
 			if log.has(c.next) {
-				t.Errorf("it has gone on to log %q", c.next)
+				t.Errorf("the canceled start continued and logged %q", c.next)
 			}
 			if log.has("level=ERROR") || log.has("level=WARN") {
-				t.Errorf("it complains:\n%s", log.lines)
+				t.Errorf("the node logged warnings or errors:\n%s", log.lines)
 			}
 			n = clustertest.StartReady(t, config)
 			for _, key := range []string{"k", "l"} {
@@ -200,7 +200,7 @@ func TestUnreadyReasonChangesConcurrently(t *testing.T) {
 	})
 	for range 200_000 {
 		if got := clustertest.Inside(n).Unready(); got != "" && got != why {
-			t.Errorf("it is not ready: %s", got)
+			t.Errorf("the node is unready for an unexpected reason: %s", got)
 			break
 		}
 	}
@@ -225,7 +225,7 @@ func TestFailedStartReturnsWithHungPeerDisk(t *testing.T) {
 	level := func() bool {
 		return clustertest.Inside(n).Consensus.Raft.LastIndex() == clustertest.Inside(other).Consensus.Raft.LastIndex()
 	}
-	wait.Eventually(t, "n2 has everything", level)
+	wait.Eventually(t, "n2 catches up", level)
 	clustertest.Stop(t, n)
 	// Restart the other node so that it steps down. Otherwise it would remain the leader for nearly an election
 	// timeout.
@@ -261,10 +261,10 @@ func TestFailedStartReturnsWithHungPeerDisk(t *testing.T) {
 			return
 		}
 		disk.hang(false) // the node was not elected during the join, so try again
-		wait.Eventually(t, "n2 has everything", level)
+		wait.Eventually(t, "n2 catches up", level)
 		clustertest.Stop(t, n)
 	}
-	t.Fatal("n2 was never elected while it asked")
+	t.Fatal("n2 was never elected during its query")
 }
 
 // hungDisk is a disk that can be made to hang.

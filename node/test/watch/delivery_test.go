@@ -51,12 +51,12 @@ func TestClusterDeliversEveryChange(t *testing.T) {
 		}
 		_, err := n.Put(wait.Bounded(t), "k", nil)
 		if !errors.Is(err, node.ErrNotLeader) || !strings.Contains(err.Error(), leader.ID()) {
-			t.Errorf("put on %s: %v; want %v that names %s", n.ID(), err, node.ErrNotLeader, leader.ID())
+			t.Errorf("put on %s: %v; want %v with the leader %s", n.ID(), err, node.ErrNotLeader, leader.ID())
 		}
 		if _, err := n.Get(wait.Bounded(t), "k"); !errors.Is(err, node.ErrNotLeader) || !strings.Contains(err.Error(), leader.ID()) {
-			t.Errorf("get on %s: %v; want %v that names %s", n.ID(), err, node.ErrNotLeader, leader.ID())
+			t.Errorf("get on %s: %v; want %v with the leader %s", n.ID(), err, node.ErrNotLeader, leader.ID())
 		}
-		wait.Eventually(t, "the followers know how far the leader has published", func() bool {
+		wait.Eventually(t, "the followers learn the published revision", func() bool {
 			a, _ := clustertest.Inside(n).Publishing.Record.Get()
 			return a.Revision == revisions[puts-1]
 		})
@@ -84,7 +84,7 @@ func TestWatchBeginsWithState(t *testing.T) {
 			got[e.Key] = e.Revision
 			done = e.Revision == want["app.0"]
 		case e.Op != fanout.Progress || e.Revision != w.Start() || len(got) != 7:
-			t.Fatalf("after %d keys of the state at %d comes %+v", len(got), w.Start(), e)
+			t.Fatalf("after %d keys of the state at revision %d, received %+v; want Progress after 7", len(got), w.Start(), e)
 		}
 	}
 	for key, revision := range want {
@@ -118,6 +118,6 @@ func TestWatchResumes(t *testing.T) {
 	_, err := n.WatchKey(wait.Bounded(t), "k", fanout.FromRevision(first))
 	var compacted *fanout.CompactedError
 	if !errors.As(err, &compacted) || compacted.Oldest <= third {
-		t.Errorf("from %d, with a snapshot above %d: %v", first, third, err)
+		t.Errorf("watch from %d, with a snapshot above %d = %v; want an error that it is compacted", first, third, err)
 	}
 }

@@ -113,7 +113,7 @@ func awaitReport(t *testing.T, n *node.Node, state protocol.ReportState) protoco
 			}
 		}
 	}
-	t.Fatalf("no report is %s", state)
+	t.Fatalf("no report has the state %s", state)
 	panic("unreachable")
 }
 
@@ -257,7 +257,7 @@ func TestCachedServiceFindsTheRightCluster(t *testing.T) {
 			break
 		}
 		if v.Workers != 8 {
-			t.Fatalf("the service has %d workers on its way from 8 to 16", v.Workers)
+			t.Fatalf("the service has %d workers, want 8 until it changes to 16", v.Workers)
 		}
 	}
 	a.awaitCurrent(s, 16)
@@ -337,7 +337,7 @@ func TestSettingsOutliveALateRejection(t *testing.T) {
 	wrong := a.startFromFile(a.dial(link.URL(), ca, natsgo.UserInfo("app", "wrong")))
 	link.Allow()
 	a.awaitCurrent(right, 16)
-	wait.Eventually(t, "the reason is the password", func() bool { return errors.Is(wrong.Stale(), natsgo.ErrAuthorization) })
+	wait.Eventually(t, "Stale reports the wrong password", func() bool { return errors.Is(wrong.Stale(), natsgo.ErrAuthorization) })
 	a.awaitLog("uthorization")
 	if got := wrong.Get().Workers; got != 8 {
 		t.Errorf("the rejected service has %d workers, want 8", got)

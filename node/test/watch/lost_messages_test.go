@@ -49,11 +49,11 @@ func churn(t *testing.T, n *node.Node, changes, keys int) {
 func verified(t *testing.T, n *node.Node, watches ...*clustertest.Mirror) {
 	t.Helper()
 	for _, m := range watches {
-		wait.Eventually(t, "the watch has begun", func() bool { return m.Told(nats.Synced) == 1 })
+		wait.Eventually(t, "the watch is synced", func() bool { return m.Told(nats.Synced) == 1 })
 	}
 	clustertest.Put(t, n, "verify", "x")
 	for _, m := range watches {
-		wait.Eventually(t, "the watch has verified", func() bool { return m.Watch.Stats().CatchUps == 2 })
+		wait.Eventually(t, "the watch runs a verification", func() bool { return m.Watch.Stats().CatchUps == 2 })
 	}
 }
 
@@ -79,12 +79,12 @@ func TestClientWatchLossy(t *testing.T) {
 	})
 	c := clustertest.NewClient(t, p.URL(), func(o *nats.ClientOptions) { o.Verify = 2 * time.Second })
 	m := clustertest.MirrorOf(t, c, ">", nats.WatchOptions{})
-	wait.Eventually(t, "the watch has begun", func() bool { return m.Told(nats.Synced) == 1 })
+	wait.Eventually(t, "the watch is synced", func() bool { return m.Told(nats.Synced) == 1 })
 	churn(t, n, 3000, 100)
 	m.Equals("behind the losses", clustertest.KeysOf(t, n, ">"))
 	s := m.Watch.Stats()
 	if lost.Load() == 0 || s.Losses == 0 || s.Healed == 0 {
-		t.Errorf("%d events were lost on the way, and the watch counts %+v", lost.Load(), s)
+		t.Errorf("%d events were dropped, and the watch's stats are %+v; want losses detected and healed", lost.Load(), s)
 	}
 }
 
@@ -103,10 +103,10 @@ func TestClientWatchFindsLostLastChange(t *testing.T) {
 	clustertest.Put(t, n, "a", "1")
 	clustertest.Put(t, n, "b", "1")
 	m.Equals("at the beginning", clustertest.KeysOf(t, n, ">"))
-	wait.Eventually(t, "the watch has begun", func() bool { return m.Told(nats.Synced) == 1 })
+	wait.Eventually(t, "the watch is synced", func() bool { return m.Told(nats.Synced) == 1 })
 	// The first verification comes soon, and is skipped if nothing was published.
 	clustertest.Put(t, n, "c", "1")
-	wait.Eventually(t, "there was a verification", func() bool { return m.Watch.Stats().CatchUps >= 2 })
+	wait.Eventually(t, "the watch runs a verification", func() bool { return m.Watch.Stats().CatchUps >= 2 })
 	lose.Store(true)
 	if _, err := n.Delete(wait.Bounded(t), "b"); err != nil {
 		t.Fatal(err)
@@ -140,13 +140,13 @@ func TestClientWatchGap(t *testing.T) {
 	lose.Store(true)
 	clustertest.Put(t, n, "a", "2")
 	clustertest.Put(t, n, "b", "1")
-	wait.Eventually(t, "both were lost", func() bool { return lost.Load() == 2 })
+	wait.Eventually(t, "both events are dropped", func() bool { return lost.Load() == 2 })
 	lose.Store(false)
 	clustertest.Put(t, n, "a", "3")
 	m.Equals("behind the gap", clustertest.KeysOf(t, n, ">"))
 	wait.Eventually(t, "the resync is counted", func() bool { return m.Watch.Stats().CatchUps > 2 })
 	if stats := m.Watch.Stats(); stats.Losses != 1 || stats.Healed != 1 {
-		t.Errorf("one event showed that another was missing, and the watch counts %+v", stats)
+		t.Errorf("stats after one gap = %+v, want 1 loss and 1 healed", stats)
 	}
 }
 
@@ -171,7 +171,7 @@ func TestClientWatchRaw(t *testing.T) {
 		return u
 	}
 	if u := next(); u.Kind != nats.Synced {
-		t.Fatalf("the first update is %+v", u)
+		t.Fatalf("the first update is %+v, want Synced", u)
 	}
 	truth := clustertest.Watch(t, n, ">", fanout.WithBuffer(fanout.MaxBuffer))
 	churn(t, n, 3000, 50)
@@ -207,7 +207,7 @@ func TestClientWatchRaw(t *testing.T) {
 		}
 	}
 	if len(missing) == 0 {
-		t.Error("nothing was lost")
+		t.Error("no event was lost, so the test checks nothing")
 	}
 	within := func(r nats.Range, revisions []uint64) bool {
 		for _, revision := range revisions {
@@ -224,14 +224,14 @@ func TestClientWatchRaw(t *testing.T) {
 				found = found || r.From <= revision && revision <= r.To
 			}
 			if !found {
-				t.Errorf("the loss of revision %d of %s was not reported; reported were %v", revision, key, told[key])
+				t.Errorf("the loss of revision %d of %s was not reported; reported ranges: %v", revision, key, told[key])
 			}
 		}
 	}
 	for key, ranges := range told {
 		for _, r := range ranges {
 			if !within(r, missing[key]) {
-				t.Errorf("a loss of %q in %v was reported; missing are %v", key, r, missing[key])
+				t.Errorf("a loss of %q in %v was reported, but the missing revisions are %v", key, r, missing[key])
 			}
 		}
 	}
@@ -253,7 +253,7 @@ func TestWriteOnReplacedConnection(t *testing.T) {
 	defer cancel()
 	done := make(chan error, 1)
 	go func() { _, err := c.Put(ctx, "a", nil); done <- err }()
-	wait.Eventually(t, "the write has gone out", func() bool { return k.Saw("kv.put.a") })
+	wait.Eventually(t, "the write is sent", func() bool { return k.Saw("kv.put.a") })
 	k.Refuse()
 	if err := conn.ForceReconnect(); err != nil {
 		t.Fatal(err)

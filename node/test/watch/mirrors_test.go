@@ -62,7 +62,7 @@ func TestMirrorsShowWholeRevisions(t *testing.T) {
 				b, _ := s.Get("app.b")
 				looks.Add(1)
 				if string(a) != string(b) {
-					t.Errorf("mirror %d shows %s and %s at revision %d", i, a, b, s.Revision())
+					t.Errorf("mirror %d has the values %s and %s at revision %d, want them equal", i, a, b, s.Revision())
 					return
 				}
 			}
@@ -91,7 +91,7 @@ func TestMirrorsShowWholeRevisions(t *testing.T) {
 	}
 	over.Store(true)
 	readers.Wait()
-	t.Logf("%d looks at %d mirrors", looks.Load(), len(mirrors))
+	t.Logf("checked %d states of %d mirrors", looks.Load(), len(mirrors))
 }
 
 // TestMirrorIsCurrentSoon: a change reaches the mirror without a later write or a verification, even a batch of which
@@ -139,11 +139,11 @@ func TestMirrorReportsStaleness(t *testing.T) {
 	}
 	t.Cleanup(m.Close)
 	if m.Stale() != nil || m.State().Len() != 2 {
-		t.Fatalf("a new mirror has %d keys and is stale: %v", m.State().Len(), m.Stale())
+		t.Fatalf("a new mirror has %d keys and Stale = %v; want 2 and nil", m.State().Len(), m.Stale())
 	}
 	k.Refuse()
 	k.Cut()
-	wait.Eventually(t, "the mirror says that it is stale", func() bool { return m.Stale() != nil })
+	wait.Eventually(t, "the mirror reports that it is stale", func() bool { return m.Stale() != nil })
 	if m.State().Len() != 2 {
 		t.Error("a stale mirror has lost keys")
 	}
@@ -153,7 +153,7 @@ func TestMirrorReportsStaleness(t *testing.T) {
 	k.Allow()
 	wait.Eventually(t, "the mirror is current", func() bool { return m.Stale() == nil })
 	if _, ok := m.Get("app.a"); ok || m.State().Len() != 1 {
-		t.Errorf("a key that was deleted meanwhile is in the mirror, which has %d keys", m.State().Len())
+		t.Errorf("a key deleted during the outage is still in the mirror, which has %d keys", m.State().Len())
 	}
 	k.Refuse()
 	k.Cut()
@@ -196,7 +196,7 @@ func TestMirrorOfAnotherCluster(t *testing.T) {
 		return m.Stale() != nil && strings.Contains(m.Stale().Error(), "another cluster")
 	})
 	if v, _ := m.Get("app.a1"); string(v) != "1" {
-		t.Errorf("the value is %q now", v)
+		t.Errorf("the value changed to %q, want still 1", v)
 	}
 	if err := m.Wait(wait.Bounded(t), clustertest.Put(t, n, "app.b", "2")); err != nil { // a revision that the first cluster has passed long before
 		t.Fatal(err)
@@ -279,7 +279,7 @@ func TestMirrorWaitsForNodeToStart(t *testing.T) {
 	soon, cancel := context.WithTimeout(t.Context(), 4*timeout)
 	defer cancel()
 	if _, err := c.Mirror(soon, ">"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "not connected to a NATS server") {
-		t.Errorf("without a node: %v", err)
+		t.Errorf("Mirror without a node = %v, want a timeout that mentions the missing connection", err)
 	}
 	var starting sync.WaitGroup
 	starting.Go(func() {

@@ -93,7 +93,7 @@ func killedLeaders(t *testing.T, seed uint64, before func(*trial)) {
 			return
 		}
 	}
-	t.Errorf("this machine was too slow to tell, %d times", clustertest.Attempts)
+	t.Errorf("the host was too slow for a valid result in all %d attempts", clustertest.Attempts)
 }
 
 // raftFaults disturbs the connection between the leader and one follower. The cluster must continue.
@@ -220,7 +220,7 @@ func (r *trial) killedLeader() (told bool) {
 	linkBetween.Hold(true, false)
 	r.load.more(faultWrites / 8) // few writes, so that the kill comes soon
 	published := leader.Revision()
-	wait.Eventually(r.t, "the near node knows that it is published", func() bool { return clustertest.Inside(near).Publishing.PublishedRevision() >= published })
+	wait.Eventually(r.t, "the near node learns that the changes are published", func() bool { return clustertest.Inside(near).Publishing.PublishedRevision() >= published })
 	r.audience(leader).gone = true
 	linkBetween.Each((*faultnet.Link).Cut)
 	clustertest.Kill(r.t, leader, near)

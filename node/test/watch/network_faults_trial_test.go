@@ -204,13 +204,13 @@ func (r *trial) underLeader(do func(leader, other *node.Node) (seen bool)) {
 		}
 		r.t.Logf("%s did not lead for long enough", leader.ID())
 	}
-	r.t.Fatalf("no leader stayed until a fault was seen, %d times: this machine pauses too often", clustertest.Attempts)
+	r.t.Fatalf("the leader changed before the fault took effect in all %d attempts; the host pauses too often", clustertest.Attempts)
 }
 
 // newLeader waits until another node is the leader.
 func (r *trial) newLeader(old *node.Node) {
 	r.t.Helper()
-	wait.Eventually(r.t, "another node leads", func() bool {
+	wait.Eventually(r.t, "another node becomes the leader", func() bool {
 		return slices.ContainsFunc(r.Nodes, func(n *node.Node) bool {
 			return n != old && clustertest.Inside(n).Leads()
 		})
@@ -228,7 +228,7 @@ func (r *trial) told(last uint64) uint64 {
 		for !has[n.ID()] {
 			m, err := r.acks.NextMsgWithContext(ctx)
 			if err != nil {
-				r.t.Fatalf("%s does not acknowledge everything up to %d: %v", n.ID(), last, err)
+				r.t.Fatalf("%s did not acknowledge everything up to %d: %v", n.ID(), last, err)
 			}
 			a, err := protocol.DecodeAck(m)
 			if err != nil {
@@ -273,7 +273,7 @@ func (r *trial) lastWrites() (last uint64) {
 			}
 		}
 	}
-	r.t.Fatalf("a raw watch lacks the last event of %q, however often there is another one", keys)
+	r.t.Fatalf("a raw watch still lacks the last event of %q after repeated writes", keys)
 	return 0
 }
 
@@ -309,7 +309,7 @@ func (r *trial) judge() {
 	leader, _ := r.leader()
 	for _, m := range leader.Members() { // otherwise faults would miss the connections between nodes
 		if m.ID != leader.ID() && m.Raft != r.Raft[leader.ID()+"-"+m.ID].Addr() {
-			r.t.Errorf("%s reaches %s at %s now, past its link", leader.ID(), m.ID, m.Raft)
+			r.t.Errorf("%s now reaches %s at %s, bypassing the test's link", leader.ID(), m.ID, m.Raft)
 		}
 	}
 	want := clustertest.KeysOf(r.t, leader, ">")
@@ -334,7 +334,7 @@ func (r *trial) judge() {
 	} else {
 		for key, e := range got {
 			if want[key] != string(e.Value) {
-				r.t.Errorf("%q was committed of %s; the store has %q", e.Value, key, want[key])
+				r.t.Errorf("%q was committed for %s, but the store has %q", e.Value, key, want[key])
 			}
 		}
 	}

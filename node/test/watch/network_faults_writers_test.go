@@ -135,7 +135,7 @@ func (l *load) check(committed []*fanout.Event) {
 		for _, o := range all {
 			e := there[place{revision, o.Key}]
 			if e == nil || (e.Op == fanout.Delete) != o.Delete || string(e.Value) != string(o.Value) {
-				l.t.Errorf("%+v was acknowledged at revision %d, and there is %+v", o, revision, e)
+				l.t.Errorf("%+v was acknowledged at revision %d, but the log has %+v", o, revision, e)
 			}
 		}
 	}

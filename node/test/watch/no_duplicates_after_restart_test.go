@@ -44,7 +44,7 @@ func TestRestart(t *testing.T) {
 		}},
 		{"refused at last", func(t *testing.T, n *node.Node) {
 			if _, err := n.Delete(wait.Bounded(t), "never.there"); err == nil {
-				t.Fatal("a key that never was is deleted")
+				t.Fatal("deleting a key that never existed succeeded")
 			}
 		}},
 	} {
@@ -71,7 +71,7 @@ func testRestart(t *testing.T, between func(*testing.T, *node.Node)) {
 	w := clustertest.Watch(t, n, ">")
 	clustertest.WaitReady(t, n)
 	if n.Revision() != last {
-		t.Fatalf("revision is %d after the restart; it was %d", n.Revision(), last)
+		t.Fatalf("revision after the restart = %d, want %d", n.Revision(), last)
 	}
 	for i, revision := range revisions {
 		clustertest.WantValue(t, n, fmt.Sprintf("key.%d", i), fmt.Sprint(i), revision)
@@ -91,7 +91,7 @@ func testRestart(t *testing.T, between func(*testing.T, *node.Node)) {
 		t.Fatalf("the first event is %+v; want revision %d after %d", e, revision, revisions[0])
 	}
 	if got := published.Seen(revision); len(got) != 1 {
-		t.Fatalf("%d events were published, the first is %+v; want that of revision %d only", len(got), got[0], revision)
+		t.Fatalf("%d events were published, the first is %+v; want only revision %d", len(got), got[0], revision)
 	}
 	published.NoResets()
 }
@@ -201,7 +201,7 @@ func TestOlderRecord(t *testing.T) {
 	n = clustertest.Start(t, config)
 	w := clustertest.Watch(t, n, ">", fanout.WithBuffer(2*more))
 	if w.Start() < older.Revision {
-		t.Fatalf("a watcher starts at %d; everything up to %d was announced", w.Start(), older.Revision)
+		t.Fatalf("a watcher starts at %d, although everything up to %d was published", w.Start(), older.Revision)
 	}
 	revisions = append(revisions, clustertest.Put(t, n, "news", "x"))
 	var got []uint64
@@ -209,7 +209,7 @@ func TestOlderRecord(t *testing.T) {
 		got = append(got, e.Revision)
 	}
 	if !slices.Equal(got, revisions) {
-		t.Fatalf("published were revisions %d; want %d", got, revisions)
+		t.Fatalf("published revisions %d; want %d", got, revisions)
 	}
 	published.NoResets()
 	for _, revision := range revisions {
@@ -249,7 +249,7 @@ func TestRecordOlderThanRing(t *testing.T) {
 	}
 	kept := revisions[more-slots:]
 	if !slices.Equal(got, kept) {
-		t.Fatalf("published were revisions %d; want %d", got, kept)
+		t.Fatalf("published revisions %d; want %d", got, kept)
 	}
 	if lost := published.Losses(); len(lost) != 1 || lost[0].From > revisions[0] || lost[0].To != kept[0]-1 {
 		t.Fatalf("resets are %+v; want one of %d..%d", lost, revisions[0], kept[0]-1)
@@ -265,7 +265,7 @@ func TestRecordStaysCurrent(t *testing.T) {
 	first := clustertest.ReadRecord(t, config) // written before the node accepts its first write
 	revision := clustertest.Put(t, n, "k", "v")
 	if first.Cluster == "" || first.Revision >= revision {
-		t.Fatalf("recorded %+v before revision %d", first, revision)
+		t.Fatalf("recorded %+v, want a cluster ID and a revision below %d", first, revision)
 	}
 	wait.Eventually(t, "the revision is recorded", func() bool { return clustertest.ReadRecord(t, config).Revision == revision })
 }

@@ -29,15 +29,15 @@ func TestClientWatchState(t *testing.T) {
 	clustertest.Put(t, n, "other", "x")
 	m := clustertest.MirrorOf(t, clustertest.NewClient(t, n.NATSURL()), "k.>", nats.WatchOptions{})
 	m.Equals("at the beginning", clustertest.KeysOf(t, n, "k.>"))
-	wait.Eventually(t, "the watch says that this is all", func() bool { return m.Told(nats.Synced) == 1 })
+	wait.Eventually(t, "the watch is synced", func() bool { return m.Told(nats.Synced) == 1 })
 	churn(t, n, 200, 50)
 	m.Equals("behind the beginning", clustertest.KeysOf(t, n, "k.>"))
 	if s := m.Watch.Stats(); s.Losses > 0 {
-		t.Errorf("nothing was lost, and the watch counts %+v", s)
+		t.Errorf("stats = %+v, want no losses", s)
 	}
 	m.Watch.Stop()
 	if _, err := m.Watch.Next(wait.Bounded(t)); !errors.Is(err, nats.ErrStopped) {
-		t.Errorf("Next after the end: %v", err)
+		t.Errorf("Next after Stop = %v, want ErrStopped", err)
 	}
 }
 
@@ -63,7 +63,7 @@ func TestClientWatchDisconnect(t *testing.T) {
 			k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 			m := clustertest.MirrorOf(t, clustertest.NewClient(t, k.URL()), ">", nats.WatchOptions{})
 			m.Equals("at the beginning", clustertest.KeysOf(t, n, ">"))
-			wait.Eventually(t, "the watch has begun", func() bool { return m.Told(nats.Synced) == 1 })
+			wait.Eventually(t, "the watch is synced", func() bool { return m.Told(nats.Synced) == 1 })
 			c.cut(k)
 			churn(t, n, 100, 30)
 			if c.name != "the connection breaks" {
@@ -111,7 +111,7 @@ func TestClientWatchSlow(t *testing.T) {
 		return s.Events >= 500 || s.Losses > 0
 	})
 	if s := m.Watch.Stats(); s.Pending > 50 {
-		t.Errorf("%d updates wait", s.Pending)
+		t.Errorf("%d updates are pending, want at most 50", s.Pending)
 	}
 	m.Follow()
 	m.Equals("when the consumer comes", clustertest.KeysOf(t, n, ">"))
@@ -127,7 +127,7 @@ func TestClientWatchLarge(t *testing.T) {
 		clustertest.Put(t, n, fmt.Sprint(i), string(value))
 	}
 	m := clustertest.NewMirror(t, clustertest.NewClient(t, n.NATSURL()), ">", nats.WatchOptions{MaxPendingBytes: 200_000})
-	wait.Eventually(t, "some is there", func() bool { return m.Watch.Stats().Pending > 0 })
+	wait.Eventually(t, "updates are pending", func() bool { return m.Watch.Stats().Pending > 0 })
 	m.Follow()
 	m.Equals("in the end", clustertest.KeysOf(t, n, ">"))
 }
@@ -230,7 +230,7 @@ func TestRestoreAfterFirstWatch(t *testing.T) {
 	}
 	clustertest.Put(t, n, "k", "newer")
 	if u, err := later.Next(wait.Bounded(t)); err != nil || u.Kind != nats.Changed {
-		t.Errorf("a watch that came later has %+v, %v; want the next change", u, err)
+		t.Errorf("a later watch returned %+v, %v; want the next change", u, err)
 	}
 }
 
@@ -241,7 +241,7 @@ func TestClientWatchRestoreFromOtherCluster(t *testing.T) {
 	other, n := clustertest.StartReady(t, clustertest.Single(t)), clustertest.StartReady(t, clustertest.Single(t))
 	there, here := clustertest.Put(t, other, "k", "theirs"), clustertest.Put(t, n, "k", "ours")
 	if there != here {
-		t.Fatalf("the keys are at revisions %d and %d", there, here)
+		t.Fatalf("the keys are at revisions %d and %d, but the test needs them equal", there, here)
 	}
 	m := clustertest.MirrorOf(t, clustertest.NewClient(t, n.NATSURL()), ">", nats.WatchOptions{})
 	m.Equals("before", clustertest.KeysOf(t, n, ">"))
@@ -288,7 +288,7 @@ func TestClientWatchAfterDataDirRollback(t *testing.T) {
 			n = again(c.before)
 			m := clustertest.MirrorOf(t, clustertest.NewClient(t, n.NATSURL()), ">", nats.WatchOptions{})
 			raw := clustertest.MirrorOf(t, clustertest.NewClient(t, n.NATSURL()), ">", nats.WatchOptions{Raw: true})
-			wait.Eventually(t, "the raw watch has begun", func() bool { return raw.Told(nats.Synced) == 1 })
+			wait.Eventually(t, "the raw watch is synced", func() bool { return raw.Told(nats.Synced) == 1 })
 			churn(t, n, 100, 20)
 			clustertest.Put(t, n, "new", "x")
 			m.Equals("before", clustertest.KeysOf(t, n, ">"))
@@ -301,7 +301,7 @@ func TestClientWatchAfterDataDirRollback(t *testing.T) {
 			config.DataDir = kept
 			n = again(c.after)
 			m.Equals("behind files of an earlier time", earlier)
-			wait.Eventually(t, "the raw watch tells that it knows nothing any more", func() bool {
+			wait.Eventually(t, "the raw watch reports the loss of all keys", func() bool {
 				raw.Lock()
 				defer raw.Unlock()
 				return slices.Contains(raw.Causes, "the store was replaced, or restored from older files")
@@ -330,19 +330,19 @@ func TestClientWatchBounds(t *testing.T) {
 	}
 	<-few.Stopped
 	if few.Err != nats.ErrTooManyKeys {
-		t.Errorf("the watch that has begun with few keys ended with %v", few.Err)
+		t.Errorf("the watch that started with few keys ended with %v, want ErrTooManyKeys", few.Err)
 	}
 	m := clustertest.MirrorOf(t, clustertest.NewClient(t, n.NATSURL()), ">", nats.WatchOptions{MaxKeys: 10})
 	<-m.Stopped
 	if m.Err != nats.ErrTooManyKeys {
-		t.Errorf("the watch ended with %v", m.Err)
+		t.Errorf("the watch ended with %v, want ErrTooManyKeys", m.Err)
 	}
 	c := clustertest.NewClient(t, n.NATSURL())
 	if _, err := c.Watch(wait.Bounded(t), "a..*", nats.WatchOptions{}); !errors.Is(err, fanout.ErrBadPattern) {
-		t.Errorf("a bad pattern: %v", err)
+		t.Errorf("Watch with a bad pattern = %v, want ErrBadPattern", err)
 	}
 	if _, err := c.Watch(wait.Bounded(t), ">", nats.WatchOptions{MaxKeys: -1}); !errors.Is(err, fanout.ErrBadOption) {
-		t.Errorf("a bad option: %v", err)
+		t.Errorf("Watch with a bad option = %v, want ErrBadOption", err)
 	}
 	ctx, cancel := context.WithCancelCause(context.Background())
 	w, err := c.Watch(ctx, ">", nats.WatchOptions{})
@@ -358,9 +358,9 @@ func TestClientWatchBounds(t *testing.T) {
 	}
 	c.Close()
 	if w.Err() != nats.ErrClientClosed {
-		t.Errorf("a watch of a closed client: %v", w.Err())
+		t.Errorf("a watch of a closed client ended with %v, want ErrClientClosed", w.Err())
 	}
 	if _, err := c.Watch(wait.Bounded(t), ">", nats.WatchOptions{}); !errors.Is(err, nats.ErrClientClosed) {
-		t.Errorf("a watch of a closed client: %v", err)
+		t.Errorf("Watch on a closed client = %v, want ErrClientClosed", err)
 	}
 }

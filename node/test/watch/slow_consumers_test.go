@@ -76,9 +76,9 @@ func TestStuckWatchers(t *testing.T) {
 		}
 	}
 	if lost < stuckPuts/2 {
-		t.Errorf("the stuck watcher was told that %d events were lost; want nearly all of %d", lost, stuckPuts)
+		t.Errorf("the stuck watcher was notified of %d lost events; want nearly all of %d", lost, stuckPuts)
 	}
-	wait.Eventually(t, "the broker cuts the stuck subscriber off", func() bool { return clustertest.Inside(n).Broker.Server.NumSlowConsumers() > 0 })
+	wait.Eventually(t, "the NATS server disconnects the stuck subscriber", func() bool { return clustertest.Inside(n).Broker.Server.NumSlowConsumers() > 0 })
 }
 
 const (
@@ -224,15 +224,15 @@ func TestSlowSubscriberIsDisconnected(t *testing.T) {
 	select {
 	case <-cut: // all events before the end of the connection have arrived
 	case <-time.After(wait.Timeout):
-		t.Fatal("its connection stays open")
+		t.Fatal("the subscriber's connection was not closed")
 	}
 	events := slow.Collect(batch)
 	for i, e := range events {
 		if want := fmt.Sprintf("k.%d", i%batch); e.Key != want {
-			t.Fatalf("event %d is that of %s; want %s", i, e.Key, want)
+			t.Fatalf("event %d is for %s; want %s", i, e.Key, want)
 		}
 	}
-	t.Logf("%d of %d events came", len(events), published)
+	t.Logf("%d of %d events arrived", len(events), published)
 }
 
 // TestStalledClientIsLogged: nats-server disconnects a subscriber that stops reading before its backlog is large enough

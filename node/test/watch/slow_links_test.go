@@ -176,10 +176,10 @@ func TestClientSendsLargeValueOnce(t *testing.T) {
 	}
 	// On a busy host the node may reply so late that the client retries once.
 	if out := conn.Stats().OutBytes; out > size*5/2 {
-		t.Errorf("%d bytes were sent, for a value of %d", out, size)
+		t.Errorf("sent %d bytes for a value of %d, want at most one retry", out, size)
 	}
 	if conn.Stats().Reconnects > 0 {
-		t.Errorf("the connection was given up")
+		t.Errorf("the client reconnected")
 	}
 }
 
@@ -194,7 +194,7 @@ func TestManyWatchesOverASlowLink(t *testing.T) {
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	revision := clustertest.Put(t, n, "k", strings.Repeat("x", size))
 	// Otherwise the client could receive the event, too, once for each watch.
-	wait.Eventually(t, "it is published", func() bool { return n.Status().Publish.Confirmed >= revision })
+	wait.Eventually(t, "the change is published", func() bool { return n.Status().Publish.Confirmed >= revision })
 	k := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 	c := clustertest.ClientOn(t, clustertest.LinkConn(t, k))
 	k.Slow(0, rate)
@@ -215,7 +215,7 @@ func TestManyWatchesOverASlowLink(t *testing.T) {
 	}
 	all.Wait()
 	if cut := clustertest.Inside(n).Broker.SlowClients(); cut > 0 {
-		t.Errorf("the client was cut off %d times", cut)
+		t.Errorf("the client was disconnected as slow %d times, want never", cut)
 	}
 }
 
@@ -235,6 +235,6 @@ func TestSlowLinkStaysConnected(t *testing.T) {
 	}
 	slow.Seen(last)
 	if cut := clustertest.Inside(n).Broker.SlowClients(); cut > 0 {
-		t.Errorf("the client was cut off %d times", cut)
+		t.Errorf("the client was disconnected as slow %d times, want never", cut)
 	}
 }
