@@ -92,7 +92,7 @@ func TestFullRoute(t *testing.T) {
 	held := inRoute()
 	linkBetween.Hold(false, false)
 	came := 0
-	heard.Until("a beacon says that all is published", func(s *clustertest.Subscriber) bool {
+	heard.Until("a beacon reports that all changes are published", func(s *clustertest.Subscriber) bool {
 		came = len(s.Events)
 		return len(s.Beacons) > 0 && s.Beacons[len(s.Beacons)-1].Published >= last
 	})

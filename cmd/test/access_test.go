@@ -68,7 +68,7 @@ func TestBadAccessConfig(t *testing.T) {
 
 func seedFile(t *testing.T) string {
 	t.Helper()
-	return clitest.TempFile(t, "seed", "SUAKINP3Z2BPUXWOFSW2FZC7TFJCMMU7DHKP2C62IJQUDASOCDSTDTRMJQ") // made for tests
+	return clitest.TempFile(t, "seed", "SUAKINP3Z2BPUXWOFSW2FZC7TFJCMMU7DHKP2C62IJQUDASOCDSTDTRMJQ") // generated for tests
 }
 
 // TestUsers: a node with users accepts them on every address, and refuses everyone else. That includes another

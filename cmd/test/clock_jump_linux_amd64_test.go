@@ -116,7 +116,7 @@ func TestWallClockJumps(t *testing.T) {
 	putFor(t, conn, "short", short)
 	putFor(t, conn, "middle", middle)
 	for i, hours := range []int8{100, -100, 120, -10, 3} {
-		for n, clock := range clocks { // a busy machine may elect another leader at any time
+		for n, clock := range clocks { // on a busy host, the leader may change at any time
 			clock.set(hours + int8(n))
 		}
 		h := time.Duration(hours)

@@ -230,7 +230,7 @@ func TestRenewCertificates(t *testing.T) {
 			t.Fatalf("%v: exit code %d, stderr %q", args, code, said)
 		}
 	}
-	own := [3]string{t.TempDir(), t.TempDir(), t.TempDir()} // directories on the machines of the nodes
+	own := [3]string{t.TempDir(), t.TempDir(), t.TempDir()} // directories on the nodes' hosts
 	read := func(parts ...string) string {
 		t.Helper()
 		text, err := os.ReadFile(filepath.Join(parts...))

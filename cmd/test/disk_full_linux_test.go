@@ -58,7 +58,7 @@ func fill(t *testing.T, conn *natsgo.Conn, size int) map[string]uint64 {
 			if len(acknowledged) == 0 {
 				t.Fatalf("nothing was acknowledged: %v", err)
 			}
-			return acknowledged // the node ended before it could respond
+			return acknowledged // the node exited before it could respond
 		}
 		if code := reply.Header.Get("Nats-Service-Error-Code"); code != "" {
 			if code != "504" && code != "503" {
@@ -86,7 +86,7 @@ func wantValues(t *testing.T, conn *natsgo.Conn, acknowledged map[string]uint64,
 	t.Logf("%d acknowledged writes are there", len(acknowledged))
 }
 
-// TestNoRoomToStart: a node that cannot start because the disk is full says so. It does not report its log as
+// TestNoRoomToStart: a node that cannot start because the disk is full reports that. It does not report its log as
 // corrupt, and does not change it.
 func TestNoRoomToStart(t *testing.T) {
 	t.Parallel()
@@ -168,7 +168,7 @@ func TestVoteDoesNotFit(t *testing.T) {
 	if code := c.Nodes[other].Wait(); code != exitFailed {
 		t.Errorf("exit code %d, want %d", code, exitFailed)
 	}
-	// On a busy machine the node may still lack the last entry, and fail to store that.
+	// On a busy host the node may still lack the last entry, and fail to store that.
 	c.Nodes[other].WantErrorLine(`cannot write to the data directory .*: (store Raft's (term|vote)|append to the Raft log): .*file too large; free up disk space`)
 	c.Restart(leader)
 	c.Restart(other)

@@ -100,7 +100,7 @@ func TestNotHealthy(t *testing.T) {
 	}
 }
 
-// awaitUnready waits until the node at addr gives this reason for not being ready.
+// awaitUnready waits until the node at addr reports this reason for not being ready.
 func awaitUnready(t *testing.T, addr, reason string) {
 	t.Helper()
 	wait.Eventually(t, "the node at "+addr+" is not ready: "+reason, func() bool {

@@ -25,7 +25,7 @@ func withFlag(args []string, flag, value string) []string {
 
 // TestOtherClustersDirectory starts a node with the data directory of the node with the same ID in another
 // cluster. That directory has a longer log and a higher term, so Raft alone would overwrite the data of all the
-// others. The node is rejected, says why, and exits, while the others continue. With its own directory it
+// others. The node is rejected, logs the reason, and exits, while the others continue. With its own directory it
 // rejoins.
 func TestOtherClustersDirectory(t *testing.T) {
 	t.Parallel()

@@ -183,7 +183,7 @@ func startHealingWatcher(t *testing.T, name, urls string) *healingWatcher {
 			h.mu.Lock()
 			e := u.Event
 			if e.Revision <= revisions[e.Key] {
-				t.Errorf("%s: %s of %s at revision %d came after %d", name, e.Op, e.Key, e.Revision, revisions[e.Key])
+				t.Errorf("%s: %s of %s at revision %d arrived out of order, after %d", name, e.Op, e.Key, e.Revision, revisions[e.Key])
 			}
 			revisions[e.Key] = e.Revision
 			if e.Op == fanout.Put {

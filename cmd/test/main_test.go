@@ -17,7 +17,7 @@ func TestMain(m *testing.M) {
 		useTestDNS()
 		cli.Main(server.Node)
 	})
-	os.Setenv("WATCHCAST_HEALTH_TIMEOUT", wait.Timeout.String()) // the default is too short for a busy machine
+	os.Setenv("WATCHCAST_HEALTH_TIMEOUT", wait.Timeout.String()) // the default is too short for a busy host
 	longtest.SetParallel(4)
 	os.Exit(m.Run())
 }

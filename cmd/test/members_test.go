@@ -21,7 +21,7 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// awaitMembers repeats node members until its output matches.
+// awaitMembers reruns node members until its output matches.
 func awaitMembers(t *testing.T, addr, pattern string) {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
@@ -79,7 +79,7 @@ func TestMembersCommands(t *testing.T) {
 	if code := third.Wait(); code != cli.OK {
 		t.Errorf("the removed node exited with code %d, want 0", code)
 	}
-	// The leader leaves. The environment variable has its address, as on the node's machine.
+	// The leader leaves. The environment variable has its address, as on the node's host.
 	if out, _ := clitest.MustRun(t, []string{"WATCHCAST_HTTP=" + addr}, cli.OK, "leave"); out != "n1 is no longer a member\n" {
 		t.Errorf("node leave printed %q", out)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 )
 
-// TestStoppedBeforeReady: a node that shuts down before it is ready says why, in a few lines. Here the end of
+// TestStoppedBeforeReady: a node that shuts down before it is ready reports why, in a few lines. Here the end of
 // its log was written by a newer version.
 func TestStoppedBeforeReady(t *testing.T) {
 	t.Parallel()

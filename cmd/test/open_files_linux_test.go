@@ -127,7 +127,7 @@ func saysFirst(t *testing.T, addr string) string {
 	return string(said)
 }
 
-// ask sends a request on a new connection, and returns that if the server keeps it open.
+// ask sends a request on a new connection, and returns the connection if the server keeps it open.
 func ask(t *testing.T, addr, path string) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("tcp", addr)

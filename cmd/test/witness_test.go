@@ -42,7 +42,7 @@ func (w *witness) record(m *natsgo.Msg) {
 	switch m.Subject {
 	case s.Beacon():
 		w.beacons++
-	case s.Ack(): // acknowledgement of the node's own broker
+	case s.Ack(): // acknowledgement of the node's embedded NATS server
 	case s.Reset():
 		r, err := protocol.DecodeReset(m)
 		if err != nil {

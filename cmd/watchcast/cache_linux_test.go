@@ -229,7 +229,8 @@ func TestRunDoesNotBlameKeysForSignal(t *testing.T) {
 	}
 }
 
-// TestRunWithSignalRejectsDeletion: --signal does not make a program current that was started with deleted keys.
+// TestRunWithSignalRejectsDeletion: with --signal, a child that was started with keys that have since been deleted does
+// not count as current.
 func TestRunWithSignalRejectsDeletion(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 1)
@@ -290,7 +291,7 @@ func TestStartWithoutQuorum(t *testing.T) {
 		}
 	}
 
-	h.Restart(1) // what a leader confirms wins, even with a lower revision
+	h.Restart(1) // a state that a leader confirms wins, even with a lower revision
 	p.AwaitStdout("^red\ngreen\n")
 	h.awaitCached("green")
 	wait.Eventually(t, "sync catches up", func() bool { return strings.Contains(clitest.ReadFile(newer), "green") })

@@ -113,7 +113,7 @@ func TestRecoverDeletedPrefix(t *testing.T) {
 			case <-stop:
 				wrote <- last
 				return
-			case <-time.After(5 * time.Millisecond): // leaves processors to the nodes
+			case <-time.After(5 * time.Millisecond): // leaves CPU time for the nodes
 			}
 			if _, err := c.Put(t.Context(), "orders.last", fmt.Append(nil, i)); err == nil {
 				last = fmt.Sprint(i)

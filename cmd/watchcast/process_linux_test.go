@@ -32,7 +32,7 @@ func startSelf(t *testing.T, dir string, how func(*exec.Cmd), args ...string) *e
 	return cmd
 }
 
-// saying sends the program's standard error to the test's output.
+// saying sends the process's standard error to the test's output.
 func saying(t *testing.T, how func(*exec.Cmd)) func(*exec.Cmd) {
 	return func(cmd *exec.Cmd) {
 		cmd.Stderr = t.Output()

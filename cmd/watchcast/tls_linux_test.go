@@ -65,7 +65,7 @@ func TestOutageWithTLS(t *testing.T) {
 	node.Kill()
 
 	waiting := func(args []string) *clitest.Process {
-		p := clitest.StartProcess(t, n.client("NATS_URL=tls://"+n.nats+"/certificate"), args...) // no word in a URL matters
+		p := clitest.StartProcess(t, n.client("NATS_URL=tls://"+n.nats+"/certificate"), args...) // words in a URL must not affect how its error is classified
 		p.AwaitStderr("is a node running there")
 		return p
 	}

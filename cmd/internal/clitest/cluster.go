@@ -29,7 +29,7 @@ type Cluster struct {
 	Env   []string
 	Args  [][]string
 	Dirs  []string
-	NATS  []string // addresses of the brokers
+	NATS  []string // addresses of the NATS servers
 	Nodes []*Process
 }
 
@@ -72,7 +72,7 @@ func NewCluster(t *testing.T, size int, host func(i int) string, env ...string) 
 	return c
 }
 
-// Dial returns a connection that uses any running broker, and reconnects.
+// Dial returns a connection that uses any running NATS server, and reconnects.
 func (c *Cluster) Dial() *natsgo.Conn {
 	c.T.Helper()
 	var urls []string
@@ -115,7 +115,7 @@ func (c *Cluster) WantAll(acknowledged map[string]uint64) {
 	for key, revision := range acknowledged {
 		m := natsgo.NewMsg("kv.stale.get." + key)
 		m.Header.Set(protocol.HeaderMinRev, fmt.Sprint(last))
-		for range 2 * len(c.Nodes) { // any node may answer
+		for range 2 * len(c.Nodes) { // any node may reply
 			reply, err := conn.RequestMsg(m, wait.Timeout)
 			if err != nil || reply.Header.Get(protocol.HeaderRev) != fmt.Sprint(revision) {
 				c.T.Fatalf("the acknowledged write of %s at %d is lost: %v, %+v", key, revision, err, reply)
@@ -124,7 +124,7 @@ func (c *Cluster) WantAll(acknowledged map[string]uint64) {
 	}
 }
 
-// PutSome writes keys, repeats each write until it is acknowledged, and returns the revisions.
+// PutSome writes keys, retries each write until it is acknowledged, and returns the revisions.
 func PutSome(t *testing.T, conn *natsgo.Conn, prefix string, many int) map[string]uint64 {
 	t.Helper()
 	acknowledged := make(map[string]uint64)

@@ -36,7 +36,7 @@ func nodeWithPassword(t *testing.T) (n *node.Node, change func()) {
 // commands are the long-running commands, all connected to one node.
 type commands struct {
 	sync, watch, run, hold, holdProgram, holder, waiter *clitest.Command
-	synced                                              string // the file of sync
+	synced                                              string // the file that sync writes
 }
 
 func startCommands(t *testing.T, n *node.Node, login ...string) (c commands) {
@@ -82,8 +82,8 @@ func TestCommandsPickUpANewPassword(t *testing.T) {
 	for _, s := range all {
 		s.AwaitStderr("reconnected")
 	}
-	c.sync.Await("sync has the change", func() bool { return strings.Contains(clitest.ReadFile(c.synced), "green") })
-	c.watch.Await("watch has the change", func() bool { return strings.Contains(c.watch.Stdout.String(), "green") })
+	c.sync.Await("sync applies the change", func() bool { return strings.Contains(clitest.ReadFile(c.synced), "green") })
+	c.watch.Await("watch prints the change", func() bool { return strings.Contains(c.watch.Stdout.String(), "green") })
 	c.run.AwaitStderr("started green")
 	c.holder.Cancel()
 	c.waiter.AwaitStderr("started")

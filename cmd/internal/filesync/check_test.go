@@ -193,7 +193,7 @@ func TestUndoOfASingleFileLeavesItsNeighbors(t *testing.T) {
 	}
 }
 
-// Somebody writes by hand the file whose key was rejected. Sync neither overwrites nor deletes it.
+// An operator creates the file of a rejected key by hand. Sync neither overwrites nor deletes it.
 func TestRejectedKeyOwnsNoFile(t *testing.T) {
 	t.Parallel()
 	for _, synced := range []bool{false, true} {

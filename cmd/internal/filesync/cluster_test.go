@@ -81,7 +81,7 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 	n = start(first)
 	clitest.Put(t, n, "app.a", "3")
 	s.Await("the first cluster's keys", func() bool { return files(t, dir) == "a=3 b=2 " })
-	w.Await("the same", func() bool {
+	w.Await("watch prints the first cluster's changes", func() bool {
 		printed := w.Stdout.String()
 		return strings.Count(printed, "put app.a\n") == 2 && strings.Contains(printed, "delete app.c\n")
 	})
@@ -125,7 +125,7 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	s.AwaitStderr("are from another cluster, and this one lacks 2 of their 3 keys, so they were left unchanged")
 	limit := 250 * time.Millisecond
 	wait.Eventually(t, "--once gives up because of the cluster", func() bool {
-		limit *= 2 // until it is long enough for this machine to get a reply
+		limit *= 2 // until it is long enough for this host to get a reply
 		code, output := syncOnce(t, n, "app.>", dir, "--wait", limit.String())
 		if code != cli.Failed {
 			t.Fatalf("with --once: exit code %d, stderr %q", code, output)

@@ -69,7 +69,7 @@ func TestSyncRepairsDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	clitest.Put(t, n, "app.c", "3")
-	s.Await("all files are as the keys", func() bool { return files(t, dir) == "a=1 b=1 c=3 " })
+	s.Await("all files match the keys", func() bool { return files(t, dir) == "a=1 b=1 c=3 " })
 	s.Stop()
 }
 

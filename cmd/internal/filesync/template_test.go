@@ -62,7 +62,8 @@ func TestTypedTemplate(t *testing.T) {
 	}
 }
 
-// TestTemplateFails: a template that fails leaves the old file, and says where it fails. It succeeds when the key is there.
+// TestTemplateFails: a template that fails leaves the old file, and reports where it failed. It succeeds once the key
+// exists.
 func TestTemplateFails(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()

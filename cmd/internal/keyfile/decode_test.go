@@ -89,7 +89,7 @@ func TestHandwrittenFiles(t *testing.T) {
 		{Env, "A=v$(date +%F)\n", "error: line 1: A: import does not evaluate commands or expressions after $ or `; write out the value, or put it in single quotes"},
 		{Env, "A='`date` $(date)' # `date`\nB=\"\\`\\$(date)\"\nC=1 # `date`\n", "A=`date` $(date)|B=`$(date)|C=1"},
 		{Env, "URL='http://${HOST}/'\n", "URL=http://${HOST}/"},
-		{Env, "# key: db.port\nDB_HOST=1\n", "DB_HOST=1"}, // someone has renamed the variable
+		{Env, "# key: db.port\nDB_HOST=1\n", "DB_HOST=1"}, // someone renamed the variable
 
 		{Properties, "# c\n! c\ndb.host = x\ndb.port:5432\nname  Jane \\\n   Doe\na\\ b=1\nu=\\u00e9\\uD83D\\uDE00\npath=C\\:\\\\x\nnone\n", `db.host=x|db.port=5432|name=Jane Doe|a b=1|u=é😀|path=C:\x|none=`},
 		{Properties, "a=1\n\na:2\n", "error: line 3: a is already set in line 1; remove one of them"},

@@ -225,7 +225,7 @@ func TestRunChecksAfterItsSignal(t *testing.T) {
 	wantRollout(t, n, "--wait 1h", cli.OK)
 }
 
-// A command that is stopped while it is cut off leaves its report behind, as one that is killed does.
+// A command that is stopped while it is disconnected leaves its report behind, as one that is killed does.
 func TestRestartReplacesItsOwnReport(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -435,7 +435,7 @@ func TestReportsWithKeyRights(t *testing.T) {
 	mute := as("mute", filesync.Sync, "cfg.>", dir, "--report", prefix)
 	mute.AwaitStderr("cannot write the report")
 	clitest.Put(t, n, "cfg.a", "1")
-	mute.Await("it works without a report", func() bool { return clitest.ReadFile(filepath.Join(dir, "a")) == "1" })
+	mute.Await("the command works without a report", func() bool { return clitest.ReadFile(filepath.Join(dir, "a")) == "1" })
 	want(as("operator", Rollout, prefix, "--wait", "1h"), cli.OK, "1 of 1 is current")
 	want(as("operator", Rollout, prefix, "--wait", "4s", "--expect", "2"), cli.Behind, "no report from 1")
 	want(as("outsider", Rollout, prefix), cli.Behind, "unknown  cannot read cfg.>")

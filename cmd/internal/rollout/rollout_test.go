@@ -200,7 +200,7 @@ func TestWaitSucceedsAfterARestore(t *testing.T) {
 	reportcases.Backup(t, n)(n)
 	clitest.Put(t, n, "cfg.a", "1")
 	live := protocol.Report{State: protocol.ReportOK, Digests: map[string]string{"cfg.>": reportcases.Digest(t, n, "cfg.>")}}
-	live.UptimeMillis = time.Hour.Milliseconds() // so it is no replacement
+	live.UptimeMillis = time.Hour.Milliseconds() // so it does not count as a replacement
 	reportcases.Put(t, n, prefix+".live", string(live.Encode()))
 	c := clitest.Start(t, Rollout, n.NATSURL(), prefix, "--wait", "1h")
 	wantRollout(t, n, "--wait 100ms", cli.Behind, "left  behind")
@@ -311,7 +311,7 @@ func TestOneStartExplainsOnlyOneEarlierLoss(t *testing.T) {
 	wantRollout(t, n, "", cli.OK, "the report web1.1 expired at", "nothing has replaced it")
 }
 
-// A consumer that started before the lost one's last renewal has run next to it.
+// A consumer that started before the lost one's last renewal ran concurrently with it, so it is not a replacement.
 func TestRenewalRulesOutAReplacement(t *testing.T) {
 	t.Parallel()
 	for renewed, want := range map[time.Duration]string{10 * time.Second: "current", 30 * time.Second: "gone current"} {

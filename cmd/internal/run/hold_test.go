@@ -26,7 +26,7 @@ func registered(t *testing.T, n *node.Node) bool {
 }
 
 func TestHoldOnlyWhileTheCheckPasses(t *testing.T) {
-	// Each returns a check that fails at first, and a function that switches it.
+	// Each function returns a check that fails at first, and a function that switches it.
 	for name, setup := range map[string]func(*testing.T) (string, func(bool)){
 		"http": func(t *testing.T) (string, func(bool)) {
 			var healthy atomic.Bool
@@ -151,7 +151,7 @@ func TestHoldDrains(t *testing.T) {
 	finish := filepath.Join(dir, "finish")
 	c := clitest.StartReading(t, Hold, nil, n.NATSURL(), "svc.web", "here", "--ttl", "1h", "--drain", "1h", "--",
 		"sh", "-c", `echo started; until test -e "$0"; do sleep 0.05; done; exit 7`, finish)
-	c.Await("it serves", func() bool { return registered(t, n) && c.Stdout.String() != "" })
+	c.Await("the child is serving", func() bool { return registered(t, n) && c.Stdout.String() != "" })
 	c.Cancel()
 	c.AwaitStderr("draining for 1h")
 	if registered(t, n) {

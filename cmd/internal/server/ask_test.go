@@ -30,8 +30,8 @@ func TestRedirectGetsNoToken(t *testing.T) {
 	}
 }
 
-// TestProxyResponseIsNotANodes: a command does not take a proxy's default route for success, nor its gateway error for a
-// rejection.
+// TestProxyResponseIsNotANodes: a command does not mistake a proxy's default route for success, or its gateway error
+// for a rejection.
 func TestProxyResponseIsNotANodes(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) { c.HTTP = "127.0.0.1:0" })

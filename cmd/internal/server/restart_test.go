@@ -98,9 +98,9 @@ func TestRestartGetsItsTurnInAFullStore(t *testing.T) {
 	}
 }
 
-// wobbly fakes node n1 of three, as far as taking a turn needs.
+// wobbly fakes the parts of node n1 of three that taking a turn needs.
 type wobbly struct {
-	down, lost, silent bool // n3 goes down when n1 has its turn; the first answer to a write is lost; there are no metrics
+	down, lost, silent bool // n3 goes down when n1 has its turn; the first response to a write is lost; there are no metrics
 
 	mu     sync.Mutex
 	holder string // value of the key
@@ -129,7 +129,7 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case n.holder == "":
 		n.holder = string(body)
 		if n.lost {
-			panic(http.ErrAbortHandler) // closes the connection without an answer
+			panic(http.ErrAbortHandler) // closes the connection without a response
 		}
 		io.WriteString(w, `{"revision": 7}`)
 	case r.Header.Get("If-Match") == `"7"`:
@@ -170,7 +170,7 @@ func TestTurnInFailingCluster(t *testing.T) {
 	}
 }
 
-// TestNotReadyAfterRestart: a node whose process has been missing for two minutes is given up on. One that
+// TestNotReadyAfterRestart: the command gives up on a node whose process has been missing for two minutes. One that
 // responds may take longer.
 func TestNotReadyAfterRestart(t *testing.T) {
 	refused, busy := fmt.Errorf("no response: %w", syscall.ECONNREFUSED), errors.New("it is not ready")

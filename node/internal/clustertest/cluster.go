@@ -229,7 +229,7 @@ func Join(t *testing.T, c node.Config) *node.Node {
 	t.Helper()
 	var n *node.Node
 	var err error
-	wait.Eventually(t, "the leader reaches "+c.ID+" in time", func() bool { // on a busy machine this may fail at first
+	wait.Eventually(t, "the leader reaches "+c.ID+" in time", func() bool { // on a busy host this may fail at first
 		n, err = node.Start(wait.Bounded(t), c)
 		return err == nil || !strings.Contains(err.Error(), context.DeadlineExceeded.Error())
 	})

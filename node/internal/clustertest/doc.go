@@ -18,5 +18,5 @@
 //   - keys.go, nats.go, http.go: read and write in-process, over NATS and over HTTP
 //   - subscriber.go, mirror.go: record what watchers receive
 //   - natsserver.go, access.go, certs.go: external NATS servers, users, tokens and certificates
-//   - raft.go, storage.go: send Raft requests in a node's name, inspect and damage its files
+//   - raft.go, storage.go: send Raft requests in a node's name, inspect and corrupt its files
 package clustertest

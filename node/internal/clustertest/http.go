@@ -123,7 +123,7 @@ func (s *EventStream) Wants(wants ...string) {
 		if !ok {
 			s.t.Fatalf("the stream ended with %v; want %s", err, want)
 		}
-		// An id without an event only updates the position.
+		// An ID without an event only updates the position.
 		for s.ID = e.LastEventID; ok && e.Type == "" && e.Data == ""; s.ID = e.LastEventID {
 			if e, err, ok = s.Next(); !ok {
 				s.t.Fatalf("the stream ended with %v; want %s", err, want)

@@ -89,7 +89,7 @@ func Kill(t *testing.T, n, next *node.Node) {
 		wait.Eventually(t, next.ID()+" is elected", func() bool {
 			err := Inside(n).Consensus.Raft.LeadershipTransferToServer(RaftID(next), Inside(next).Consensus.Address()).Error()
 			if err != nil && Inside(n).Consensus.Raft.State() == raft.Leader {
-				return false // on a busy machine, an election may take longer than a transfer
+				return false // on a busy host, an election may take longer than a transfer
 			}
 			if err != nil {
 				t.Logf("%s is no longer the leader, so it cannot choose its successor: %v", n.ID(), err)

@@ -133,7 +133,7 @@ func (s *Subscriber) UntilLost(what string, from, to uint64) {
 // Collect waits for n events and returns them.
 func (s *Subscriber) Collect(n int) (events []*fanout.Event) {
 	s.t.Helper()
-	s.Until(fmt.Sprintf("%d events come", n), func(s *Subscriber) bool {
+	s.Until(fmt.Sprintf("%d events arrive", n), func(s *Subscriber) bool {
 		events = slices.Clone(s.Events)
 		return len(events) >= n
 	})

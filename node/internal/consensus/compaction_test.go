@@ -117,7 +117,7 @@ func TestCompactionIsDue(t *testing.T) {
 	if !slices.Equal(w.recorded, []uint64{at}) {
 		t.Errorf("revisions %v were recorded before the snapshot was complete; want its revision, %d", w.recorded, at)
 	}
-	w.wantDue(w.grow(523, kib), false, "below the limit, with the entries that came while the snapshot was written")
+	w.wantDue(w.grow(523, kib), false, "below the limit, with the entries that arrived during the snapshot")
 	w.wantDue(w.grow(1, kib), true, "at the limit, with these entries")
 	if !w.isDue() {
 		t.Error("isDue returns false at the limit")

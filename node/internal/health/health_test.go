@@ -112,8 +112,8 @@ func TestVerdicts(t *testing.T) {
 	}
 }
 
-// TestSlowDiskStaysStale: a follower with a slow disk catches up after each write. It must not be fresh in between, and
-// becomes fresh only after a check that started once the fault was over.
+// TestSlowDiskStaysStale: a follower with a slow disk catches up after each write. It must not count as fresh in
+// between, and becomes fresh only after a check that started once the fault was over.
 func TestSlowDiskStaysStale(t *testing.T) {
 	t.Parallel()
 	s := newScene("n2")

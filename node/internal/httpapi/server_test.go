@@ -24,8 +24,8 @@ func (l oneConn) Accept() (net.Conn, error) {
 func (l oneConn) Close() error { close(l); return nil }
 func (oneConn) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
 
-// TestIdleConnection: a connection takes a request after the time for which common proxies and Go's client
-// keep it. If the node closed it at the same moment, the request could fail.
+// TestIdleConnection: an idle connection stays open for longer than common proxies and Go's client keep theirs. If the
+// node closed it at the same moment, the request could fail.
 func TestIdleConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Server{options: Options{Logger: slog.New(slog.DiscardHandler), ForKeys: func(*http.Request) bool { return false }}}

@@ -12,8 +12,7 @@ import (
 	"time"
 )
 
-// TestLongBodiesAreBounded: long bodies share a limit of memory. Short bodies are accepted even if it
-// is reached.
+// TestLongBodiesAreBounded: large bodies share a memory limit. Small bodies are accepted even at that limit.
 func TestLongBodiesAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, h, _ := serve(t, 1)
@@ -35,7 +34,7 @@ func TestLongBodiesAreBounded(t *testing.T) {
 		if said := put(strings.NewReader(long)); !strings.Contains(said, "too many requests with large bodies") {
 			t.Errorf("another large body: %s; want it rejected as one too many", said)
 		}
-		for range ends { // those that are rejected take no room
+		for range ends { // rejected bodies use none of the limit
 			if said := put(io.MultiReader(strings.NewReader(long))); !strings.Contains(said, "too many requests with large bodies") {
 				t.Errorf("a body of unknown length: %s; want it rejected as one too many", said)
 			}
@@ -73,7 +72,7 @@ func TestBodyStalls(t *testing.T) {
 	})
 }
 
-// TestResponseStalls: a client that does not read a response is disconnected, also after a short one.
+// TestResponseStalls: a client that does not read a response is disconnected, even if the response is small.
 func TestResponseStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, _, p := serve(t, 1)

@@ -17,7 +17,7 @@ import (
 type oneKey struct {
 	Store
 	revision uint64
-	before   func() // called before the next write is carried out
+	before   func() // called before the next write is applied
 	lose     bool   // lose the response of the next write that takes effect
 	known    map[string]outcome
 }
@@ -64,8 +64,8 @@ func (k *oneKey) Write(_ context.Context, o protocol.Operation, id string) (uint
 	return result.revision, result.err
 }
 
-// TestConditionBesideOthers: a condition that several revisions satisfy is true when the write takes
-// effect. A request takes effect once, even if its response was lost.
+// TestConditionBesideOthers: a condition that several revisions satisfy still holds when the write takes effect. A
+// request takes effect once, even if its response was lost.
 func TestConditionBesideOthers(t *testing.T) {
 	exists := condition{match: &tags{any: true}}
 	for _, c := range []struct {
@@ -99,7 +99,7 @@ func TestConditionBesideOthers(t *testing.T) {
 			if revision != c.revision || !errors.Is(err, c.err) {
 				t.Errorf("got %d, %v; want %d, %v", revision, err, c.revision, c.err)
 			}
-			// The client or another node repeats the request. That must not change the key again, and a
+			// The client or another node retries the request. That must not change the key again, and a
 			// write that took effect must not be reported as rejected.
 			now, want := store.revision, errEarlier
 			if store.known["id"].at == never {

@@ -18,7 +18,7 @@ import (
 	"github.com/watchcast/watchcast/nats/service"
 )
 
-// follower is a Store of a node that does not lead.
+// follower is the Store of a node that is not the leader.
 type follower struct{ Store }
 
 func (follower) MaxBody() int         { return 1 << 20 }
@@ -80,8 +80,8 @@ func ask(t *testing.T, client *http.Client, method, path string) (status int, bo
 	return resp.StatusCode, string(data)
 }
 
-// TestSlowResponseThroughFollower: the time for a response ends when the response begins. A long one is
-// complete, however long it takes.
+// TestSlowResponseThroughFollower: the timeout covers only the start of a response. A large response arrives in full,
+// however long it takes.
 func TestSlowResponseThroughFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const lines = 60
@@ -98,8 +98,8 @@ func TestSlowResponseThroughFollower(t *testing.T) {
 	})
 }
 
-// TestNoResponseThroughFollower: a write that the leader may have made gets 504, and all else that was not
-// served 503.
+// TestNoResponseThroughFollower: a write that the leader may have applied gets 504. Any other request that was not
+// served gets 503.
 func TestNoResponseThroughFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mute := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
@@ -143,7 +143,8 @@ func (s *successor) Write(context.Context, protocol.Operation, string) (uint64, 
 	return 0, &protocol.Error{Code: protocol.CodeUnavailable, Description: "not yet"}
 }
 
-// TestUnknownOutcomeStaysUnknown: a write that the old leader may have made gets 504, also if later attempts were rejected.
+// TestUnknownOutcomeStaysUnknown: a write that the old leader may have applied gets 504, even if later attempts were
+// rejected.
 func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost := func(r *http.Request) (*http.Response, error) {
@@ -158,8 +159,8 @@ func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 	})
 }
 
-// TestEmptyValueThroughFollower: the leader is told that a value is empty. For a body of unknown length it
-// would reserve memory for the longest one, and reject it if many are in flight.
+// TestEmptyValueThroughFollower: an empty value is forwarded with a length of 0. For a body of unknown length, the
+// leader would reserve memory for the largest value, and reject it if many are in flight.
 func TestEmptyValueThroughFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, method := range []string{"PUT", "DELETE"} {

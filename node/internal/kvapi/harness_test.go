@@ -23,7 +23,7 @@ type changes struct {
 	ring     *fanout.Ring
 	registry *fanout.Registry
 	revision uint64
-	last     atomic.Pointer[fanout.Event] // of put; the only entry of a snapshot
+	last     atomic.Pointer[fanout.Event] // set by put; the only entry in a snapshot
 	alone    atomic.Bool                  // there is no leader
 }
 
@@ -106,7 +106,7 @@ func (p *pipes) Close() error {
 
 func (p *pipes) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
 
-// watch starts a watch, with some more lines of headers. It returns the connection, and a reader at the first event.
+// watch starts a watch, with extra header lines. It returns the connection, and a reader at the first event.
 func (p *pipes) watch(t *testing.T, query string, headers ...string) (net.Conn, *bufio.Reader) {
 	t.Helper()
 	conn, server := net.Pipe()

@@ -9,7 +9,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// FuzzLine compares the encoding of a line with that of encoding/json.
+// FuzzLine compares the encoding of a line with encoding/json's.
 func FuzzLine(f *testing.F) {
 	for c := range 256 {
 		f.Add(string([]byte{'k', byte(c)}), []byte{'a', byte(c), 'z'}, uint64(c))

@@ -79,8 +79,7 @@ func newTree(t testing.TB) (*machine, http.Handler) {
 	return m, New(m, service.NewPace(), nil, 1, t.Context(), nil)
 }
 
-// TestTree: a page has what is directly below a pattern, with counts. Pages of any size together have
-// everything once.
+// TestTree: a page lists the direct children of a pattern, with counts. Paging at any size returns each entry once.
 func TestTree(t *testing.T) {
 	m, h := newTree(t)
 	m.set(t, "app.color", "app.color.dark", "app.color-x", "app.menu.a", "app.menu.b.c", "app.", "app..x", "a b.<i>", "top", "é.x")
@@ -114,7 +113,7 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// TestTreeOfValues: a key has the size of its value, and the beginning if that is text.
+// TestTreeOfValues: an entry includes the size of its value, and a preview if the value is text.
 func TestTreeOfValues(t *testing.T) {
 	m, h := newTree(t)
 	for _, c := range []struct{ value, want string }{
@@ -185,7 +184,7 @@ func TestTreeRejectsBadParameters(t *testing.T) {
 
 var long = strings.Repeat("x", 1025)
 
-// TestTreeOfAMillionKeys checks that a page does not visit every key below it, and that a search stops early
+// TestTreeOfAMillionKeys checks that a page does not visit every key under its prefix, and that a search stops early
 // and reaches the end when it is continued. The short test uses a fifth of the keys.
 func TestTreeOfAMillionKeys(t *testing.T) {
 	tree := func(all int) (*machine, http.Handler) {
@@ -197,7 +196,7 @@ func TestTreeOfAMillionKeys(t *testing.T) {
 		m.set(t, keys...)
 		return m, h
 	}
-	// The fastest of many requests does not depend on the machine's load.
+	// The fastest of many requests does not depend on the host's load.
 	fastest := func(h http.Handler, match string, keys int) time.Duration {
 		best := time.Hour
 		for range 100 {

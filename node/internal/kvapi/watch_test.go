@@ -63,8 +63,8 @@ func TestQuietStreamAdvances(t *testing.T) {
 	})
 }
 
-// TestStreamReportsStaleness: while the node has no leader, a client knows that changes may be missing. So does one
-// that comes only then.
+// TestStreamReportsStaleness: while the node has no leader, a client knows that changes may be missing. So does a
+// client that connects during the outage.
 func TestStreamReportsStaleness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, _, l := serve(t, 2)
@@ -175,7 +175,7 @@ func TestSlowStreamReportsItsLosses(t *testing.T) {
 	})
 }
 
-// TestSlowStreamsKeepFewBytes: clients that do not read lose large values before 1,024 of them wait,
+// TestSlowStreamsKeepFewBytes: clients that do not read lose large values before 1,024 of them are pending,
 // and are notified. All streams share the limit.
 func TestSlowStreamsKeepFewBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -193,7 +193,7 @@ func TestSlowStreamsKeepFewBytes(t *testing.T) {
 			t.Errorf("%d MiB are pending for two slow streams; want close to the limit of %d", held>>20, streamBytes>>20)
 		}
 		s := seen{had: map[uint64]bool{}}
-		s.until(t, slow, 3) // revision 2 was on its way
+		s.until(t, slow, 3) // revision 2 was in flight
 		if s.lost == 0 {
 			t.Errorf("a slow stream reached revision %d without being notified of its loss", s.last)
 		}
@@ -211,7 +211,7 @@ func TestStreamLimit(t *testing.T) {
 			l.conns <- server
 			go io.WriteString(conn, "GET /v1/watch?match=a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
 			conn.SetReadDeadline(time.Now().Add(time.Second))
-			said, _ := io.ReadAll(conn) // an accepted watch does not end: then ReadAll fails at the deadline
+			said, _ := io.ReadAll(conn) // an accepted watch does not end, so ReadAll fails at the deadline
 			return string(said)
 		}
 		if said := ask(); !strings.HasPrefix(said, "HTTP/1.1 503 ") || !strings.Contains(said, "has reached its limit of 1 HTTP watches; use another node") {
@@ -228,8 +228,8 @@ func TestStreamLimit(t *testing.T) {
 	})
 }
 
-// TestWatchResumes: a client that comes back gets what has changed since, and no present values, also if it has asked for
-// them at first. Each change has an ID, to continue from.
+// TestWatchResumes: a client that reconnects receives the changes since its last ID, and no current values, even if it
+// first requested them. Each change has an ID to resume from.
 func TestWatchResumes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, _, l := serve(t, 1)
@@ -255,7 +255,7 @@ func TestPosition(t *testing.T) {
 	}{
 		{"", 0, false, false},
 		{"7", 7, false, false},
-		{"0", 0, true, false}, // nothing is known since then, so the stream says that it begins anew
+		{"0", 0, true, false}, // the position is unknown, so the stream starts with a reset
 		{(&stream{cluster: cluster}).id(7), 7, false, false},
 		{(&stream{cluster: "another-one"}).id(7), 0, true, false},
 		{"seven", 0, false, true},

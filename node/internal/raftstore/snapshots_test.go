@@ -58,7 +58,7 @@ func TestMemSnapshotsKeepNewestComplete(t *testing.T) {
 	want(0, "")
 	end(second.Close)
 	want(20, "second")
-	end(first.Close) // there is a newer one
+	end(first.Close) // a newer snapshot exists
 	want(20, "second")
 	end(third.Cancel)
 	end(third.Close) // Raft sometimes closes a cancelled snapshot

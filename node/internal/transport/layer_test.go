@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// timedConn records its deadlines, and accepts all writes at once.
+// timedConn records its deadlines, and accepts every write immediately.
 type timedConn struct {
 	net.Conn
 	read, write time.Time

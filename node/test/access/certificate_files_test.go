@@ -92,7 +92,7 @@ func TestBrokenTLSFilesAreIgnored(t *testing.T) {
 			c.Raft, c.RaftTLS = freeport.Address(t), f
 			c.Peers = map[string]string{node.DefaultID: c.Raft}
 		}, func(t *testing.T, n *node.Node, client node.RaftTLS, config *tls.Config) (*x509.Certificate, error) {
-			if err := askVote(t, &client, clustertest.ConfigOf(n).Raft); err != nil { // the node accepts the client's certificate, too
+			if err := askVote(t, &client, clustertest.ConfigOf(n).Raft); err != nil { // the node also accepts the client's certificate
 				return nil, err
 			}
 			return peerOf(clustertest.ConfigOf(n).Raft, config)

@@ -290,7 +290,7 @@ func TestHTTPPermissionsMatchNATS(t *testing.T) {
 						t.Fatal(err)
 					}
 					for m, err := sub.NextMsg(time.Nanosecond); err == nil; m, err = sub.NextMsg(time.Nanosecond) {
-						passes = passes || len(m.Data) == 0 // others have the events of keys that this test puts
+						passes = passes || len(m.Data) == 0 // other messages carry events for the keys that this test puts
 					}
 				})
 				if wild := strings.Contains(p, `"*`); passes == forbidden && (passes || !wild) { // with such a permission no bundle is allowed

@@ -165,7 +165,7 @@ func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 	b := clustertest.Inside(leader).Machine.Backup()
 	last := clustertest.Put(t, leader, "kept", "now")
 	behind := others[0]
-	clustertest.Stop(t, others[1]) // so that no node can lead without the restored state
+	clustertest.Stop(t, others[1]) // so that no node can be elected without the restored state
 	links[behind.ID()].Refuse()
 	cluster, _ := clustertest.Inside(leader).Machine.Cluster()
 	if err := b.MoveTo(cluster, last+10); err != nil {

@@ -50,7 +50,7 @@ func sameState(t *testing.T, nodes []*node.Node) {
 }
 
 // TestRestore restores an older state of the same cluster, on disk and in memory. Revisions keep increasing,
-// all watchers are told to resync, and a restart does not tell them again.
+// all watchers receive a reset, and a restart does not repeat it.
 func TestRestore(t *testing.T) {
 	t.Parallel()
 	t.Run("on disk", func(t *testing.T) {

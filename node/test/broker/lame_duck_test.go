@@ -113,7 +113,7 @@ func TestRollingRestartOfExternalNATS(t *testing.T) {
 	}
 	want := clustertest.KeysOf(t, n, ">")
 	for _, m := range healing {
-		m.Equals("behind the last broker that went", want)
+		m.Equals("after the last NATS server restarted", want)
 	}
 	for _, m := range raw {
 		wait.Eventually(t, "a raw watch delivers the last change of each key or reports its loss", func() bool {

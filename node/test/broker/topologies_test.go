@@ -125,7 +125,7 @@ func TestAccounts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	clustertest.Request(t, reader, "kv.list", []byte("known")) // this is answered after the earlier requests
+	clustertest.Request(t, reader, "kv.list", []byte("known")) // this is served after the earlier requests
 	if e, err := n.Get(wait.Bounded(t), "far"); err != nil || string(e.Value) != "away" {
 		t.Errorf("a user that may only list changed a key: %q, %v", e.Value, err)
 	}

@@ -112,7 +112,7 @@ func breakRoute(t *testing.T, r *routedCluster) error {
 	wait.Eventually(t, "all changes are published", func() bool { return clustertest.Inside(r.near).Publishing.PublishedRevision() >= last })
 	r.cut()
 	r.unstall()
-	r.subscribers[r.far].UntilLost("a reset of what was lost", first, last)
+	r.subscribers[r.far].UntilLost("a reset for the lost events", first, last)
 	r.settle()
 	r.finish()
 	r.wantNothingMissed()
@@ -161,8 +161,8 @@ func TestDeadNodeDoesNotDelaySafeRevision(t *testing.T) {
 }
 
 // TestNewLeaderWaitsForRoutes: a new leader has no route to a live node yet. It waits for the route
-// before it publishes, because that node's subscribers would miss the events. But it does not wait for
-// ever, and it accepts writes meanwhile.
+// before it publishes, because that node's subscribers would miss the events. It does not wait forever, and it accepts
+// writes in the meantime.
 func TestNewLeaderWaitsForRoutes(t *testing.T) {
 	t.Parallel()
 	r := newRoutedCluster(t)
@@ -178,7 +178,7 @@ func TestNewLeaderWaitsForRoutes(t *testing.T) {
 		t.Errorf("the first event arrived after %v; want at least %v without a route", waited, publisher.MeetPatience)
 	}
 	k.Allow()
-	r.subscribers[r.far].UntilLost("a reset of what could not come", last, last)
+	r.subscribers[r.far].UntilLost("a reset for the events published without a route", last, last)
 	r.finish()
 	r.wantNothingMissed()
 }
@@ -380,7 +380,7 @@ func (r *routedCluster) finish() {
 // awaitNewRoute waits until the far node has a new route to the leader, and a beacon has arrived over it.
 func (r *routedCluster) awaitNewRoute() {
 	r.t.Helper()
-	r.subscribers[r.far].Until("a beacon comes over another route", func(s *clustertest.Subscriber) bool {
+	r.subscribers[r.far].Until("a beacon arrives over the new route", func(s *clustertest.Subscriber) bool {
 		if len(s.Beacons) == 0 {
 			return false
 		}

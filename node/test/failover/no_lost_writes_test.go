@@ -54,7 +54,7 @@ func tryPut(ctx context.Context, conn *natsgo.Conn, key, value string) (uint64, 
 }
 
 // TestLeaderShutdownLosesNoWrites closes the leader while clients of the other NATS servers write. Another node takes over.
-// Subscribers at the other NATS servers receive every acknowledged change, or are told which they may have
+// Subscribers at the other NATS servers receive every acknowledged change, or a reset for those that they may have
 // missed.
 func TestLeaderShutdownLosesNoWrites(t *testing.T) {
 	t.Parallel()

@@ -200,7 +200,7 @@ func TestReconnectedFollowerCatchesUpPromptly(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) { c.ElectionTimeout = 3 * time.Second })
 	var took time.Duration
-	for range clustertest.Attempts { // a busy machine may be too slow, or elect another leader
+	for range clustertest.Attempts { // a busy host may be too slow, or cause an election
 		for _, n := range nodes {
 			clustertest.WaitReady(t, n)
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // TestSlowDisksElectALeader: a vote takes several election timeouts to store, and in one case longer than a request
-// between nodes may take. The nodes elect a leader all the same, and name the disk in the meantime.
+// between nodes may take. The nodes still elect a leader, and report the slow disk in the meantime.
 func TestSlowDisksElectALeader(t *testing.T) {
 	t.Parallel()
 	const timeout = 500 * time.Millisecond

@@ -10,7 +10,7 @@ import (
 )
 
 // TestAllowedOrigins: the origins in HTTPOrigins may use keys, including through a proxy that sends its own
-// host name or none. Other origins may not write, and are told what to do.
+// host name or none. Other origins may not write, and get an error with the remedy.
 func TestAllowedOrigins(t *testing.T) {
 	t.Parallel()
 	const site = "https://kv.example:8443"

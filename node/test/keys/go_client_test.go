@@ -52,7 +52,7 @@ func TestClient(t *testing.T) {
 		t.Errorf("get: %+v, %v", e, err)
 	}
 	_, err = c.CompareAndSet(ctx, "a b", first+1, nil)
-	clustertest.WantCode(t, "compare and set at a revision that is not there", err, nats.CodeConflict)
+	clustertest.WantCode(t, "compare and set at the wrong revision", err, nats.CodeConflict)
 	second, err := c.CompareAndSet(ctx, "a b", first, []byte("two"))
 	if err != nil || second <= first {
 		t.Errorf("compare and set: %d, %v", second, err)
@@ -81,13 +81,13 @@ func TestClient(t *testing.T) {
 	_, err = c.Delete(ctx, "a b")
 	clustertest.WantCode(t, "delete of a deleted key", err, nats.CodeNotFound)
 	_, err = c.Batch(ctx, nil)
-	clustertest.WantCode(t, "a batch of nothing", err, nats.CodeBadRequest)
+	clustertest.WantCode(t, "an empty batch", err, nats.CodeBadRequest)
 	_, err = c.Batch(ctx, []nats.Operation{{Key: "y"}}, nats.IfRevision(1))
 	clustertest.WantCode(t, "a batch with a condition of its own", err, nats.CodeBadRequest)
 	_, err = c.Put(ctx, "", nil)
 	clustertest.WantCode(t, "an empty key", err, nats.CodeBadRequest)
 	_, err = c.Put(ctx, "long", make([]byte, 2<<20))
-	clustertest.WantCode(t, "a value longer than a message", err, nats.CodeTooLarge)
+	clustertest.WantCode(t, "a value larger than a message", err, nats.CodeTooLarge)
 	again, err := c.Put(ctx, "id", nil, nats.RequestID("mine"))
 	if repeat, err2 := c.Put(ctx, "id", nil, nats.RequestID("mine")); err != nil || err2 != nil || repeat != again {
 		t.Errorf("the same request twice returned revisions %d and %d, %v, %v; want the same revision", again, repeat, err, err2)
@@ -151,7 +151,7 @@ func TestClientLists(t *testing.T) {
 		t.Errorf("changes since %d, through %d = %v; want the delete of k.007 and the put of k.008", before, changes.Revision(), got)
 	}
 	_, err = c.Since(ctx, ">", last+1000)
-	clustertest.WantCode(t, "since a revision that is to come", err, nats.CodeGone)
+	clustertest.WantCode(t, "since a future revision", err, nats.CodeGone)
 	_, err = c.List(ctx, "a..*")
 	clustertest.WantCode(t, "a pattern with an empty token", err, nats.CodeBadRequest)
 }
@@ -160,7 +160,7 @@ func TestClientLists(t *testing.T) {
 // whether the outcome is known.
 func TestClientGivesUp(t *testing.T) {
 	t.Parallel()
-	broker := clustertest.StartReady(t, clustertest.Single(t)) // a node with other subject roots, so nobody answers the client
+	broker := clustertest.StartReady(t, clustertest.Single(t)) // a node with other subject roots, so nobody replies to the client
 	c := clustertest.NewClient(t, broker.NATSURL(), func(o *nats.ClientOptions) {
 		o.Subjects = nats.Subjects{Watch: "other", KV: "nobody"}
 		o.Timeout = 300 * time.Millisecond

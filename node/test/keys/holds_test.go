@@ -76,7 +76,7 @@ func TestHeldKeys(t *testing.T) {
 	if _, err := c.Put(t.Context(), "svc.7", []byte("another one")); err != nil {
 		t.Fatal(err)
 	}
-	if err := natstest.Receive(t, natstest.Context(t), "the holder of a key that was taken over ends", ended); !errors.Is(err, nats.ErrConflict) {
+	if err := natstest.Receive(t, natstest.Context(t), "Hold returns for a key that was taken over", ended); !errors.Is(err, nats.ErrConflict) {
 		t.Errorf("Hold returned %v, want ErrConflict", err)
 	}
 	end()
@@ -108,7 +108,7 @@ func TestHoldThroughAnOutage(t *testing.T) {
 	log := &clustertest.Log{}
 	c := clustertest.ClientOn(t, clustertest.LinkConn(t, k), func(o *nats.ClientOptions) {
 		o.Logger = slog.New(slog.NewTextHandler(log, nil))
-		o.Timeout = time.Second // the put may not be answered before the outage
+		o.Timeout = time.Second // the put's reply may not arrive before the outage
 	})
 	go c.Hold(t.Context(), "svc.a", []byte("10.0.0.5:80"), ttl)
 	var registered fsm.Entry
@@ -132,7 +132,7 @@ func TestHoldThroughAnOutage(t *testing.T) {
 	wait.Eventually(t, "the client logs that nodes are responding again", func() bool { return len(log.Lines("nodes are responding again")) == 1 })
 }
 
-// TestHoldThroughRejections: a key that has expired comes back once the store has room and the user has permission
+// TestHoldThroughRejections: an expired key is recreated once the store has room and the user has permission
 // again. Both changes of state are logged.
 func TestHoldThroughRejections(t *testing.T) {
 	t.Parallel()
@@ -168,7 +168,7 @@ func TestHoldThroughRejections(t *testing.T) {
 			wait.Eventually(t, "the key is held", held)
 
 			if permissions == "" {
-				// One batch takes the key's room, so that Hold cannot put it back in between.
+				// One batch takes the key's room, so that Hold cannot recreate it in between.
 				for i := 0; ; i++ {
 					if _, err := n.Put(t.Context(), fmt.Sprint("junk.", i), value[:10_000]); err != nil {
 						break

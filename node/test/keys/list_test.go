@@ -218,7 +218,7 @@ func TestStaleListOnFollower(t *testing.T) {
 	revision := clustertest.Put(t, leader, "k", "v")
 	for _, n := range others {
 		conn := clustertest.Connect(t, n.NATSURL())
-		for range 10 { // any node may answer
+		for range 10 { // any node may reply
 			l, err := listOver(t, conn, "kv.stale.list", "k", natsgo.Header{protocol.HeaderMinRev: {fmt.Sprint(revision)}})
 			if err != nil || l.revision < revision || len(l.entries) != 1 {
 				t.Fatalf("listed %v at revision %d, %v; want one entry, including the last write", l.strings(), l.revision, err)

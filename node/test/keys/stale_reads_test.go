@@ -40,7 +40,7 @@ func TestStaleReads(t *testing.T) {
 		t.Errorf("a stale listing is of revision %d, %v; want %d at least", l.Revision, err, revision)
 	}
 
-	// Over NATS, any node may answer.
+	// Over NATS, any node may reply.
 	conn := clustertest.Connect(t, follower.NATSURL())
 	message := natsgo.NewMsg("kv.stale.get.k")
 	message.Header.Set(protocol.HeaderMinRev, fmt.Sprint(revision))

@@ -30,7 +30,7 @@ type load struct {
 	t       *testing.T
 	history *history
 	spent   atomic.Uint64 // request budget used so far, across all keys; see key
-	done    atomic.Uint64 // requests that were answered
+	done    atomic.Uint64 // requests that got a response
 }
 
 const (

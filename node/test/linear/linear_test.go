@@ -47,8 +47,7 @@ func TestLinearizable(t *testing.T) {
 }
 
 // TestLinearizableProcesses runs clients at each NATS server, while nodes in their own processes are killed,
-// disconnected, and paused for longer than an election takes. Some readers wait until a paused node can
-// answer.
+// disconnected, and paused for longer than an election takes. Some readers wait until a paused node can respond.
 func TestLinearizableProcesses(t *testing.T) {
 	t.Parallel()
 	a := startProcesses(t)

@@ -39,7 +39,7 @@ type output struct {
 	result   result
 	value    string // value that a get has returned
 	revision uint64
-	why      string // error of a refused request, for the log
+	why      string // error of a rejected request, for the log
 }
 
 // state is the state of one key, including its revision if a response has revealed it. A write with an unknown outcome

@@ -59,7 +59,7 @@ func runAsNode(config string) int {
 	}
 	io.WriteString(os.Stdout, started+"\n")
 	io.Copy(io.Discard, os.Stdin)
-	return 0 // ends as abruptly as a kill
+	return 0 // exits as abruptly as a kill
 }
 
 // processCluster is a cluster with one process per node.
@@ -84,7 +84,7 @@ func tryStartProcesses(t *testing.T) *processCluster {
 	return a
 }
 
-// start returns false if the process ends before its node has started.
+// start returns false if the process exits before its node has started.
 func (a *processCluster) start(i int) bool {
 	a.t.Helper()
 	c := a.configs[i]

@@ -163,7 +163,7 @@ func TestOldDiskOfReplacedNodeHasNoVote(t *testing.T) {
 			!clustertest.Inside(other).Consensus.Auth.Connected(anew.ID())
 	})
 	soon := clustertest.ConfigOf(replaced)
-	soon.ElectionTimeout = 500 * time.Millisecond // it asks the others after twice this time without a leader
+	soon.ElectionTimeout = 500 * time.Millisecond // it queries the others after twice this time without a leader
 	misplaced := clustertest.Start(t, soon)
 	wait.Eventually(t, "the node reports that it has the wrong data directory", func() bool {
 		return strings.Contains(clustertest.Inside(misplaced).Unready(), "joined with the data directory")
@@ -331,7 +331,7 @@ func TestMovedNodeKeepsAddressDespiteStalePeers(t *testing.T) {
 	nodes = []*node.Node{leader, others[1], moved}
 	clustertest.WaitReady(t, moved)
 	var revision uint64
-	wait.Eventually(t, "a leader accepts a write", func() bool { // another node may lead by now
+	wait.Eventually(t, "a leader accepts a write", func() bool { // another node may be the leader by now
 		var err error
 		revision, err = clustertest.AwaitLeader(t, nodes).Put(wait.Bounded(t), "k", []byte("v"))
 		return err == nil
@@ -380,8 +380,9 @@ func TestMovedLeaderTransfersLeadership(t *testing.T) {
 	wantAddresses(t, nodes...)
 }
 
-// TestBriefPartitionChangesNoAddress: a follower that hears nothing asks the leader to try another address only after a
-// second query. After a brief partition, heartbeats resume before that, which shows that its address is correct.
+// TestBriefPartitionChangesNoAddress: a follower that receives no heartbeats asks the leader to try another address
+// only after a second query. After a brief partition, heartbeats resume before that, which shows that its address is
+// correct.
 func TestBriefPartitionChangesNoAddress(t *testing.T) {
 	t.Parallel()
 	// A long election timeout keeps this leader in place.
@@ -394,7 +395,7 @@ func TestBriefPartitionChangesNoAddress(t *testing.T) {
 	wait.Eventually(t, "the follower has no leader", func() bool { return follower.Leader() == "" })
 	alone, before := time.Now(), clustertest.Inside(leader).Members.AddressOf(follower.ID())
 	wait.Eventually(t, "the leader updates the follower's address", func() bool { return clustertest.Inside(leader).Members.AddressOf(follower.ID()) != before })
-	// It asks first after two election timeouts, and again after one.
+	// Its first query comes after two election timeouts, and the second one timeout later.
 	if took := time.Since(alone); took < 5*clustertest.ConfigOf(follower).ElectionTimeout/2 {
 		t.Errorf("the node reacted after only %v; want it to wait for more than one response", took)
 	}

@@ -322,7 +322,7 @@ func TestEmptyNodeServesNoStaleReads(t *testing.T) {
 		return clustertest.Inside(leader).Broker.Routes()[emptied.ID()] != 0 && strings.Contains(clustertest.Inside(emptied).Unready(), "this data directory is empty")
 	})
 	c := clustertest.ClientOn(t, clustertest.Connect(t, leader.NATSURL(), nats.ClientConn()...))
-	for range 50 { // any node may answer
+	for range 50 { // any node may reply
 		if _, err := c.Get(wait.Bounded(t), "k", nats.StaleRead(0)); err != nil {
 			t.Fatal(err)
 		}

@@ -66,7 +66,7 @@ func TestJoin(t *testing.T) {
 		return !clustertest.Inside(n).Dir.Joining() && !clustertest.Inside(n).Members.Joining.Load()
 	})
 
-	// Now one of four voters stops. The other three are a majority only if the new node votes.
+	// Now one of four voters stops. The other three are a quorum only if the new node votes.
 	clustertest.Stop(t, others[1])
 	revision := clustertest.Put(t, leader, "k", "with n4")
 	if _, err := n.Get(wait.Bounded(t), "k", node.Stale(revision)); err != nil {
@@ -181,7 +181,7 @@ func TestJoinAfterCrashWithVote(t *testing.T) {
 	leader := clustertest.StartSeed(t)
 	config := clustertest.JoinConfig(t, leader, "n2")
 	config.HTTP = "127.0.0.1:0"
-	n3 := clustertest.Join(t, clustertest.JoinConfig(t, leader, "n3")) // gives the leader a majority without n2
+	n3 := clustertest.Join(t, clustertest.JoinConfig(t, leader, "n3")) // gives the leader a quorum without n2
 	clustertest.AwaitMember(t, leader, "n3", true)
 	n := clustertest.Join(t, config)
 	clustertest.AwaitMember(t, leader, "n2", true)

@@ -79,7 +79,7 @@ func TestCorruptLog(t *testing.T) {
 			damaged := whole.Clone()
 			c.damage(damaged)
 			damaged.Write(t, config.DataDir)
-			for range 2 { // the second attempt must report the same damage
+			for range 2 { // the second attempt must report the same corruption
 				_, err := node.Start(wait.Bounded(t), config)
 				errstest.OneLine(t, err, node.ErrCorrupt, config.DataDir, "restore", "backup")
 				damaged.WantUnchanged(t, config.DataDir, "")

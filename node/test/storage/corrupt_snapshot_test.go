@@ -26,7 +26,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// damage is a way in which a disk can damage a snapshot.
+// damage is a way in which a disk can corrupt a snapshot.
 type damage struct {
 	name string
 	do   func(dir string) error

@@ -155,7 +155,7 @@ func TestNewerCommand(t *testing.T) {
 	command := fsm.Command{Op: fsm.CommandPut, Key: "k", Value: []byte("new")}.Append(nil)
 	command[0] = 2
 	clustertest.Inside(n).Consensus.Raft.ApplyLog(raft.Log{Data: command}, 0)
-	wait.Within(t, "the node shuts down", func() struct{} { return <-n.Failed() })
+	wait.Within(t, "the node's shutdown", func() struct{} { return <-n.Failed() })
 	const says = "a newer version of watchcast wrote the log entry: it has format 2, and this binary supports format 1"
 	if err := n.Err(); !errors.Is(err, node.ErrNewer) || !strings.Contains(err.Error(), says) {
 		t.Errorf("%v; want %q", err, says)

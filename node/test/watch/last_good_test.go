@@ -190,8 +190,8 @@ func TestEmptyClusterDoesNotReplaceTheCache(t *testing.T) {
 	}
 }
 
-// TestKeptKeysAreNotSavedForAnotherCluster: a running mirror shows the keys of both clusters. If the file took those for the
-// new cluster's, the next start would drop the old ones.
+// TestKeptKeysAreNotSavedForAnotherCluster: a running mirror shows the keys of both clusters. If the file recorded them
+// all as the new cluster's, the next start would drop the old ones.
 func TestKeptKeysAreNotSavedForAnotherCluster(t *testing.T) {
 	t.Parallel()
 	a, config := newApp(t), clustertest.SingleInMemory(t)

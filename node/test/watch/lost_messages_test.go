@@ -81,7 +81,7 @@ func TestClientWatchLossy(t *testing.T) {
 	m := clustertest.MirrorOf(t, c, ">", nats.WatchOptions{})
 	wait.Eventually(t, "the watch is synced", func() bool { return m.Told(nats.Synced) == 1 })
 	churn(t, n, 3000, 100)
-	m.Equals("behind the losses", clustertest.KeysOf(t, n, ">"))
+	m.Equals("after the losses", clustertest.KeysOf(t, n, ">"))
 	s := m.Watch.Stats()
 	if lost.Load() == 0 || s.Losses == 0 || s.Healed == 0 {
 		t.Errorf("%d events were dropped, and the watch's stats are %+v; want losses detected and healed", lost.Load(), s)
@@ -115,7 +115,7 @@ func TestClientWatchFindsLostLastChange(t *testing.T) {
 		value := fmt.Sprint(n.Revision())
 		clustertest.Put(t, n, "a", value)
 		begun := time.Now()
-		m.Equals("behind the losses", map[string]string{"a": value, "c": "1"})
+		m.Equals("after the losses", map[string]string{"a": value, "c": "1"})
 		return time.Since(begun)
 	})
 }
@@ -143,7 +143,7 @@ func TestClientWatchGap(t *testing.T) {
 	wait.Eventually(t, "both events are dropped", func() bool { return lost.Load() == 2 })
 	lose.Store(false)
 	clustertest.Put(t, n, "a", "3")
-	m.Equals("behind the gap", clustertest.KeysOf(t, n, ">"))
+	m.Equals("after the gap", clustertest.KeysOf(t, n, ">"))
 	wait.Eventually(t, "the resync is counted", func() bool { return m.Watch.Stats().CatchUps > 2 })
 	if stats := m.Watch.Stats(); stats.Losses != 1 || stats.Healed != 1 {
 		t.Errorf("stats after one gap = %+v, want 1 loss and 1 healed", stats)

@@ -33,7 +33,7 @@ type trial struct {
 	writes    int       // the trial's own writes, not counting the load
 	start     uint64    // revision after which each watcher must receive everything, or a report of its loss
 	amid      func()    // called once during the last writes
-	agreed    time.Time // when the first node reported what told waited for
+	agreed    time.Time // when the first node reported the revision that told waited for
 }
 
 func newTrial(t *testing.T, seed uint64) *trial {
@@ -217,8 +217,8 @@ func (r *trial) newLeader(old *node.Node) {
 	})
 }
 
-// told waits until every node reports that it has all events up to a revision, or was told of their
-// loss. It returns the revision of the last write after that.
+// told waits until every node reports that it has all events up to a revision, or was notified of their loss. It
+// returns the revision of the last write after that.
 func (r *trial) told(last uint64) uint64 {
 	r.t.Helper()
 	ctx := wait.Bounded(r.t)

@@ -89,7 +89,7 @@ func (a *audience) check(log *fanouttest.Log, start, last uint64) {
 	a.once.Receiver(log, "once", "once.>").Check(a.t, last)
 	a.raw.RawReceiver(log, "raw", "k.>", last).Check(a.t, last)
 
-	// A subscriber that stayed connected was told its losses.
+	// A subscriber that stayed connected was notified of its losses.
 	option := fanouttest.AtLeastOnce()
 	if n := a.conn.Stats().Reconnects; n > 0 {
 		a.t.Logf("the subscriber at %s has connected again %d times", a.node.ID(), n)

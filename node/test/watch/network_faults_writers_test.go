@@ -22,7 +22,7 @@ type load struct {
 	t      *testing.T
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	size   atomic.Int64 // length of the longest value
+	size   atomic.Int64 // size of the largest value
 
 	mu    sync.Mutex
 	acked map[uint64][]nats.Operation
@@ -33,7 +33,7 @@ type load struct {
 // changes again: no later event shows the loss of such a change.
 const writtenKeys = 8
 
-// valueSize is the usual length of the longest values.
+// valueSize is the usual size of the largest values.
 const valueSize = 1000
 
 // newLoad starts to write with each client, until finish or the end of the test.

@@ -31,7 +31,7 @@ func TestClientWatchState(t *testing.T) {
 	m.Equals("at the beginning", clustertest.KeysOf(t, n, "k.>"))
 	wait.Eventually(t, "the watch is synced", func() bool { return m.Told(nats.Synced) == 1 })
 	churn(t, n, 200, 50)
-	m.Equals("behind the beginning", clustertest.KeysOf(t, n, "k.>"))
+	m.Equals("after the first changes", clustertest.KeysOf(t, n, "k.>"))
 	if s := m.Watch.Stats(); s.Losses > 0 {
 		t.Errorf("stats = %+v, want no losses", s)
 	}
@@ -71,7 +71,7 @@ func TestClientWatchDisconnect(t *testing.T) {
 			}
 			churn(t, n, 20, 30)
 			c.heal(k)
-			m.Equals("behind the cut", clustertest.KeysOf(t, n, ">"))
+			m.Equals("after the disconnect", clustertest.KeysOf(t, n, ">"))
 			wait.Eventually(t, "the watch is fresh", func() bool { return m.Told(nats.Stale) == m.Told(nats.Fresh) })
 			clustertest.Put(t, n, "last", "x")
 			m.Equals("later", clustertest.KeysOf(t, n, ">"))
@@ -114,7 +114,7 @@ func TestClientWatchSlow(t *testing.T) {
 		t.Errorf("%d updates are pending, want at most 50", s.Pending)
 	}
 	m.Follow()
-	m.Equals("when the consumer comes", clustertest.KeysOf(t, n, ">"))
+	m.Equals("when the consumer starts reading", clustertest.KeysOf(t, n, ">"))
 	wait.Eventually(t, "the watch is fresh", func() bool { return m.Told(nats.Synced) == 1 && m.Told(nats.Stale) == m.Told(nats.Fresh) })
 }
 
@@ -180,7 +180,7 @@ func TestClientWatchRestore(t *testing.T) {
 	if _, err := n.Restore(wait.Bounded(t), &backup); err != nil {
 		t.Fatal(err)
 	}
-	m.Equals("behind the restore", old)
+	m.Equals("after the restore", old)
 }
 
 // TestRestoreAfterFirstWatch: a backup is restored before a new client has received its first beacon. A raw
@@ -250,7 +250,7 @@ func TestClientWatchRestoreFromOtherCluster(t *testing.T) {
 	m.Unlock()
 	backup, _ := clustertest.BackupOf(t, other)
 	clustertest.RestoreInto(t, n, backup)
-	m.Equals("behind the restore", map[string]string{"k": "theirs"})
+	m.Equals("after the restore", map[string]string{"k": "theirs"})
 }
 
 // TestClientWatchAfterDataDirRollback: an operator replaces the node's files with an older copy. The new leader
@@ -300,7 +300,7 @@ func TestClientWatchAfterDataDirRollback(t *testing.T) {
 			clustertest.Stop(t, n)
 			config.DataDir = kept
 			n = again(c.after)
-			m.Equals("behind files of an earlier time", earlier)
+			m.Equals("after the data directory was rolled back", earlier)
 			wait.Eventually(t, "the raw watch reports the loss of all keys", func() bool {
 				raw.Lock()
 				defer raw.Unlock()
@@ -324,7 +324,7 @@ func TestClientWatchBounds(t *testing.T) {
 		}
 	}
 	clustertest.Put(t, n, "0", "")
-	few.Equals("behind much that came and went", clustertest.KeysOf(t, n, ">"))
+	few.Equals("after many keys were created and deleted", clustertest.KeysOf(t, n, ">"))
 	for i := range 20 {
 		clustertest.Put(t, n, fmt.Sprint(i), "")
 	}

@@ -61,7 +61,7 @@ func TestStuckWatchers(t *testing.T) {
 	}
 	published.NoResets()
 
-	// The stuck watchers were really stuck: they are told of a loss, or were disconnected.
+	// The stuck watchers were really stuck: they were notified of a loss, or disconnected.
 	lost := 0
 	for i := 0; i < stuckPuts; i++ {
 		e := clustertest.Next(t, stuckWatcher)
@@ -218,7 +218,7 @@ func TestSlowSubscriberIsDisconnected(t *testing.T) {
 		published += batch
 		awaitPublished(t, n, revision) // before the ring overwrites events
 	}
-	// On a busy machine the node's checks are late.
+	// On a busy host the node's checks are late.
 	wait.Eventually(t, "the node disconnects the subscriber", func() bool { return n.Status().Slow > 0 })
 	k.Heal()
 	select {

@@ -55,7 +55,7 @@ func TestLargeValuesOverSlowLink(t *testing.T) {
 	}
 }
 
-// putAnywhere writes to the current leader, which may change on a busy machine.
+// putAnywhere writes to the current leader, which may change on a busy host.
 func putAnywhere(t *testing.T, nodes []*node.Node, key string, value []byte) (revision uint64) {
 	ctx := wait.Bounded(t)
 	for ctx.Err() == nil {
