@@ -116,7 +116,7 @@ func TestRepairIsPermittedAgainAfterTenMinutes(t *testing.T) {
 		r.permitted([]string{"early"})
 		time.Sleep(time.Second)
 		if got := r.permitted([]string{"early", "late"}); !slices.Equal(got, []string{"late"}) {
-			t.Errorf("permitted = %q, want only the file that changed after ten minutes", got)
+			t.Errorf("files that may be repaired = %q, want only the one that changed after ten minutes", got)
 		}
 	})
 }

@@ -96,7 +96,7 @@ func TestRaftTLSRefusesInvalidCertificates(t *testing.T) {
 			for range 5 {
 				err := wait.Within(t, "the vote request", func() error { return askVote(t, c.files, clustertest.ConfigOf(n).Raft) })
 				if (err == nil) != (c.log == "") {
-					t.Fatalf("the vote request returned %v, want an error only if a refusal is expected", err)
+					t.Fatalf("vote request error = %v, want one only for an invalid certificate", err)
 				}
 			}
 			switch lines := log.Lines("refused a connection to the Raft address"); {

@@ -144,7 +144,7 @@ func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures
 			k, err := conn.Read(b)
 			said = append(said, b[:k]...)
 			if err != nil {
-				t.Fatalf("%v, after %q; want %q", err, said, text)
+				t.Fatalf("reading the stream failed with %v after %q; want %q", err, said, text)
 			}
 		}
 	}

@@ -39,7 +39,7 @@ func TestPutGetDelete(t *testing.T) {
 		t.Fatalf("revisions %d, %d, %d, and the node is at %d; want them to increase", first, second, gone, n.Revision())
 	}
 	if _, err := n.Get(ctx, "app.color"); !errors.Is(err, fsm.ErrNotFound) || !strings.Contains(err.Error(), `"app.color"`) {
-		t.Fatalf("get of a deleted key: %v; want %v with its name", err, fsm.ErrNotFound)
+		t.Fatalf("get of a deleted key = %v; want %v, mentioning the key", err, fsm.ErrNotFound)
 	}
 	if _, err := n.Delete(ctx, "app.color"); !errors.Is(err, fsm.ErrNotFound) {
 		t.Fatalf("delete of a deleted key: %v; want %v", err, fsm.ErrNotFound)

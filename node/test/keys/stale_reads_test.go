@@ -237,7 +237,7 @@ func TestStaleReadsWithoutQuorum(t *testing.T) {
 	soon, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	if _, err := n.Mirror(soon, ">"); !errors.Is(err, node.ErrBehind) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a mirror with a deadline: %v; want ErrBehind when it has passed", err)
+		t.Errorf("Mirror past its deadline = %v, want ErrBehind", err)
 	}
 	clustertest.Stop(t, n)
 	if err := wait.Within(t, "the mirror gives up", func() error { return <-mirrored }); !errors.Is(err, node.ErrClosed) {
