@@ -180,6 +180,9 @@ func (m *Mirror) Close() {
 // so it always converges on the mirror's state and never blocks updates. Each element is in revision order
 // and contains at most one event per key. Do not modify the events; see [Event].
 //
+// With every [Source], PrevValue is the value that the mirror had before the change, which a slow loop may have skipped.
+// It is nil in the first element, and in the events of a [State].
+//
 // The loop ends when ctx is done or the mirror closes. Concurrent loops are independent.
 func (m *Mirror) Changes(ctx context.Context) iter.Seq[[]*Event] {
 	if ctx == nil {
@@ -344,17 +347,31 @@ func (w *MirrorWriter) SetClusterID(id string) { w.cluster = id }
 
 // Apply stages a [Put], [Delete] or [Expire].
 func (w *MirrorWriter) Apply(e *Event) {
+	if w.begun && w.before == nil { // nobody can follow the mirror before its first Commit
+		w.changes = append(w.changes, replacing(w.entries.Get(e.Key), e))
+	}
 	if e.Op == Put {
-		w.entries.Set(e.Key, e.Revision, e)
+		w.entries.Set(e.Key, e.Revision, replacing(nil, e))
 	} else {
 		w.entries.Delete(e.Key)
 		if !e.Time.IsZero() { // otherwise it was inferred from a list, and its revision is unknown
 			w.deleted = max(w.deleted, e.Revision)
 		}
 	}
-	if w.begun && w.before == nil { // nobody can follow the mirror before its first Commit
-		w.changes = append(w.changes, e)
+}
+
+// replacing returns e with the value of old, which may be nil, as its PrevValue. Only some sources provide PrevValue, so a
+// mirror sets it itself. Events are shared, so this may take a copy.
+func replacing(old, e *Event) *Event {
+	if old == nil && e.PrevValue == nil {
+		return e
 	}
+	change := *e
+	change.PrevValue = nil
+	if old != nil {
+		change.PrevValue = old.Value
+	}
+	return &change
 }
 
 // Restart removes all keys, so the next Commit shows only those that are applied again.
@@ -463,12 +480,12 @@ func (w *MirrorWriter) Stale(why error) {
 func difference(from, to *keytree.Tree[*Event], revision uint64) (changes []*Event) {
 	for key, e := range to.All("", "", 0) {
 		if old := from.Get(key); old == nil || old.Revision != e.Revision || !bytes.Equal(old.Value, e.Value) {
-			changes = append(changes, e)
+			changes = append(changes, replacing(old, e))
 		}
 	}
 	for key, old := range from.All("", "", 0) {
 		if to.Get(key) == nil {
-			changes = append(changes, &Event{Op: Delete, Key: key, Revision: revision, PrevRevision: old.Revision})
+			changes = append(changes, &Event{Op: Delete, Key: key, PrevValue: old.Value, Revision: revision, PrevRevision: old.Revision})
 		}
 	}
 	return changes
