@@ -13,7 +13,7 @@ const plainKinds = ["Null", "Object", "Array", "Number", "String", "Boolean"];
 const milliseconds = { h: 3_600_000, m: 60_000, s: 1000, ms: 1 };
 
 /**
- * Escapes a key for a batch or a pattern.
+ * Escapes a key or a prefix for use in a pattern: "a b" becomes "a%20b". Methods that take a key need no escaping.
  * @param {string} key
  */
 export function subjectForm(key) {

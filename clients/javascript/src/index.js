@@ -1,6 +1,7 @@
 // Client for Watchcast, over its HTTP API, for Node.js and browsers. Times are in milliseconds.
 
 export { Client } from "./client.js";
+export { subjectForm } from "./encoding.js";
 export {
   BadRequest, Conflict, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized,
   Unavailable, UnknownOutcome, WatchcastError,

@@ -1,4 +1,5 @@
 export { Client } from "./client.js";
+export { subjectForm } from "./encoding.js";
 export { Mirror } from "./mirror.js";
 export { Watch } from "./watch.js";
 export type Options = import("./nodes.js").Options;

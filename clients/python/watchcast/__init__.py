@@ -11,6 +11,7 @@ Times are in seconds. Every class may be used from several threads. AsyncClient 
 
 from .aio import AsyncClient, AsyncHold, AsyncLock, AsyncMirror, AsyncWatch
 from .client import Client
+from .encoding import subject_form
 from .errors import (
     BadRequest, Conflict, Error, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized,
     Unavailable, UnknownOutcome,
@@ -24,5 +25,5 @@ __all__ = [
     "AsyncClient", "AsyncHold", "AsyncLock", "AsyncMirror", "AsyncWatch", "BadRequest", "Check", "Client", "Conflict",
     "Delete", "Entry", "Error", "Event", "Forbidden", "Gone", "Hold", "Listing", "Lock", "LockHeld", "LockLost",
     "Mirror", "NotFound", "Operation", "Put", "QuotaExceeded", "Renew", "TooLarge", "Unauthorized", "Unavailable",
-    "UnknownOutcome", "Version", "Watch",
+    "UnknownOutcome", "Version", "Watch", "subject_form",
 ]

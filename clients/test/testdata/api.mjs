@@ -1,7 +1,7 @@
 // Tests what only the JavaScript package has. The arguments are the URLs of a node and of a closed port.
 
 import assert from "node:assert/strict";
-import { Client, Mirror } from "../../javascript/src/index.js";
+import { Client, Mirror, subjectForm } from "../../javascript/src/index.js";
 
 const [node, nowhere] = process.argv.slice(2);
 const client = new Client(node, { typed: true });
@@ -15,6 +15,14 @@ for (const value of [...opaque, { nested: new Map() }, [new Uint8Array(1)], [new
 }
 await client.put("plain", { when: new Date(0), empty: {}, instance: new class {}() });
 assert.deepEqual((await client.get("plain")).value, { when: "1970-01-01T00:00:00.000Z", empty: {}, instance: {} });
+
+// subjectForm turns a key into a pattern that matches only that key.
+for (const key of ["odd.a b", "odd.a%20b", "odd.*"]) {
+  await client.put(key, key);
+  const mirror = await client.mirror(subjectForm(key));
+  assert.deepEqual(mirror.state(), new Map([[key, key]]));
+  await mirror.close();
+}
 
 // Every call ends when its signal fires, and rejects a misspelled option.
 const down = new Client(nowhere, { timeout: 240_000 });

@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Any
 from unittest import mock
 
-from watchcast import AsyncClient, Client, LockLost, Mirror, Unavailable
+from watchcast import AsyncClient, Client, LockLost, Mirror, Unavailable, subject_form
 
 node, nowhere = sys.argv[1:]
 client = Client(node)
@@ -56,6 +56,12 @@ class Blocking(unittest.TestCase):
             self.assertTrue(mirror and mirror in {mirror})
             mirror.wait(client.put("map.a", "1"))
             self.assertEqual((len(mirror), list(mirror.items()), mirror), (1, [("map.a", "1")], {"map.a": "1"}))
+
+    def test_subject_form_turns_a_key_into_a_pattern(self) -> None:
+        for key in ["odd.a b", "odd.a%20b", "odd.*"]:
+            client.put(key, key)
+            with client.mirror(subject_form(key)) as mirror:
+                self.assertEqual(mirror.state(), {key: key})
 
     def test_silence_makes_a_mirror_stale(self) -> None:
         with client.mirror("silent.>") as mirror:

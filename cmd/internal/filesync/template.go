@@ -38,7 +38,7 @@ func (t *templateFile) keyFunctions(s *fanout.State) template.FuncMap {
 	return template.FuncMap{
 		"key": func(key string, or ...any) (any, error) {
 			value, ok := values[key]
-			if !ok && t.typed { // a dot in a name may also be written as it is stored, %2E
+			if !ok { // .Key is in subject form, but people write a key as it is
 				value, ok = values[fanout.SubjectForm(key)]
 			}
 			switch {

@@ -16,6 +16,7 @@ func TestTemplate(t *testing.T) {
 	for key, value := range map[string]string{
 		"app.db.host": "localhost", "app.servers.a": "10.0.0.1", "app.servers.b": "10.0.0.2", "app.servers.b.weight": "5",
 		"app.title": `say "<hi>"`, "app.limits": `{"size": 1234567890123456789, "names": ["x"]}`, "app.list": "a,b",
+		"app.my host": "h", "app.100%": "all",
 	} {
 		clitest.Put(t, n, key, value)
 	}
@@ -26,6 +27,7 @@ func TestTemplate(t *testing.T) {
 		`{{ json (key "title") }}`:                                                                   `"say \"<hi>\""`,
 		`{{ with parseJSON (key "limits") }}{{ .size }}{{ range .names }} {{ . }}{{ end }}{{ end }}`: "1234567890123456789 x",
 		`{{ range split "," (key "list") }}[{{ . }}]{{ end }}`:                                       "[a][b]",
+		`{{ key "my host" "-" }} {{ key "my%20host" "-" }} {{ key "100%" "-" }}`:                     "h h all",
 	} {
 		clitest.WriteFile(t, dir+"/tmpl", template)
 		mustSync(t, n, "app.>", path, "--template", dir+"/tmpl")
