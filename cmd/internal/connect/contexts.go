@@ -13,7 +13,6 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonerr"
 	"github.com/watchcast/watchcast/internal/textfile"
 	"github.com/watchcast/watchcast/nats"
-	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // ContextFlags are the connection flags, and the nats CLI context that may supply their values.
@@ -110,8 +109,8 @@ func (c *ContextFlags) Words(s SubjectFlags) (words []string) {
 	}
 	add("certs", c.Certs, "")
 	add("inbox-prefix", c.InboxPrefix, defaultInbox)
-	add("watch-root", s.WatchRoot, protocol.DefaultWatchRoot)
-	add("kv-root", s.KVRoot, protocol.DefaultKVRoot)
+	add("watch-root", s.WatchRoot, "")
+	add("kv-root", s.KVRoot, "")
 	return words
 }
 

@@ -6,15 +6,27 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// SubjectFlags are the flags for the roots of the nodes' subjects.
+// SubjectFlags are the flags for the roots of the nodes' subjects. A root that was not passed is empty.
 type SubjectFlags struct {
-	WatchRoot string `placeholder:"SUBJECT" default:"watch" help:"Root of the event subjects (default: ${default})."`
-	KVRoot    string `name:"kv-root" placeholder:"SUBJECT" default:"kv" help:"Root of the request subjects (default: ${default})."`
+	WatchRoot string `placeholder:"SUBJECT" help:"Root of the event subjects (default: watch)."`
+	KVRoot    string `name:"kv-root" placeholder:"SUBJECT" help:"Root of the request subjects (default: kv)."`
 }
 
 func (s SubjectFlags) roots() nats.Subjects { return nats.Subjects{Watch: s.WatchRoot, KV: s.KVRoot} }
+
+// warnIfIncomplete warns if only one root was changed. Where clusters share NATS servers, the other root then belongs to
+// another cluster. A single cluster may use such roots on purpose, so passing both flags silences the warning.
+func (s SubjectFlags) warnIfIncomplete(reporter *Reporter) {
+	switch {
+	case s.KVRoot == "" && s.WatchRoot != "" && s.WatchRoot != protocol.DefaultWatchRoot:
+		reporter.WarnOnce("--watch-root is set without --kv-root, so reads and writes go to the cluster whose root is kv; pass both flags")
+	case s.WatchRoot == "" && s.KVRoot != "" && s.KVRoot != protocol.DefaultKVRoot:
+		reporter.WarnOnce("--kv-root is set without --watch-root, so events come from the cluster whose root is watch; pass both flags")
+	}
+}
 
 // Session is a client and its connection.
 type Session struct {
@@ -42,6 +54,7 @@ func Open(c ServerFlags, s SubjectFlags, reporter *Reporter, o nats.ClientOption
 	if err != nil {
 		return nil, UsageErrorf("%s", ErrorText(err))
 	}
+	s.warnIfIncomplete(reporter)
 	conn, err := c.connect(roots, reporter)
 	if err != nil {
 		return nil, err

@@ -56,11 +56,8 @@ func withNATS(server string, f *flags) (watch, put string) {
 }
 
 func withWatchcast(server string, f *flags) (watch, put string) {
-	if f.WatchRoot != protocol.DefaultWatchRoot {
-		server += " --watch-root " + f.WatchRoot
-	}
-	if f.KVRoot != protocol.DefaultKVRoot {
-		server += " --kv-root " + f.KVRoot
+	if f.WatchRoot != protocol.DefaultWatchRoot || f.KVRoot != protocol.DefaultKVRoot { // commands warn about only one of them
+		server += " --watch-root " + f.WatchRoot + " --kv-root " + f.KVRoot
 	}
 	return "watchcast watch" + server + " mykey", "watchcast put" + server + " mykey hello"
 }

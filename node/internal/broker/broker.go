@@ -102,6 +102,7 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 		err = b.startServer()
 	} else {
 		o.External.warnShared(b.log)
+		warnOneRoot(o.Subjects, b.log)
 	}
 	if err != nil {
 		return nil, err

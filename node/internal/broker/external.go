@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/internal/textfile"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
@@ -183,6 +184,15 @@ func (e *External) warnShared(log *slog.Logger) {
 	if !e.ownPublisher() {
 		log.Warn("the same user publishes events and replies to requests, so any client that may send requests can forge an event by using its subject as the reply subject; " +
 			"use a separate user for the publisher with --nats-publisher-url, --nats-publisher-creds or --nats-publisher-nkey")
+	}
+}
+
+// warnOneRoot warns if only one subject root differs from its default. A cluster with the default roots on the same
+// servers would share the other one, and with different event subjects neither cluster could notice that.
+func warnOneRoot(s protocol.Subjects, log *slog.Logger) {
+	if s.Check() == nil && (s.Watch == protocol.DefaultWatchRoot) != (s.KV == protocol.DefaultKVRoot) {
+		log.Warn("only one of --watch-root and --kv-root differs from its default; if another cluster uses these NATS servers, "+
+			"change both, or the clusters share their requests or events", "watch_root", s.Watch, "kv_root", s.KV)
 	}
 }
 

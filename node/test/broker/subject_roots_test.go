@@ -82,3 +82,17 @@ func TestClustersSharingNATS(t *testing.T) {
 		t.Errorf("the cluster with its own subjects logged %q, want no warning", said)
 	}
 }
+
+// TestNodeWarnsAboutOneRoot: with only its own event subjects, a node executes the requests of any other cluster.
+func TestNodeWarnsAboutOneRoot(t *testing.T) {
+	t.Parallel()
+	for subjects, want := range map[nats.Subjects]int{{Watch: "a"}: 1, {KV: "b"}: 1, {Watch: "a", KV: "b"}: 0, {}: 0} {
+		c, log := clustertest.Single(t), &clustertest.Log{}
+		c.NATS, c.NATSURL, c.Subjects = "", oneBroker(t, 0).ClientURL(), subjects
+		c.Logger = slog.New(slog.NewTextHandler(log, nil))
+		clustertest.StartReady(t, c)
+		if got := log.Lines("only one of --watch-root and --kv-root"); len(got) != want {
+			t.Errorf("roots %+v: warnings = %q, want %d", subjects, got, want)
+		}
+	}
+}
