@@ -72,10 +72,11 @@ func TestNoRequestFails(t *testing.T) {
 	if err := os.Mkdir("conf.d", 0o755); err != nil {
 		t.Fatal(err)
 	}
+	recipe := mustMatch(t, "the recipe", readPage(t, "docs/recipes.md"), `echo '(.*)' > shop.tmpl\nwatchcast sync '(.*?)'`)
 	// The second server shows which backends the running configuration has.
-	writeExecutable(t, "shop.tmpl", `upstream shop { {{ range keys "*" }}server {{ .Value }}; {{ end }} }
-		server { listen `+listing+`; return 200 "{{ keys "*" | join " " }} "; }`)
-	start(t, "watchcast", "sync", "shop.*", "conf.d/upstream.conf", "--template", "shop.tmpl", "--check", "nginx -tq", "--", "nginx", "-s", "reload")
+	writeExecutable(t, "shop.tmpl", recipe[1]+`
+		server { listen `+listing+`; return 200 "{{ keys ">" | join " " }} "; }`)
+	start(t, "watchcast", "sync", recipe[2], "conf.d/upstream.conf", "--template", "shop.tmpl", "--check", "nginx -tq", "--", "nginx", "-s", "reload")
 	awaitListed := func(address string, want bool) {
 		eventually(t, fmt.Sprintf("nginx lists %s: %v", address, want), func() bool {
 			list, err := fetch("http://" + listing)
@@ -84,10 +85,11 @@ func TestNoRequestFails(t *testing.T) {
 	}
 
 	addresses, backends := []string{freeport.Address(t), freeport.Address(t), freeport.Address(t)}, make([]*process, 3)
+	names := []string{"a", "web2.example.com", "192.0.2.3"}
 	startBackend := func(i int, body string) {
 		dir := t.TempDir()
 		writeExecutable(t, dir+"/nginx.conf", "master_process off; "+nginxConfig(fmt.Sprintf("server { listen %s; return 200 %q; }", addresses[i], body)))
-		backends[i] = start(t, "watchcast", "hold", fmt.Sprint("shop.b", i), addresses[i], "--ttl", "1m", "--drain", "1h",
+		backends[i] = start(t, "watchcast", "hold", "shop."+names[i], addresses[i], "--ttl", "1m", "--drain", "1h",
 			"--check", "http://"+addresses[i], "--check-interval", "100ms", "--check-timeout", "1m",
 			"--", "sh", "-c", `sleep 1; exec "$0" -p "$1" -c nginx.conf`, nginxProgram, dir) // a server that is slow to start
 		awaitListed(addresses[i], true)

@@ -1,0 +1,321 @@
+//go:build clients
+
+package clients_test
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// cacheSize replaces the recipe's limit of 10,000 rows.
+const cacheSize = 30
+
+// database holds a counter per row, and serves it over HTTP.
+type database struct {
+	mu      sync.Mutex
+	rows    map[string]int
+	queries map[string]int
+	delay   func() // runs once, between the next query and its response
+}
+
+func (d *database) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	d.mu.Lock()
+	id, delay := r.URL.Path[1:], d.delay
+	row := d.rows[id]
+	d.queries[id]++
+	d.delay = nil
+	d.mu.Unlock()
+	if delay != nil {
+		delay()
+	}
+	fmt.Fprint(w, row)
+}
+
+// update changes a row, and returns its new value.
+func (d *database) update(id string) int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.rows[id]++
+	return d.rows[id]
+}
+
+func (d *database) state(id string) (row, queries int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.rows[id], d.queries[id]
+}
+
+// shop is a process that runs the cache invalidation recipe.
+type shop struct {
+	t     *testing.T
+	url   string
+	db    *database
+	other *nats.Client     // stands for the other processes
+	links []*faultnet.Link // between the process and each node
+}
+
+// startShop runs the recipe as the manual shows it, except for its addresses and its size.
+func startShop(t *testing.T, l language, c cluster) *shop {
+	s := &shop{t: t, db: &database{rows: make(map[string]int), queries: make(map[string]int)}}
+	db := httptest.NewServer(s.db)
+	t.Cleanup(db.Close)
+	var urls, direct []string
+	for _, m := range c {
+		scheme, address := "http://", m.http
+		if l == golang {
+			scheme, address = "nats://", m.nats
+		}
+		link := faultnet.NewLink(t, address)
+		s.links, urls, direct = append(s.links, link), append(urls, scheme+link.Addr()), append(direct, m.nats)
+	}
+	var err error
+	if s.other, err = nats.Dial(t.Context(), strings.Join(direct, ",")); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(s.other.Close)
+
+	code := strings.ReplaceAll(examples(t, l, "docs/recipes.md", "NODES")[0], "10_000", strconv.Itoa(cacheSize))
+	command := append(l.script("recipe"), strings.ReplaceAll(code, `"NODES"`, `["`+strings.Join(urls, `", "`)+`"]`))
+	if l == golang {
+		command = []string{buildRecipe(t, code), strings.Join(urls, ",")}
+	}
+	s.url = "http://127.0.0.1:" + start(t, nil, command, db.URL).line()
+	return s
+}
+
+// buildRecipe compiles the Go recipe with the main function in testdata.
+func buildRecipe(t *testing.T, code string) (binary string) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"recipe.go":    strings.Replace(code, "func main()", "func _()", 1),
+		"overlay.json": fmt.Sprintf(`{"Replace": {"testdata/recipe/recipe.go": %q}}`, filepath.Join(dir, "recipe.go")),
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	binary = filepath.Join(dir, "recipe")
+	run(t, ".", []string{"go", "build", "-ldflags=-s -w", "-overlay", filepath.Join(dir, "overlay.json"), "-o", binary, "./testdata/recipe"})
+	return binary
+}
+
+// request may be called from any goroutine.
+func (s *shop) request(method, id string) (row int) {
+	r, err := http.NewRequestWithContext(s.t.Context(), method, s.url+"/"+id, nil)
+	if err != nil {
+		panic(err)
+	}
+	response, err := http.DefaultClient.Do(r)
+	if err != nil {
+		s.t.Errorf("the recipe failed: %v", err)
+		return -1
+	}
+	defer response.Body.Close()
+	body, _ := io.ReadAll(response.Body)
+	row, _ = strconv.Atoi(string(body))
+	return row
+}
+
+func (s *shop) read(id string) int   { return s.request(http.MethodGet, id) }
+func (s *shop) invalidate(id string) { s.request(http.MethodPost, id) }
+
+// writeElsewhere changes a row as another process would. Its key outlasts the test, so no expiry hides a lost invalidation.
+func (s *shop) writeElsewhere(id string) {
+	s.db.update(id)
+	if _, err := s.other.Put(wait.Bounded(s.t), "rows.product."+id, nil, nats.TTL(time.Hour)); err != nil {
+		s.t.Errorf("invalidating row %s: %v", id, err)
+	}
+}
+
+// awaitCached waits until the process returns the current row without a query.
+func (s *shop) awaitCached(id string) {
+	s.t.Helper()
+	wait.Eventually(s.t, "the cache holds the current value of row "+id, func() bool {
+		row, before := s.db.state(id)
+		got := s.read(id)
+		_, after := s.db.state(id)
+		return got == row && after == before
+	})
+}
+
+// awaitEvents waits until the process has handled every earlier invalidation.
+func (s *shop) awaitEvents() {
+	s.t.Helper()
+	s.awaitCached("marker")
+	s.writeElsewhere("marker")
+	s.awaitCached("marker")
+}
+
+// writeConcurrently has a reader and two writers, one of them in the process, compete for each of several rows. It calls
+// fault when they are half done.
+func (s *shop) writeConcurrently(fault func()) {
+	const rounds = 20
+	ids, once := []string{"a", "b c", "d.e"}, sync.OnceFunc(fault)
+	var wg sync.WaitGroup
+	for _, id := range ids {
+		wg.Go(func() {
+			for range 3 * rounds {
+				s.read(id)
+			}
+		})
+		wg.Go(func() {
+			for range rounds {
+				s.writeElsewhere(id)
+			}
+		})
+		wg.Go(func() {
+			for i := range rounds {
+				if i == rounds/2 {
+					once()
+				}
+				written := s.db.update(id)
+				s.invalidate(id)
+				if got := s.read(id); got < written {
+					s.t.Errorf("row %s = %d after the process wrote %d", id, got, written)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	for _, id := range ids {
+		s.awaitCached(id)
+	}
+}
+
+// invalidationScenarios run against one node.
+var invalidationScenarios = map[string]func(*testing.T, *shop){
+	"invalidation during a slow query": func(t *testing.T, s *shop) {
+		queried, proceed := make(chan struct{}), make(chan struct{})
+		s.db.mu.Lock()
+		s.db.delay = func() { close(queried); <-proceed }
+		s.db.mu.Unlock()
+		var reader sync.WaitGroup
+		finish := sync.OnceFunc(func() { close(proceed); reader.Wait() })
+		defer finish()
+		reader.Go(func() { s.read("slow") })
+		wait.Within(t, "the query", func() struct{} { return <-queried })
+		s.writeElsewhere("slow")
+		s.awaitEvents()
+		finish()
+		if got := s.read("slow"); got != 1 {
+			t.Errorf("row = %d, want 1: the slow query has cached the old row", got)
+		}
+	},
+	"own write before its event": func(t *testing.T, s *shop) {
+		s.awaitCached("own")
+		s.links[0].Hold(false, true)
+		s.db.update("own")
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		defer s.links[0].Heal()
+		writer.Go(func() { s.invalidate("own") })
+		wait.Eventually(t, "the process has put the key", func() bool {
+			_, err := s.other.Get(t.Context(), "rows.product.own")
+			return err == nil
+		})
+		if got := s.read("own"); got != 1 {
+			t.Errorf("row = %d, want the process's own write, 1", got)
+		}
+	},
+	"expiry": func(t *testing.T, s *shop) {
+		s.awaitCached("old")
+		s.db.update("old")
+		s.invalidate("old")
+		if e, err := s.other.Get(t.Context(), "rows.product.old"); err != nil || e.TTL == 0 {
+			t.Fatalf("the row's key = %+v, %v; want a key with a TTL", e, err)
+		}
+		s.awaitEvents()
+		s.awaitCached("old")
+		s.db.update("old") // by a writer that dies before it can invalidate the row again
+		if err := s.other.Renew(t.Context(), "rows.product.old", time.Second); err != nil {
+			t.Fatal(err)
+		}
+		s.awaitCached("old")
+	},
+	"outage": func(t *testing.T, s *shop) {
+		s.awaitCached("missed")
+		s.links[0].Refuse()
+		s.db.update("missed") // no event follows, as if the key had come and gone
+		wait.Eventually(t, "the process bypasses its cache", func() bool { return s.read("missed") == 1 })
+		want := s.db.update("missed")
+		if got := s.read("missed"); got != want {
+			t.Errorf("row = %d during the outage, want %d", got, want)
+		}
+		s.links[0].Allow()
+		s.awaitCached("missed")
+	},
+	"more rows than fit": func(t *testing.T, s *shop) {
+		cached := 0
+		for i := range 3 * cacheSize {
+			s.read(fmt.Sprint(i))
+		}
+		for i := 3*cacheSize - 1; i >= 0; i-- {
+			s.read(fmt.Sprint(i))
+			if _, queries := s.db.state(fmt.Sprint(i)); queries == 1 {
+				cached++
+			}
+		}
+		if cached > cacheSize {
+			t.Errorf("the cache held %d rows, want at most %d", cached, cacheSize)
+		}
+	},
+	"concurrent writers": func(_ *testing.T, s *shop) { s.writeConcurrently(func() {}) },
+}
+
+// TestCacheInvalidationRecipe runs the code in docs/recipes.md.
+func TestCacheInvalidationRecipe(t *testing.T) {
+	eachOf(t, func(t *testing.T, l language) {
+		s := startShop(t, l, startCluster(t, 1))
+		for name, scenario := range invalidationScenarios {
+			t.Run(name, func(t *testing.T) {
+				s.t = t
+				s.awaitEvents()
+				scenario(t, s)
+			})
+		}
+		t.Run("failover", func(t *testing.T) {
+			c := startCluster(t, 3)
+			s := startShop(t, l, c)
+			s.awaitEvents()
+			s.writeConcurrently(c[c.leader(t)].Kill)
+		})
+	}, golang, python, javascript)
+}
+
+// TestFeatureFlagRecipe loads the page in docs/recipes.md during an outage.
+func TestFeatureFlagRecipe(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t)
+	g := newGate(t, n)
+	g.cut()
+	script := regexp.MustCompile(`(?s)<script.*?>(.*)</script>`).FindStringSubmatch(examples(t, "html", "docs/recipes.md", g.URL)[0])[1]
+	script = strings.NewReplacer("./watchcast/", "../javascript/src/", "for await", `console.log("loaded"); for await`).Replace(script)
+	page := start(t, nil, []string{"node", "--input-type=module", "--eval"},
+		"const document = { querySelector: () => ({ set hidden(is) { console.log(is ? 'hidden' : 'shown'); } }) };"+script)
+	expect := func(want string) {
+		t.Helper()
+		if got := page.line(); got != want {
+			t.Fatalf("the page is %s, want %s", got, want)
+		}
+	}
+	expect("loaded")
+	g.open(t, n)
+	expect("hidden")
+	put(t, n, "flags.notice", "on")
+	expect("shown")
+}
