@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -60,10 +61,22 @@ func TestExternalNATSSessions(t *testing.T) {
 	t.Setenv("NATS_URL", "tls://"+network+"1")
 	t.Setenv("NATS_CA", "ca.pem")
 	typeCommands(t, sessionWith(t, page, "stream add changes"))
+	stream := func(args ...string) *process {
+		return start(t, natsCLI(), append([]string{"--user", "history", "--password", "change-this-6", "stream"}, args...)...)
+	}
 	typeCommands(t, "$ nats --user admin --password change-this-3 req kv.put.app.color blue")
 	eventually(t, "the stream has the change", func() bool {
-		p := start(t, natsCLI(), "--user", "history", "--password", "change-this-6", "stream", "get", "changes", "--last-for", "watch.app.color")
+		p := stream("get", "changes", "--last-for", "watch.app.color")
 		return p.exit() == 0 && strings.Contains(p.output(), "blue")
+	})
+
+	// The archive continues while the stream's leader is down for an upgrade.
+	leader := slices.Index(names, stream("info", "changes", "--json").waitFor(`"leader": "(b\d)"`)[1])
+	brokers[leader].stop()
+	t.Setenv("NATS_URL", fmt.Sprint("tls://", network, (leader+1)%3+1))
+	eventually(t, "the stream has a change from after its leader stopped", func() bool {
+		start(t, natsCLI(), "--user", "admin", "--password", "change-this-3", "req", "kv.put.app.size", "12").exit()
+		return stream("get", "changes", "--last-for", "watch.app.size").exit() == 0
 	})
 }
 

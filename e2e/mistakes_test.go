@@ -67,12 +67,12 @@ func sendRequests(t *testing.T, url string) (served func(body string) bool, stop
 // TestNoRequestFails puts nginx, with retries off, in front of three backends. No request fails while all backends are
 // restarted, a broken configuration is pushed, found and reverted, and backends are restarted in between.
 func TestNoRequestFails(t *testing.T) {
+	recipe := mustMatch(t, "the recipe", readPage(t, "docs/recipes.md"), `echo '(.*)' > shop.tmpl\nwatchcast sync '(.*?)'`)
 	t.Setenv("NATS_URL", startNode(t, t.TempDir()).url)
 	proxy, site, listing := startNginx(t), freeport.Address(t), freeport.Address(t)
 	if err := os.Mkdir("conf.d", 0o755); err != nil {
 		t.Fatal(err)
 	}
-	recipe := mustMatch(t, "the recipe", readPage(t, "docs/recipes.md"), `echo '(.*)' > shop.tmpl\nwatchcast sync '(.*?)'`)
 	// The second server shows which backends the running configuration has.
 	writeExecutable(t, "shop.tmpl", recipe[1]+`
 		server { listen `+listing+`; return 200 "{{ keys ">" | join " " }} "; }`)

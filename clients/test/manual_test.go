@@ -29,7 +29,7 @@ func examples(t *testing.T, l language, page, url string) (blocks []string) {
 }
 
 // TestManualExamples runs every example of the clients' pages and the README until it ends or prints a line, with stand-ins
-// for the application around it. An endless loop must print, or change the cache, when a key changes.
+// for the application around it. An endless loop must print when a key changes.
 func TestManualExamples(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n, cache := nodetest.Start(t), t.TempDir()
@@ -42,8 +42,8 @@ func TestManualExamples(t *testing.T) {
 		command, prelude := []string{"node", "--input-type=module", "--eval"}, `
 			globalThis.Client = (await import("watchcast")).Client;
 			Object.assign(globalThis, { client: new globalThis.Client(URL), url: URL + "/healthz", password: "" });
-			Object.assign(globalThis, { cache: { delete: console.log, clear() {} }, pool: { resize() {} }, runJob: async () => {} });
-			setInterval(writer => writer.batch(["app.n", "rows.1"].map(key => ({ op: "put", key, value: "" }))), 50, globalThis.client);
+			Object.assign(globalThis, { pool: { resize() {} }, runJob: async () => {} });
+			setInterval(writer => writer.put("app.n", ""), 50, globalThis.client);
 			EXAMPLE; console.log("done");`
 		if l == python {
 			blocks = append(blocks, examples(t, l, "README.md", n.HTTPURL())...)
@@ -51,10 +51,10 @@ func TestManualExamples(t *testing.T) {
 				import threading, time, types
 				from watchcast import Client, Put
 				client, password, items = Client(URL), "", ["item"]
-				cache, pool = types.SimpleNamespace(pop=print, clear=list), types.SimpleNamespace(resize=int)
+				pool = types.SimpleNamespace(resize=int)
 				serve = run_job = lambda: None
 				def write(writer):
-				    while writer.batch([Put("app.n", ""), Put("rows.1", "")]):
+				    while writer.put("app.n", ""):
 				        time.sleep(0.05)
 				threading.Thread(target=write, args=[client], daemon=True).start()
 				EXAMPLE
