@@ -18,7 +18,7 @@ _SECONDS = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
 
 
 def subject_form(key: str) -> str:
-    """Escapes a key or a prefix for use in a pattern: "a b" becomes "a%20b". Methods that take a key need no escaping."""
+    """Escapes a key or a prefix for use in a pattern: "a b" becomes "a%20b"."""
     escaped = _RESERVED.sub(lambda m: "".join(f"%{b:02X}" for b in m[0].encode(errors="surrogateescape")), key)
     return _EMPTY_TOKEN.sub(lambda m: m[0][:-1] + "%2E", escaped)
 

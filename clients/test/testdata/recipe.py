@@ -1,4 +1,4 @@
-"""Serves the cache invalidation recipe over HTTP, and prints its port. The arguments are the recipe and a database's URL.
+"""Serves the cache invalidation recipe over HTTP and prints its port. The arguments are the recipe and a database URL.
 
 GET /ID returns a row, and POST /ID invalidates it.
 """
