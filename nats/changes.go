@@ -115,11 +115,12 @@ func (c *Client) Revision(ctx context.Context, opts ...ReadOption) (uint64, erro
 // listRequest is a request for the keys that match one of several patterns, or for what has changed. Only
 // newer nodes accept more than one pattern.
 type listRequest struct {
-	op         string // list or since, or the same after "stale."
-	patterns   []string
-	header     nats.Header
-	any        bool // any node may reply; see [AnyNode]
-	background bool // see [attempts]
+	op          string // list or since, or the same after "stale."
+	patterns    []string
+	header      nats.Header
+	any         bool   // any node may reply; see [AnyNode]
+	background  bool   // see [attempts]
+	minRevision uint64 // see [attempts]
 }
 
 func (r listRequest) message(s Subjects) *nats.Msg {
@@ -140,7 +141,7 @@ func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
 	}
 	first, cancel := withTimeout(ctx)
 	defer cancel()
-	a, msg := &attempts{client: c, bulk: true, background: r.background, any: r.any}, r.message(c.o.Subjects)
+	a, msg := &attempts{client: c, bulk: true, background: r.background, any: r.any, minRevision: r.minRevision}, r.message(c.o.Subjects)
 	return request(first, a, msg.Subject, func() (*Changes, error) {
 		connError := c.o.Conn.LastError()
 		o, m, err := c.exchange(first, a, msg)

@@ -106,10 +106,14 @@ func (h *healingMode) restart() {
 
 func (h *healingMode) planVerification(published uint64, heard bool) (until uint64, needed bool) {
 	w := h.w
+	skippable := heard && w.resync.urgency == routine
+	if skippable && w.resync.kind == fetchChanges && w.resync.failure == nil && published > w.keys.floor && w.quiet.covers(w.keys.floor, published) {
+		w.keys.settle(published) // as an empty reply would; otherwise the store might forget the deletions since the floor
+	}
 	switch {
-	case heard && published <= w.keys.floor && len(w.keys.deleted) == 0 && w.resync.urgency == routine:
+	case skippable && published <= w.keys.floor && len(w.keys.deleted) == 0:
 		w.resync.verifyAt = w.client.resyncer.nextVerification()
-		return 0, false // nothing was published since the last resync
+		return 0, false // the watch has every published change
 	case heard && len(w.keys.deleted) <= keptDeleted && w.resync.urgency != overdue:
 		return max(published, w.keys.floor), true
 	}

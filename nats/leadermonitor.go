@@ -118,6 +118,9 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 	case reason.cause != "":
 		l.c.eachWatch(func(w *Watch) { w.resyncFor(reason) })
 	}
+	if accepted := l.lastBeaconAt.Equal(now); accepted && b.Changed != nil {
+		l.c.eachWatch(func(w *Watch) { w.observeSummary(b) })
+	}
 }
 
 // observe processes a beacon, and returns a reason to resync if events may have been lost. replaced is true if the
@@ -334,6 +337,14 @@ func (l *leaderMonitor) cluster() (id string, leads bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.lastBeacon.Cluster, !l.reconnectedAt.After(l.lastBeaconAt) && time.Since(l.lastBeaconAt) <= maxSilence
+}
+
+// lastPublished returns the published revision in the last beacon. Unlike the highest one, every node will reach it: an
+// earlier leader may have published a restore that was never committed.
+func (l *leaderMonitor) lastPublished() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.lastBeacon.Published
 }
 
 // state returns the highest published revision in any beacon, and whether beacons are arriving.

@@ -161,11 +161,20 @@ func (m *mirrorMode) restart() {
 }
 
 func (m *mirrorMode) planVerification(published uint64, heard bool) (until uint64, needed bool) {
+	w, floor := m.w, m.w.keys.floor
 	until, needed = m.healingMode.planVerification(published, heard)
 	if !needed {
 		m.verified()
 	}
+	if w.keys.floor > floor && !m.replying { // the same keys are also the state at the new floor
+		m.reach(w.keys.floor)
+	}
 	return until, needed
+}
+
+// reach tells the mirror that the queued changes complete the state at a revision.
+func (m *mirrorMode) reach(revision uint64) {
+	m.w.push(Update{Kind: replyApplied, Revision: max(revision, m.admitted), Cause: m.w.origin.clusterOfKeys()})
 }
 
 func (m *mirrorMode) beginReply(t resyncTask, revision uint64) {
@@ -187,7 +196,7 @@ func (m *mirrorMode) finishReply(t resyncTask, revision uint64, healed int) {
 		m.verified()
 	}
 	if w.keys.mustReach <= revision { // otherwise a resumed list has mixed two states, and a catch-up follows
-		w.push(Update{Kind: replyApplied, Revision: max(revision, m.admitted), Cause: w.origin.clusterOfKeys()})
+		m.reach(revision)
 	}
 	w.resyncSucceeded(t)
 	m.admit() // after Fresh, which another catch-up would postpone

@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"net"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -41,22 +42,23 @@ const (
 
 // attempts is the retry state of one request.
 type attempts struct {
-	client     *Client
-	subject    string
-	connError  error // the connection's last error before the request
-	writes     bool
-	bulk       bool           // a list or since request
-	background bool           // a resync: no caller is waiting, and the leaderMonitor is running
-	batch      *batchSubjects // nil unless the request is a batch
-	any        bool           // any node may reply; see toAnyNode
-	leader     bool           // the next attempt goes to the leader, although any is set
-	timeout    time.Duration  // limit for the current attempt
-	backoff    timing.Backoff // before the next attempt
-	since      time.Time      // start of the current run of failures, or of the request
-	last       error          // why the last attempt failed
-	sent       bool           // a failed attempt may have been applied
-	foreign    bool           // something other than a node has replied to the write
-	sending    *atomic.Bool   // set before the first attempt is handed to the connection; see request
+	client      *Client
+	subject     string
+	connError   error // the connection's last error before the request
+	writes      bool
+	bulk        bool           // a list or since request
+	background  bool           // a resync: no caller is waiting, and the leaderMonitor is running
+	batch       *batchSubjects // nil unless the request is a batch
+	any         bool           // any node may reply; see toAnyNode
+	minRevision uint64         // that such a node must have applied; 0 for the leader's current revision
+	leader      bool           // the next attempt goes to the leader, although any is set
+	timeout     time.Duration  // limit for the current attempt
+	backoff     timing.Backoff // before the next attempt
+	since       time.Time      // start of the current run of failures, or of the request
+	last        error          // why the last attempt failed
+	sent        bool           // a failed attempt may have been applied
+	foreign     bool           // something other than a node has replied to the write
+	sending     *atomic.Bool   // set before the first attempt is handed to the connection; see request
 
 	// Read before the current attempt is sent, so that await notices a change that follows immediately.
 	connection uint64 // see [Client.connection]
@@ -145,7 +147,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 		}
 		msg := a.batch.address(m)
 		if a.any && !a.leader {
-			msg = c.toAnyNode(m)
+			msg = c.toAnyNode(m, a.minRevision)
 		}
 		a.subject = msg.Subject
 		began := time.Now()
@@ -420,10 +422,13 @@ func isNetworkError(err error) bool {
 }
 
 // toAnyNode returns the form of a read that any node can serve.
-func (c *Client) toAnyNode(m *nats.Msg) *nats.Msg {
+func (c *Client) toAnyNode(m *nats.Msg, minRevision uint64) *nats.Msg {
 	any := *m
 	any.Subject = c.o.Subjects.KV + ".stale" + strings.TrimPrefix(m.Subject, c.o.Subjects.KV)
 	any.Header = nats.Header{protocol.HeaderMinRev: {protocol.Current}}
+	if minRevision > 0 {
+		any.Header.Set(protocol.HeaderMinRev, strconv.FormatUint(minRevision, 10))
+	}
 	maps.Copy(any.Header, m.Header)
 	return &any
 }

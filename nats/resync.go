@@ -103,6 +103,7 @@ func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due boo
 		due = true
 	case !s.verifyAt.IsZero() && !time.Now().Before(s.verifyAt):
 		t.until, due = w.mode.planVerification(published, heard)
+		t.floor, t.routine = w.keys.floor, t.until > 0 && t.kind == fetchChanges && s.urgency == routine
 	}
 	if !due {
 		return t, false

@@ -234,7 +234,7 @@ func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 	case group.members[0].task.kind == fetchList:
 		request.op = "list"
 	default:
-		request.header = sinceHeader(group.floor())
+		request.header, request.minRevision = sinceHeader(group.floor()), group.minRevision(r.c.monitor.lastPublished())
 	}
 	if request.header == nil {
 		request.header = nats.Header{}
@@ -336,6 +336,18 @@ func (g *resyncGroup) raw() bool { return g.members[0].task.kind == fetchRevisio
 // floor returns the revision up to which all watches of the group have every change.
 func (g *resyncGroup) floor() uint64 {
 	return slices.MinFunc(g.members, func(a, b *member) int { return cmp.Compare(a.task.floor, b.task.floor) }).task.floor
+}
+
+// minRevision returns the revision that a node needs to serve routine verifications without contacting the leader, or 0 if
+// the group has other tasks. It includes every revision that a watch has seen, because an older reply means a replaced store.
+func (g *resyncGroup) minRevision(published uint64) uint64 {
+	for _, p := range g.members {
+		if !p.task.routine {
+			return 0
+		}
+		published = max(published, p.task.newest)
+	}
+	return published
 }
 
 // distributor returns a function that gives each watch the changes that match its pattern.

@@ -30,8 +30,8 @@ const (
 type urgency uint8
 
 const (
-	routine  urgency = iota // skipped if nothing was published
-	required                // needed even if nothing was published
+	routine  urgency = iota // skipped if beacons show that no key of the watch has changed
+	required                // needed whatever beacons show, and only the leader's revision will do
 	overdue                 // staleAt has passed, so the watch is stale until a resync succeeds
 )
 
@@ -73,6 +73,7 @@ type resyncTask struct {
 	epoch        uint64 // value of schedule.epoch
 	first        bool   // the first resync of the watch
 	verification bool   // no resync was pending
+	routine      bool   // a verification that needs only the changes up to until, not the leader's revision
 	floor        uint64
 	until        uint64 // of a verification: events after this revision may still be in flight; otherwise 0
 	newest       uint64 // highest revision seen; a reply below it comes from another store

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/keysummary"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
@@ -157,6 +158,7 @@ type Watch struct {
 	sub    subscription
 	resync schedule
 	origin origin
+	quiet  quietRange
 	keys   *keyTracker
 	stats  WatchStats
 
@@ -259,6 +261,7 @@ func newWatch(ctx context.Context, c *Client, pattern string, o WatchOptions, ne
 	w := &Watch{
 		client: c, pattern: pattern, o: o, ended: make(chan struct{}), ready: make(chan struct{}, 1),
 		backlog: backlog{maxItems: o.MaxPending, maxBytes: o.MaxPendingBytes},
+		quiet:   quietRange{pattern: keysummary.NewPattern(pattern)},
 	}
 	w.running, w.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	w.sub = newSubscription(w)

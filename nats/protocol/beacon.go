@@ -46,6 +46,9 @@ type Beacon struct {
 	Reset  *Range `json:"reset,omitempty"` // range of the last of these resets
 	// Bundles is true if the leader also publishes the events in bundles; see [Subjects.Bundles].
 	Bundles bool `json:"bundles,omitempty"`
+	// Changed summarizes the keys that have changed since the previous beacon. It is nil if Published has not grown, or if
+	// the leader does not know all changes.
+	Changed *Summary `json:"changed,omitempty"`
 
 	// Sent and Routes are only for nodes; see BeaconTracker in package publisher. The leader publishes every event
 	// above Sent, possibly for the second time, after it has learned of the routes in Routes.
@@ -53,6 +56,13 @@ type Beacon struct {
 	// Routes maps the ID of a node to the number of its route to the leader's NATS server, as the node
 	// reported it last in [Ack.Routes].
 	Routes map[string]uint64 `json:"routes,omitempty"`
+}
+
+// Summary describes the keys that changed above After, up to the published revision of its beacon. It can show that no key
+// of a pattern is among them, but not that one is.
+type Summary struct {
+	After uint64 `json:"after"`
+	Bits  []byte `json:"bits,omitempty"` // hashes of the keys' prefixes, as docs/protocol.md describes; empty for no keys
 }
 
 // DecodeBeacon decodes a message on the subject [Subjects.Beacon].

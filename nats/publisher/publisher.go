@@ -121,6 +121,7 @@ type Publisher struct {
 	waitTimeout  time.Duration // MeetPatience, except in tests
 	began        time.Time     // when publishing started in this term
 	pace         pace
+	changes      changeLog
 
 	// Used only by publishEvents.
 	nodesReached bool      // waitForNodes has finished
@@ -139,6 +140,7 @@ type Publisher struct {
 
 	beaconMu     sync.Mutex    // held across building and publishing a beacon, so that beacons go out in sequence order
 	lastSeq      uint64        // number of the last beacon that was built
+	announced    uint64        // published revision in the last beacon that was passed to the connection
 	sentSeq      atomic.Uint64 // number of the last beacon that was passed to the connection
 	confirmedSeq atomic.Uint64 // number of the last beacon that the NATS server has confirmed
 
@@ -197,7 +199,8 @@ func New(o Options) (*Publisher, error) {
 	for _, revision := range []*atomic.Uint64{&p.confirmed, &p.published, &p.sent, &p.safe} {
 		revision.Store(start)
 	}
-	p.lastSeq = o.Beacons
+	p.changes.knownFrom.Store(o.After)
+	p.lastSeq, p.announced = o.Beacons, start
 	p.sentSeq.Store(o.Beacons)
 	p.confirmedSeq.Store(o.Beacons)
 	o.Acks.beginTerm(o.Term, start, p.began)
@@ -354,9 +357,11 @@ func (p *Publisher) publishBeacon(first bool) error {
 	if first {
 		b.After, b.Sent = p.confirmedSeq.Load(), b.Published // this session republishes everything after these
 	}
+	b.Changed = p.changes.summary(p.announced, b.Published)
 	if err := p.publishJSON(p.o.Subjects.Beacon(), b); err != nil {
 		return err
 	}
+	p.announced = b.Published
 	p.sentSeq.Store(b.Seq)
 	return nil
 }

@@ -155,6 +155,7 @@ func (s *session) noteSent(revision uint64) {
 
 func (s *session) publish(e *fanout.Event) error {
 	p := s.p
+	p.changes.record(e)
 	if e.Control() {
 		if err := s.publishBundles(); err != nil {
 			return err
