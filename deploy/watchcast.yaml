@@ -184,6 +184,10 @@ data: /var/lib/watchcast
 # pause for longer (default: 250ms).
 #election-timeout: 250ms
 
+# How often Go clients receive the leader's beacon, from 1s to 30s. Raise it to save CPU time with
+# thousands of clients; they then take longer to notice a silent cluster (default: 1s).
+#beacon-period: 1s
+
 # Allow unauthenticated clients and unencrypted Raft and routes on non-loopback addresses. See
 # --nats-config and --http-token-file.
 #insecure: false

@@ -39,7 +39,8 @@ type ClientOptions struct {
 	// not remember request IDs for much longer: a later retry could take effect twice. Default 10 s.
 	Timeout time.Duration
 	// Verify is the interval at which a [Watch] checks whether it has missed a change. It sends no request if
-	// the leader's beacons show that none of its keys has changed. The minimum is 1 s. Default 30 s.
+	// the leader's beacons show that none of its keys has changed. A client does not use a
+	// node's longer beacon period if that exceeds Verify. The minimum is 1 s. Default 30 s.
 	Verify time.Duration
 	// Logger receives, at debug level, the reasons why watches request changes. At warn level it receives
 	// malformed messages on the nodes' subjects (at most one per minute), problems with the options of Conn,

@@ -35,7 +35,7 @@ const (
 // them when events may have been lost.
 //
 // Each beacon triggers all checks, and a timer fires only if a beacon or a reply is late, so an idle client wakes up
-// once per second.
+// once per second. If the leader offers slow beacons, the monitor changes to those; see chooseBeacons.
 type leaderMonitor struct {
 	c             *Client
 	beaconArrived chan struct{}             // one slot
@@ -43,9 +43,12 @@ type leaderMonitor struct {
 	term          atomic.Uint64             // of the last beacon
 	checkDue      atomic.Pointer[time.Time] // a later check shows that the process was frozen
 	started       bool                      // guarded by Client.mu
-	sub           *nats.Subscription
-	reconnects    uint64 // the connection's reconnect count before sub was created
-	connError     error  // the connection's last error before sub was created
+	sub           *nats.Subscription        // to ordinary beacons; nil while slow ones suffice
+	slowSub       *nats.Subscription        // to slow beacons; nil unless the leader offers them
+	slowPeriod    atomic.Int64              // of the last beacon, as a duration; 0 if there is none that this client would use
+	receiving     sync.Mutex                // held while a beacon is processed, because each subscription has its own goroutine
+	reconnects    uint64                    // the connection's reconnect count before sub was created
+	connError     error                     // the connection's last error before sub was created
 	cancel        context.CancelFunc
 	wg            sync.WaitGroup
 
@@ -53,6 +56,8 @@ type leaderMonitor struct {
 	recovered     chan struct{}   // see recovery; nil if nobody waits for it
 	lastBeaconAt  time.Time       // when the last valid beacon arrived, or when sub was created
 	reconnectedAt time.Time       // the client may have missed a beacon just before
+	slowUntil     time.Time       // slow beacons suffice until then
+	handingOver   bool            // a slow beacon has ended the offer, and no ordinary one has arrived since
 	lastBeacon    protocol.Beacon // last valid beacon
 	published     uint64          // highest published revision in any beacon
 	silent        bool            // the watches were notified that beacons have stopped
@@ -88,9 +93,10 @@ func (l *leaderMonitor) subscribe() (err error) {
 }
 
 func (l *leaderMonitor) stop() {
-	l.sub.Unsubscribe() // fails only if there was no watch, or the connection is closed
 	l.cancel()
 	l.wg.Wait()
+	l.sub.Unsubscribe() // fails only if there is no such subscription, or the connection is closed
+	l.slowSub.Unsubscribe()
 }
 
 func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
@@ -100,7 +106,13 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 		l.c.logMalformed(err)
 		return
 	}
-	before := l.lastBeacon.Cluster // only this goroutine changes lastBeacon and lastBeaconAt
+	l.receiving.Lock()
+	defer l.receiving.Unlock()
+	defer l.notePeriod(b, m.Subject == l.c.o.Subjects.SlowBeacon())
+	if b.Period > 0 && sameBeacon(b, l.lastBeacon) {
+		return // it came on both subjects
+	}
+	before := l.lastBeacon.Cluster // lastBeacon and lastBeaconAt change only while receiving is held
 	_, heard := l.state()
 	term, previous, now := l.term.Load(), l.lastBeaconAt, time.Now()
 	reason, replaced := l.observe(b, now)
@@ -135,7 +147,7 @@ func (l *leaderMonitor) observe(b protocol.Beacon, now time.Time) (d resyncReaso
 		if before.Cluster == b.Cluster {
 			timeout = restoredAfter
 		}
-		if now.Sub(l.lastBeaconAt) < timeout {
+		if now.Sub(l.lastBeaconAt) < timeout || now.Before(l.slowUntil.Add(maxSilence)) {
 			// Another cluster or leader uses the same subjects, and the monitor stays with the
 			// first one. Or the beacon was delayed on a connection that the leader has lost.
 			l.mayHaveGap = true
@@ -200,9 +212,11 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 		// Check IsConnected first: Reconnects also counts connections on which the login has
 		// failed.
 		if !conn.IsConnected() {
+			l.distrustSlow()
 			l.reportSilence("not connected", true)
 		} else if n := conn.Stats().Reconnects; n != connections {
 			connections = n
+			l.distrustSlow()
 			l.mu.Lock()
 			l.reconnectedAt = time.Now()
 			l.mu.Unlock()
@@ -219,6 +233,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 			l.c.eachWatch(func(w *Watch) { w.sub.chooseFeed(bundles) })
 			wrong.leave(l.c)
 		}
+		l.chooseBeacons()
 		if _, leads := l.cluster(); leads {
 			l.c.rememberServers()
 		} else {
@@ -251,13 +266,14 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 		// Deadlines that have passed need no more checks, which would only add to the load that made them pass.
 		next := now.Add(protocol.BeaconPeriod)
 		if silent.After(now) {
-			next = silent
+			next = now.Add(min(silent.Sub(now), maxSilence)) // the other checks do not wait for a slow beacon
 		}
 		checkAt := func(at time.Time) {
 			if at.After(now) && at.Before(next) {
 				next = at
 			}
 		}
+		checkAt(l.slowDeadline())                   // when watchConnection returns to ordinary beacons
 		checkAt(silent.Add(l.c.congestion.slack())) // when watchConnection pings
 		l.c.eachWatch(func(w *Watch) {
 			verifyAt, staleAt := w.check()
@@ -310,10 +326,14 @@ func (l *leaderMonitor) announceRecovery() {
 func (l *leaderMonitor) silentAt() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.reconnectedAt.After(l.lastBeaconAt) {
-		return l.reconnectedAt.Add(maxSilence)
+	return later(later(l.lastBeaconAt, l.slowUntil), l.reconnectedAt).Add(maxSilence)
+}
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
 	}
-	return l.lastBeaconAt.Add(maxSilence)
+	return b
 }
 
 // reportSilence marks all watches stale. interrupted means that the connection was lost.
@@ -336,7 +356,7 @@ func (l *leaderMonitor) bundles() bool {
 func (l *leaderMonitor) cluster() (id string, leads bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.lastBeacon.Cluster, !l.reconnectedAt.After(l.lastBeaconAt) && time.Since(l.lastBeaconAt) <= maxSilence
+	return l.lastBeacon.Cluster, !l.reconnectedAt.After(l.lastBeaconAt) && time.Since(later(l.lastBeaconAt, l.slowUntil)) <= maxSilence
 }
 
 // lastPublished returns the published revision in the last beacon. Unlike the highest one, every node will reach it: an

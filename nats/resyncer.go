@@ -62,11 +62,13 @@ func newResyncer(c *Client) *resyncer {
 }
 
 // nextVerification returns the time of the next verification, with jitter. All watches get the same time, so that
-// they can share a request.
+// they can share a request. A verification covers only what the last beacon reports, so with slow beacons the interval is
+// shorter, and a lost change is found as early.
 func (r *resyncer) nextVerification() time.Time {
+	d := max(r.c.o.Verify-r.c.monitor.extraLag(), r.c.o.Verify/2)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if now, d := time.Now(), r.c.o.Verify; !r.verifyAt.After(now) {
+	if now := time.Now(); !r.verifyAt.After(now) {
 		r.verifyAt = now.Add(timing.Between(d-d/5, d+d/5))
 	}
 	return r.verifyAt

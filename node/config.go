@@ -164,6 +164,11 @@ type Config struct {
 	// it if the network or the hosts are prone to pauses. It should be the same on every node. Default 250
 	// ms.
 	ElectionTimeout time.Duration
+	// BeaconPeriod is the interval between the beacons that Go clients receive while this node is the leader, from 1 s to
+	// 30 s. A longer period saves CPU time with thousands of clients, but they take one and a half periods longer to notice
+	// that the leader or their NATS server has gone silent. A new leader or a reset is still announced immediately. It should
+	// be the same on every node. Default 1 s.
+	BeaconPeriod time.Duration
 
 	// HTTP is the address for keys, status, health and metrics over HTTP, or [Off]. Default
 	// "127.0.0.1:8080".
@@ -342,6 +347,7 @@ func (c *Config) defaults() {
 	if c.tuning.ChangeTimeout == 0 {
 		c.tuning.ChangeTimeout = membership.ChangeTimeout
 	}
+	c.BeaconPeriod = cmp.Or(c.BeaconPeriod, protocol.BeaconPeriod)
 	if c.ElectionTimeout == 0 {
 		c.ElectionTimeout = DefaultElectionTimeout
 	}

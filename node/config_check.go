@@ -15,6 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/backups"
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/consensus"
@@ -22,6 +23,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/httpapi"
 	"github.com/watchcast/watchcast/node/internal/membership"
+	"github.com/watchcast/watchcast/node/internal/publishing"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -133,6 +135,9 @@ func (c *Config) checkIdentity(found *problems) {
 	}
 	if c.ElectionTimeout < 50*time.Millisecond || c.ElectionTimeout > time.Minute {
 		found.add("%s is %v; use 50ms to 1m", errs.Field("ElectionTimeout"), c.ElectionTimeout)
+	}
+	if c.BeaconPeriod < protocol.BeaconPeriod || c.BeaconPeriod > publishing.MaxBeaconPeriod {
+		found.add("%s is %v; use %v to %v", errs.Field("BeaconPeriod"), c.BeaconPeriod, protocol.BeaconPeriod, publishing.MaxBeaconPeriod)
 	}
 	if c.MaxLogBytes < consensus.MinLogBytes {
 		found.add("%s is %d; use %d or more", errs.Field("MaxLogBytes"), c.MaxLogBytes, consensus.MinLogBytes)

@@ -132,7 +132,7 @@ func (n *Node) openData() error {
 }
 
 func (n *Node) newPublishing(record string) *publishing.Publishing {
-	return publishing.New(publishing.Options{Node: n.config.ID, Subjects: n.config.Subjects, Record: record, Logger: n.log})
+	return publishing.New(publishing.Options{Node: n.config.ID, Subjects: n.config.Subjects, Record: record, Logger: n.log, BeaconPeriod: n.config.BeaconPeriod})
 }
 
 func (n *Node) openStores() (err error) {

@@ -46,6 +46,10 @@ type Beacon struct {
 	Reset  *Range `json:"reset,omitempty"` // range of the last of these resets
 	// Bundles is true if the leader also publishes the events in bundles; see [Subjects.Bundles].
 	Bundles bool `json:"bundles,omitempty"`
+	// Period, if not 0, is the interval in milliseconds at which the leader repeats a beacon on [Subjects.SlowBeacon]. It
+	// also repeats each beacon that starts a connection, or in which Resets or Bundles has changed. After and Changed then
+	// refer to the previous beacon on that subject.
+	Period uint64 `json:"period,omitempty"`
 	// Changed summarizes the keys that have changed since the previous beacon. It is nil if Published has not grown, or if
 	// the leader does not know all changes.
 	Changed *Summary `json:"changed,omitempty"`
@@ -65,7 +69,7 @@ type Summary struct {
 	Bits  []byte `json:"bits,omitempty"` // hashes of the keys' prefixes, as docs/protocol.md describes; empty for no keys
 }
 
-// DecodeBeacon decodes a message on the subject [Subjects.Beacon].
+// DecodeBeacon decodes a message on [Subjects.Beacon] or [Subjects.SlowBeacon].
 func DecodeBeacon(m *nats.Msg) (Beacon, error) {
 	var b Beacon
 	if err := json.Unmarshal(m.Data, &b); err != nil {

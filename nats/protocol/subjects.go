@@ -85,6 +85,9 @@ func (s Subjects) Key(subject string) (string, error) {
 // Beacon returns the subject on which the leader publishes a [Beacon].
 func (s Subjects) Beacon() string { return "_" + s.watchRoot() + ".beacon" }
 
+// SlowBeacon returns the subject on which the leader repeats some beacons while they have a [Beacon.Period].
+func (s Subjects) SlowBeacon() string { return "_" + s.watchRoot() + ".slow" }
+
 // Progress returns the subject on which the leader reports the published revision to the other nodes between
 // beacons. The message is the last [Beacon] with newer revisions, and its After equals its Seq.
 func (s Subjects) Progress() string { return "_" + s.watchRoot() + ".progress" }

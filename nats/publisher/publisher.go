@@ -63,6 +63,10 @@ type Options struct {
 	// [protocol.Subjects.Bundles]. It needs Interest, and NATS servers that apply the permissions for events
 	// to their bundles. It pauses while a node reports that its NATS server does not ([protocol.Ack]).
 	Bundles bool
+	// SlowPeriod, if positive, makes the publisher repeat beacons at this interval for clients that prefer fewer; see
+	// [protocol.Beacon.Period]. With [protocol.BeaconPeriod] or less it repeats them all, which returns the clients of a
+	// previous leader to the ordinary beacons. Default: none are repeated.
+	SlowPeriod time.Duration
 	// Acks is the node's AckTracker, in which this publisher begins a term. Default: one without
 	// other nodes.
 	Acks *AckTracker
@@ -138,11 +142,12 @@ type Publisher struct {
 	safeMu sync.Mutex // held while safe is updated and reported
 	safe   atomic.Uint64
 
-	beaconMu     sync.Mutex    // held across building and publishing a beacon, so that beacons go out in sequence order
-	lastSeq      uint64        // number of the last beacon that was built
-	announced    uint64        // published revision in the last beacon that was passed to the connection
-	sentSeq      atomic.Uint64 // number of the last beacon that was passed to the connection
-	confirmedSeq atomic.Uint64 // number of the last beacon that the NATS server has confirmed
+	beaconMu     sync.Mutex      // held across building and publishing a beacon, so that beacons go out in sequence order
+	lastSeq      uint64          // number of the last beacon that was built
+	announced    uint64          // published revision in the last beacon that was passed to the connection
+	lastSlow     protocol.Beacon // last beacon that was repeated on the slow subject
+	sentSeq      atomic.Uint64   // number of the last beacon that was passed to the connection
+	confirmedSeq atomic.Uint64   // number of the last beacon that the NATS server has confirmed
 
 	urgent        chan struct{}       // one slot: publish a beacon now, because its content has changed
 	resetRequests chan protocol.Range // losses that nodes have reported
@@ -151,6 +156,7 @@ type Publisher struct {
 	events      atomic.Uint64
 	skipped     atomic.Uint64
 	noProgress  atomic.Bool // the NATS user's permissions predate the progress subject; beacons are enough
+	noSlow      atomic.Bool // they lack the slow subject, so clients stay with the ordinary beacons
 	interrupted atomic.Bool // publishing has failed, and nothing was confirmed since
 }
 
@@ -201,6 +207,7 @@ func New(o Options) (*Publisher, error) {
 	}
 	p.changes.knownFrom.Store(o.After)
 	p.lastSeq, p.announced = o.Beacons, start
+	p.lastSlow = protocol.Beacon{Seq: o.Beacons, Published: start}
 	p.sentSeq.Store(o.Beacons)
 	p.confirmedSeq.Store(o.Beacons)
 	o.Acks.beginTerm(o.Term, start, p.began)
@@ -357,12 +364,37 @@ func (p *Publisher) publishBeacon(first bool) error {
 	if first {
 		b.After, b.Sent = p.confirmedSeq.Load(), b.Published // this session republishes everything after these
 	}
+	if first && b.Period > 0 || p.slowBeaconDue(b) {
+		if err := p.publishSlowBeacon(b); err != nil {
+			return err
+		}
+	}
 	b.Changed = p.changes.summary(p.announced, b.Published)
 	if err := p.publishJSON(p.o.Subjects.Beacon(), b); err != nil {
 		return err
 	}
 	p.announced = b.Published
 	p.sentSeq.Store(b.Seq)
+	return nil
+}
+
+// slowBeaconDue reports whether a beacon has news for clients, or is the one closest to the end of the slow period. The
+// caller holds beaconMu.
+func (p *Publisher) slowBeaconDue(b protocol.Beacon) bool {
+	last := p.lastSlow
+	elapsed := time.Duration(b.Age-last.Age) * time.Millisecond
+	return b.Period > 0 && (b.Resets != last.Resets || b.Bundles != last.Bundles ||
+		p.o.SlowPeriod <= p.beaconPeriod || elapsed >= p.o.SlowPeriod-p.beaconPeriod/2)
+}
+
+// publishSlowBeacon repeats a beacon on the slow subject. The caller holds beaconMu.
+func (p *Publisher) publishSlowBeacon(b protocol.Beacon) error {
+	b.After, b.Routes = p.lastSlow.Seq, nil
+	b.Changed = p.changes.summary(p.lastSlow.Published, b.Published)
+	if err := p.publishJSON(p.o.Subjects.SlowBeacon(), b); err != nil {
+		return err
+	}
+	p.lastSlow = b
 	return nil
 }
 
@@ -390,6 +422,9 @@ func (p *Publisher) beacon(seq uint64) protocol.Beacon {
 	resets := p.resets.Load() // must be read after confirmed: Published may cover events that a reset has announced as lost
 	b.Resets, b.Reset = resets.count, resets.last
 	b.Bundles = p.bundling()
+	if p.o.SlowPeriod > 0 && !p.noSlow.Load() {
+		b.Period = uint64(max(p.o.SlowPeriod, p.beaconPeriod).Milliseconds())
+	}
 	return b
 }
 

@@ -363,8 +363,13 @@ func (s *session) ping(ctx context.Context) error {
 	// A server that rejects a message, for example for lack of permission, still replies to pings, but it reports
 	// the error first.
 	if err := conn.LastError(); err != nil {
-		if action, subject := natserr.Denied(err); action == natserr.Publish && subject == s.p.o.Subjects.Progress() {
+		switch action, subject := natserr.Denied(err); {
+		case action != natserr.Publish:
+		case subject == s.p.o.Subjects.Progress():
 			s.p.noProgress.Store(true)
+		case subject == s.p.o.Subjects.SlowBeacon():
+			s.p.noSlow.Store(true)
+			s.p.o.Logger.Warn("clients keep receiving a beacon every second; to lengthen the period, allow the node's publisher user to publish to the subject", "subject", subject)
 		}
 		return fmt.Errorf("nats: the NATS server rejects published messages: %w", err)
 	}

@@ -39,6 +39,7 @@ var fieldFlags = map[string]string{
 	"ClusterSecret":      "--cluster-secret (or WATCHCAST_CLUSTER_SECRET)",
 	"ClusterSecretFile":  "--cluster-secret-file",
 	"ElectionTimeout":    "--election-timeout",
+	"BeaconPeriod":       "--beacon-period",
 	"Insecure":           "--insecure",
 	"HTTP":               "--http",
 	"HTTPTLS":            "--http-tls-cert, --http-tls-key",

@@ -111,6 +111,7 @@ type flags struct {
 	ClusterSecret   string        `placeholder:"SECRET" group:"Cluster" help:"Shared secret that every member must know. On non-loopback addresses it also encrypts Raft and routes, and must be at least 16 bytes. Set it in the environment, because other users can see the command line."`
 	SecretFile      string        `name:"cluster-secret-file" placeholder:"FILE" group:"Cluster" help:"Read the secret from this file instead of --cluster-secret. To rotate it, list several, one per line. Changes apply without a restart."`
 	ElectionTimeout time.Duration `placeholder:"TIME" default:"250ms" group:"Cluster" help:"How long to go without a leader before starting an election. Raise it if the network or the hosts pause for longer (default: ${default})."`
+	BeaconPeriod    time.Duration `placeholder:"TIME" default:"1s" group:"Cluster" help:"How often Go clients receive the leader's beacon, from 1s to 30s. Raise it to save CPU time with thousands of clients; they then take longer to notice a silent cluster (default: ${default})."`
 	Insecure        bool          `group:"Cluster" help:"Allow unauthenticated clients and unencrypted Raft and routes on non-loopback addresses. See --nats-config and --http-token-file."`
 
 	MaxDataBytes    int64 `type:"size" placeholder:"SIZE" group:"Cluster" help:"Storage quota for keys and values, plus 200 bytes per key and the history's budget. Writes that would exceed it are rejected. Use the same value on every node (default: about a quarter of available memory)."`
@@ -184,6 +185,7 @@ func (f *flags) config(log *slog.Logger) node.Config {
 		JoinRoutes:      strings.Fields(strings.Join(f.JoinRoutes, " ")), // trims spaces around commas
 		ClusterSecret:   f.ClusterSecret,
 		ElectionTimeout: f.ElectionTimeout,
+		BeaconPeriod:    f.BeaconPeriod,
 		MaxPayload:      f.MaxPayload,
 		MaxClients:      f.MaxClients,
 		NoAdvertise:     f.NoAdvertise,

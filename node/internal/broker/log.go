@@ -50,8 +50,8 @@ const routeFailed = "Error trying to connect to route"
 const connectionLost = "Error flushing: "
 
 // expectedRejection matches the rejected subscriptions that nats-server logs as errors although clients have a fallback:
-// events instead of bundles, and the private inbox instead of the default one.
-var expectedRejection = regexp.MustCompile(`Subscription Violation - Subject "(_\S+_bundles\.\S+|_INBOX\.\w+\.\*)", SID \S+$`)
+// events instead of bundles, ordinary beacons instead of slow ones, and the private inbox instead of the default one.
+var expectedRejection = regexp.MustCompile(`Subscription Violation - Subject "(_\S+_bundles\.\S+|_\S+\.slow|_INBOX\.\w+\.\*)", SID \S+$`)
 
 // healthCheck matches the errors for a connection that is closed before its TLS handshake, as by the TCP health check of
 // a load balancer. A client that rejects the certificate sends an alert, which is still logged.

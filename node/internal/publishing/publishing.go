@@ -42,12 +42,18 @@ type Cluster interface {
 	GivenUp(cluster string) bool
 }
 
+// MaxBeaconPeriod is the limit for [Options.BeaconPeriod]. It is the default interval of the clients' verifications, and a
+// client does not use beacons that are rarer than those.
+const MaxBeaconPeriod = 30 * time.Second
+
 // Options configures a [Publishing].
 type Options struct {
 	Node     string // this node's ID
 	Subjects protocol.Subjects
 	Record   string // path of the record; empty for an in-memory node
 	Logger   *slog.Logger
+	// BeaconPeriod is the interval between the clients' beacons while this node is the leader.
+	BeaconPeriod time.Duration
 }
 
 // Publishing is this node's part in publishing events.
@@ -66,6 +72,7 @@ type Publishing struct {
 	before    uint64                       // revision in the record at startup
 	began     time.Time                    // when the leader's term started, according to its last beacon
 	announced atomic.Pointer[announcement] // nil until the first beacon
+	slowed    atomic.Bool                  // a leader has lengthened the clients' beacon period, and they may not have returned since
 	current   atomic.Pointer[publisher.Publisher]
 	heard     atomic.Pointer[time.Time] // when the last beacon arrived, or when this node became the leader if later
 
@@ -194,6 +201,7 @@ func (p *Publishing) receiveBeacon(m *natsgo.Msg) {
 	p.began = termStart(b)
 	p.Record.Note(datadir.Position{Cluster: b.Cluster, Term: b.Term, Revision: b.Safe})
 	p.noteAnnounced(b)
+	p.noteSlowed(b)
 	routes, known := p.Routes(), p.received.Known()
 	if !known {
 		p.since.note(routes, time.Now())
@@ -237,6 +245,16 @@ type announcement struct{ term, revision uint64 }
 func (p *Publishing) noteAnnounced(b protocol.Beacon) {
 	if a := p.announced.Load(); a == nil || b.Term > a.term || b.Term == a.term && b.Published > a.revision {
 		p.announced.Store(&announcement{b.Term, b.Published})
+	}
+}
+
+// noteSlowed records whether clients may be receiving only slow beacons. They return to the ordinary ones as soon as a slow
+// beacon tells them to, which the leader repeats every second, or else after a silence.
+func (p *Publishing) noteSlowed(b protocol.Beacon) {
+	if time.Duration(b.Period)*time.Millisecond > protocol.BeaconPeriod {
+		p.slowed.Store(true)
+	} else if time.Since(termStart(b)) > 2*MaxBeaconPeriod {
+		p.slowed.Store(false)
 	}
 }
 

@@ -51,18 +51,19 @@ type Term struct {
 func (p *Publishing) Lead(term uint64, ring *fanout.Ring, begin Beginning) (*Term, error) {
 	cluster, _ := p.cluster.Cluster()
 	pub, err := publisher.New(publisher.Options{
-		Conn:     p.broker.Publisher,
-		Ring:     ring,
-		Subjects: p.options.Subjects,
-		Cluster:  cluster.ID,
-		Term:     term,
-		Node:     p.options.Node,
-		After:    begin.after,
-		Lost:     begin.lost,
-		Interest: p.broker.Interest(),
-		Bundles:  true,
-		Acks:     p.others,
-		Lives:    func(node string) bool { return p.cluster.Lives(node, term) },
+		Conn:       p.broker.Publisher,
+		Ring:       ring,
+		Subjects:   p.options.Subjects,
+		Cluster:    cluster.ID,
+		Term:       term,
+		Node:       p.options.Node,
+		After:      begin.after,
+		Lost:       begin.lost,
+		Interest:   p.broker.Interest(),
+		Bundles:    true,
+		SlowPeriod: p.slowPeriod(),
+		Acks:       p.others,
+		Lives:      func(node string) bool { return p.cluster.Lives(node, term) },
 		Safe: func(revision uint64) {
 			p.Record.Note(datadir.Position{Cluster: cluster.ID, Term: term, Revision: revision})
 		},
@@ -74,6 +75,15 @@ func (p *Publishing) Lead(term uint64, ring *fanout.Ring, begin Beginning) (*Ter
 	p.heard.Store(new(time.Now()))
 	p.current.Store(pub)
 	return &Term{pub, ring, p.log}, nil
+}
+
+// slowPeriod returns [publisher.Options.SlowPeriod]. A cluster that has always had the default period never uses the slow
+// subject, which its NATS permissions may lack.
+func (p *Publishing) slowPeriod() time.Duration {
+	if p.options.BeaconPeriod > protocol.BeaconPeriod || p.slowed.Load() {
+		return max(p.options.BeaconPeriod, protocol.BeaconPeriod)
+	}
+	return 0
 }
 
 // RecordBeginning writes the record before a term's first write, so that a crash causes duplicate events

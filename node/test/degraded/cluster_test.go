@@ -18,7 +18,10 @@ import (
 	"github.com/watchcast/watchcast/node/internal/health"
 )
 
-var electionTimeout = flag.Duration("degraded.election", 2*time.Second, "election timeout; the default keeps the leader on a busy host")
+var (
+	electionTimeout = flag.Duration("degraded.election", 2*time.Second, "election timeout; the default keeps the leader on a busy host")
+	beaconPeriod    = flag.Duration("degraded.beacons", 0, "beacon period of all nodes; 0 for the default")
+)
 
 // layout is the shape of a cluster.
 type layout struct {
@@ -49,7 +52,7 @@ func (l layout) start(t *testing.T, adjust ...func(*node.Config)) *cluster {
 		c.natsURL, natsAddress = server.ConnectedUrl(), server.ConnectedAddr()
 	}
 	c.Network = clustertest.StartTransparentNetwork(t, l.size, clustertest.WithHTTP, func(config *node.Config) {
-		config.ElectionTimeout = *electionTimeout
+		config.ElectionTimeout, config.BeaconPeriod = *electionTimeout, *beaconPeriod
 		c.logs[config.ID] = new(clustertest.Log)
 		config.Logger = slog.New(slog.NewMultiHandler(config.Logger.Handler(), slog.NewTextHandler(c.logs[config.ID], nil)))
 		if l.external {
