@@ -437,3 +437,66 @@ func run(t *testing.T, name string, args ...string) {
 		t.Fatalf("%s %s: %v\n%s", filepath.Base(name), strings.Join(args, " "), err, out)
 	}
 }
+
+// TestBeaconPeriodInAMixedCluster: only one node has --beacon-period, and the others are released. A released subscriber and
+// this version's watch stay current while that node is the leader, and after a released node has replaced it.
+func TestBeaconPeriodInAMixedCluster(t *testing.T) {
+	t.Parallel()
+	c := newMachines(t)
+	nodes := []node{c.start(released(t, "node"), 0), c.start(released(t, "node"), 1), c.start(released(t, "node"), 2)}
+	for i := range nodes {
+		c.awaitReady(i)
+	}
+	nodes[0].stop()
+	nodes[0] = c.start(filepath.Join(bin, "node"), 0, "--beacon-period", "2s")
+	c.awaitReady(0)
+	conn := natstest.Connect(t, nodes[1].url, nats.ClientConn()...)
+	beacons, err := conn.SubscribeSync("_watch.slow")
+	if err != nil {
+		t.Fatal(err)
+	}
+	slowBeacons := func() int {
+		n, _, _ := beacons.Pending()
+		return n
+	}
+	for turn := 0; slowBeacons() == 0; turn++ { // the oldest releases cannot transfer leadership on request
+		i := 1 + turn%2
+		nodes[i].stop()
+		nodes[i] = c.start(released(t, "node"), i)
+		c.awaitReady(i)
+		if turn == 40 {
+			t.Fatal("the node with the flag never became the leader")
+		}
+	}
+
+	old := nodes[1].watching("e2e.k", released(t, "subscriber"), "-s", nodes[1].url, "--state", "--json", "e2e.k")
+	client := nodes[1].client()
+	mirror, err := client.Mirror(t.Context(), "e2e.k")
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantCurrent := func(value string) {
+		t.Helper()
+		revision, err := client.Put(t.Context(), "e2e.k", []byte(value))
+		if err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "both consumers have "+value, func() bool {
+			return mirror.State().Revision() >= revision && mirror.Stale() == nil && shown(old.output())["e2e.k"] == value
+		})
+	}
+	before := slowBeacons()
+	eventually(t, "the mirror has had time to change to slow beacons", func() bool { return slowBeacons() >= before+2 })
+	wantCurrent("slow")
+
+	nodes[0].stop()
+	ordinary, err := conn.SubscribeSync("_watch.beacon")
+	if err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the slow beacons are overdue", func() bool {
+		n, _, _ := ordinary.Pending()
+		return n >= 10
+	})
+	wantCurrent("ordinary")
+}

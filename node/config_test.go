@@ -37,6 +37,8 @@ func TestBadConfig(t *testing.T) {
 		{"memory and a directory", Config{InMemory: true, DataDir: "here"}, []string{"InMemory", "DataDir", `"here"`, "mutually exclusive"}},
 		{"peers without this node", Config{Raft: "127.0.0.1:7000", Peers: map[string]string{"other": "127.0.0.1:7001"}}, []string{"Peers", `"node-1"`, "list every initial member of the cluster"}},
 		{"election timeout", Config{ElectionTimeout: time.Millisecond}, []string{"ElectionTimeout", "1ms", "50ms"}},
+		{"short beacon period", Config{BeaconPeriod: time.Millisecond}, []string{"BeaconPeriod", "1ms", "1s to 30s"}},
+		{"long beacon period", Config{BeaconPeriod: time.Minute}, []string{"BeaconPeriod", "1m0s", "1s to 30s"}},
 		{"peers without a secret", Config{Peers: peers}, []string{"ClusterSecret", "0 bytes", "at least 8"}},
 		{"peers that others reach without a secret", Config{Peers: map[string]string{DefaultID: "10.0.0.1"}}, []string{"Raft", `"10.0.0.1:7000"`, "other hosts can reach", "ClusterSecret", "0 bytes", "at least 16", "Insecure"}},
 		{"peers that others reach with a short secret", Config{Peers: map[string]string{DefaultID: "10.0.0.1"}, ClusterSecret: "fifteen bytes.."}, []string{"Raft", `"10.0.0.1:7000"`, "ClusterSecret", "15 bytes", "at least 16"}},

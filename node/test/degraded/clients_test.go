@@ -16,6 +16,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -57,7 +58,21 @@ func (c *cluster) openClients() (clients []client) {
 			clients = append(clients, k)
 		}
 	}
+	if clustertest.ConfigOf(c.leader).BeaconPeriod > protocol.BeaconPeriod {
+		c.awaitSlowBeacons()
+	}
 	return clients
+}
+
+// awaitSlowBeacons waits for two slow beacons, by when the Go clients receive no others.
+func (c *cluster) awaitSlowBeacons() {
+	sub, err := c.connect(c.leader).SubscribeSync(protocol.Subjects{}.SlowBeacon())
+	for i := 0; i < 2 && err == nil; i++ {
+		_, err = sub.NextMsg(wait.Timeout)
+	}
+	if err != nil {
+		c.t.Fatal(err)
+	}
 }
 
 func isCurrent(k client, written uint64) bool {

@@ -80,24 +80,40 @@ func TestHalfBrokenNode(t *testing.T) {
 	var rows longtest.Subtests
 	defer rows.Wait()
 	for _, f := range faults {
-		rows.Run(t, f.name, func(t *testing.T) {
-			c := startCluster(t)
-			clients := c.openClients()
-			c.await(clients, "is current", isCurrent)
-
-			c.findRoles()
-			broken, repair := f.inject(c)
-			repair = sync.OnceFunc(repair)
-			defer repair() // a node cannot close while its disk hangs
-			c.write()
-			c.awaitProblem(broken, f.problem)
-			c.await(clients, "is current or stale", isHonest)
-			c.await([]client{newcomer(c, broken)}, "is current", isCurrent)
-
-			repair()
-			c.awaitRecovery(clients)
-		})
+		rows.Run(t, f.name, func(t *testing.T) { f.run(startCluster(t)) })
 	}
+}
+
+// TestHalfBrokenNodeWithSlowBeacons repeats the rows in which beacons stop, with a longer beacon period. To repeat all tests,
+// pass -degraded.beacons.
+func TestHalfBrokenNodeWithSlowBeacons(t *testing.T) {
+	t.Parallel()
+	var rows longtest.Subtests
+	defer rows.Wait()
+	for _, f := range faults {
+		if f.problem == "no route" {
+			rows.Run(t, f.name, func(t *testing.T) {
+				f.run(startCluster(t, func(c *node.Config) { c.BeaconPeriod = 3 * time.Second }))
+			})
+		}
+	}
+}
+
+func (f fault) run(c *cluster) {
+	clients := c.openClients()
+	c.await(clients, "is current", isCurrent)
+
+	c.findRoles()
+	broken, repair := f.inject(c)
+	repair = sync.OnceFunc(repair)
+	defer repair() // a node cannot close while its disk hangs
+	c.write()
+	c.awaitProblem(broken, f.problem)
+	c.await(clients, "is current or stale", isHonest)
+	c.await([]client{newcomer(c, broken)}, "is current", isCurrent)
+
+	repair()
+	c.awaitRecovery(clients)
 }
 
 // TestSlowDisksCauseNoElection: if all disks are slow together, the leader reports its disk, but stays in office.
