@@ -18,7 +18,7 @@ const module = "github.com/watchcast/watchcast/"
 var layers = []string{
 	// The library.
 	"fanout",
-	"fsm nats/protocol internal/lastgood",
+	"fsm nats/protocol internal/keysummary internal/lastgood",
 	"nats/publisher nats/service internal/archive internal/batches",
 	"nats",
 	"nats/lock",

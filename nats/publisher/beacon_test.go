@@ -33,6 +33,7 @@ func TestBeaconContent(t *testing.T) {
 		want := protocol.Beacon{
 			Cluster: testCluster, Term: testTerm, Node: testNode, Seq: uint64(i + 1), After: uint64(i),
 			Age: beacon.Age, Published: beacon.Published, Safe: beacon.Published, Sent: max(beacon.Sent, beacon.Published),
+			Changed: beacon.Changed,
 		}
 		if !reflect.DeepEqual(beacon, want) {
 			t.Errorf("beacon %d is %+v, want %+v", i, beacon, want)

@@ -4,7 +4,8 @@
 //
 // A beacon is a short message that the leader publishes about once per second to report the published revision
 // ([protocol.Beacon]). Between beacons, the other nodes receive more frequent progress messages in the same
-// format. A route is a connection between the NATS servers of two nodes.
+// format. A beacon also summarizes the changed keys ([protocol.Summary]), and may be repeated for clients that need fewer
+// ([Options.SlowPeriod]). A route is a connection between the NATS servers of two nodes.
 //
 // # Order and loss
 //
