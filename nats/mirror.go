@@ -34,7 +34,7 @@ const maxMirrorKeys = 1 << 24
 // One kind of loss cannot be detected immediately: all matching events of a revision are lost while the
 // client stays connected, as when a route between NATS servers breaks. The mirror then shows later revisions
 // that change only other keys, without the lost one. This lasts until one of the lost keys changes again or a
-// beacon announces the loss, usually within a second, and at most until the next verification; see
+// beacon announces the loss, usually within a beacon period, and at most until the next verification; see
 // [ClientOptions.Verify]. Likewise, writes that directly follow a restore can appear on top of the old state
 // until the beacon that announces the restore arrives.
 func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
