@@ -4,6 +4,7 @@ package clients_test
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -35,6 +36,8 @@ var lastGoodRules = map[string]func(*testing.T, service){
 	"deleting the file adopts another cluster":   adoptCluster,
 	"a file for other servers is ignored":        otherServers,
 	"the same cluster may have a new address":    newAddress,
+	"workers may use different addresses":        severalAddresses,
+	"root distrusts another user's link":         foreignLink,
 	"protocols share a file":                     otherProtocol,
 	"an unusable file is replaced":               unusableFile,
 	"a file of 0.6 opens":                        releasedFile,
@@ -327,14 +330,37 @@ func otherServers(t *testing.T, s service) {
 	}
 }
 
-func newAddress(_ *testing.T, s service) {
+// directURL returns the address of a site's node, which differs from that of its link.
+func (s service) directURL(at *site) string {
+	if s.language.usesHTTP() {
+		return at.HTTPURL()
+	}
+	return at.NATSURL()
+}
+
+// newAddress: the file gets that address for the next outage, although there are no good keys to save.
+func newAddress(t *testing.T, s service) {
 	at := s.newPrimedSite()
 	at.put("app.a", "bad")
-	url := at.NATSURL()
-	if s.language.usesHTTP() {
-		url = at.HTTPURL()
-	}
+	url := s.directURL(at)
 	s.open(url, conditions{}).usesFile(old)
+	wait.Eventually(t, "the file lists "+url, func() bool { return strings.Contains(readFile(t, s.path), `"`+url+`"`) })
+}
+
+// severalAddresses: one worker connects through a load balancer, and another directly. The last to write must not lock out
+// the other, even if it started before that one had written.
+func severalAddresses(_ *testing.T, s service) {
+	at := s.newSite(old)
+	direct := s.open(s.directURL(at), conditions{})
+	s.awaitSaved(old)
+	balanced := s.open(at.url, conditions{})
+	wait.Eventually(s.t, "the file lists "+at.url, func() bool { return strings.Contains(readFile(s.t, s.path), `"`+at.url+`"`) })
+	balanced.stop()
+	at.put("app.a", "new")
+	s.awaitSaved(changed)
+	direct.stop()
+	at.Refuse()
+	s.open(at.url, conditions{}).usesFile(changed)
 }
 
 // otherProtocol: a client cannot compare NATS addresses with HTTP addresses, so it uses such a file, and keeps them.
@@ -481,6 +507,27 @@ func symbolicLink(t *testing.T, s service) {
 		t.Fatal(err)
 	}
 	link.open(s.newSite(old).url, conditions{})
+	s.awaitSaved(old)
+}
+
+// foreignLink: the service's user may write its cache directory, but must not make one run as root replace any other file.
+func foreignLink(t *testing.T, s service) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can give a link to another user")
+	}
+	const user, precious = 1001, "not a cache file"
+	link := newService(t, s.language)
+	writeFile(t, s.path, precious)
+	if err := errors.Join(os.Symlink(s.path, link.path), os.Lchown(link.path, user, user)); err != nil {
+		t.Fatal(err)
+	}
+	link.open(s.newSite(old).url, conditions{}).awaitLog("another user's link")
+	if got := readFile(t, s.path); got != precious {
+		t.Errorf("the link's target now holds %s", got)
+	}
+	if err := os.Chown(filepath.Dir(s.path), user, user); err != nil {
+		t.Fatal(err)
+	}
 	s.awaitSaved(old)
 }
 

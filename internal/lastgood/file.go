@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -25,14 +24,16 @@ import (
 const (
 	maxBytes     = 256 << 20
 	maxLinks     = 40              // as many as Linux follows
+	maxServers   = 64              // that a file collects, because addresses may change with every deployment
 	savePause    = time.Second     // between two writes, so that a burst of changes costs one
 	repairPause  = 5 * time.Second // after a failed write, and between two checks that the file exists
 	closeTimeout = 5 * time.Second // for the last write, because a disk or the directory's lock can hang
 )
 
 var (
-	errNotRegular = errors.New("it is not a regular file")
-	errTooLarge   = fmt.Errorf("it is larger than %d MiB", maxBytes>>20)
+	errNotRegular  = errors.New("it is not a regular file")
+	errForeignLink = errors.New("another user's link leads to a directory that is not theirs; pass the path of its target")
+	errTooLarge    = fmt.Errorf("it is larger than %d MiB", maxBytes>>20)
 )
 
 // File saves the states of one pattern in the background. Several processes may share its path. Any goroutine may call its
@@ -54,7 +55,7 @@ type File struct {
 	known    fs.FileInfo // the file as this process last read or wrote it; nil if it has not
 	revision uint64      // of the state that this process last loaded or saved
 	swept    bool
-	others   []string // the loaded file's addresses of another protocol
+	listed   []string // the addresses in the file when it was last read
 	cluster  string   // to which those belong
 }
 
@@ -72,8 +73,7 @@ func Open(path, pattern string, log *slog.Logger, servers ...string) (*File, *Sn
 	s, info, err := f.read()
 	var last *Snapshot
 	if err == nil {
-		f.known, f.revision, f.cluster = info, s.Revision(), s.Cluster
-		_, f.others = f.partition(s.servers)
+		f.known, f.revision, f.listed, f.cluster = info, s.Revision(), s.servers, s.Cluster
 		if f.otherServers(s) == nil {
 			last = s
 		}
@@ -82,15 +82,6 @@ func Open(path, pattern string, log *slog.Logger, servers ...string) (*File, *Sn
 	}
 	go f.run(closing, last)
 	return f, s
-}
-
-// otherServers returns the addresses of this client's protocol for which s was saved, if it shares none of them.
-func (f *File) otherServers(s *Snapshot) []string {
-	theirs, _ := f.partition(s.servers)
-	if slices.ContainsFunc(theirs, func(address string) bool { return slices.Contains(f.servers, address) }) {
-		return nil
-	}
-	return theirs
 }
 
 // Usable reports whether there are saved keys, and the client may use them. Those for other servers may be another
@@ -203,16 +194,9 @@ func (f *File) missing() bool {
 }
 
 func (f *File) write(s *Snapshot) error {
-	path, servers := followLinks(f.path), f.servers
-	if clusterid.Same(f.cluster, s.Cluster) {
-		servers = slices.Sorted(slices.Values(slices.Concat(servers, f.others)))
-	}
-	data, err := encode(f.pattern, s, servers, cmp.Or(s.Saved, time.Now()))
+	path, err := followLinks(f.path)
 	if err != nil {
 		return err
-	}
-	if len(data) > maxBytes {
-		return errTooLarge
 	}
 	dir, err := atomicfile.Lock(filepath.Dir(path))
 	if err != nil {
@@ -233,6 +217,13 @@ func (f *File) write(s *Snapshot) error {
 		f.revision = s.Revision()
 		return nil
 	}
+	data, err := encode(f.pattern, s, f.serversOf(s.Cluster), cmp.Or(s.Saved, time.Now()))
+	if err != nil {
+		return err
+	}
+	if len(data) > maxBytes {
+		return errTooLarge
+	}
 	// One run as root must not take the file away from its service. Any other user may not keep the owner, and takes it over.
 	next := atomicfile.File{Name: filepath.Base(path), Data: data, Mode: 0o600, AsNew: true}
 	if old != nil {
@@ -252,34 +243,51 @@ func (f *File) write(s *Snapshot) error {
 }
 
 // followLinks returns the file that path refers to. Unlike with [filepath.EvalSymlinks], that file need not exist yet.
-func followLinks(path string) string {
+// Root follows another user's link only into a directory of that user, who could otherwise have it replace any file.
+func followLinks(path string) (string, error) {
+	user := 0 // who owns the last link
 	for range maxLinks {
 		dir, name := filepath.Split(path)
 		dir, err := filepath.EvalSymlinks(dir)
 		if err != nil {
-			break // the write reports it
+			return "", err
+		}
+		if user != 0 && os.Geteuid() == 0 && ownerOf(dir) != user {
+			return "", errForeignLink
 		}
 		path = filepath.Join(dir, name)
 		target, err := os.Readlink(path)
 		if err != nil {
-			break
+			return path, nil
 		}
-		path = target
+		user, path = ownerOf(path), target
 		if !filepath.IsAbs(target) {
 			path = filepath.Join(dir, target)
 		}
 	}
-	return path
+	return "", syscall.ELOOP
+}
+
+// ownerOf returns the user ID of a file or link, or -1 if it is unknown.
+func ownerOf(path string) int {
+	if info, err := os.Lstat(path); err == nil && atomicfile.OwnerOf(info) != nil {
+		return atomicfile.OwnerOf(info).UID
+	}
+	return -1
 }
 
 // overtaken reports whether another process has saved a later state than s. If this process has itself seen the revision
 // fall, the cluster has lost its later states, and s wins.
 func (f *File) overtaken(s *Snapshot, now fs.FileInfo) bool {
-	if s.Revision() < f.revision || f.known != nil && os.SameFile(f.known, now) && f.known.ModTime().Equal(now.ModTime()) {
+	if f.known != nil && os.SameFile(f.known, now) && f.known.ModTime().Equal(now.ModTime()) {
 		return false
 	}
 	other, _, err := f.read()
-	return err == nil && s.Precedes(other)
+	if err != nil {
+		return false
+	}
+	f.listed, f.cluster = other.servers, other.Cluster
+	return s.Revision() >= f.revision && s.Precedes(other)
 }
 
 func withoutPath(err error) error {

@@ -257,6 +257,10 @@ func TestAddresses(t *testing.T) {
 
 func TestFileForOtherServers(t *testing.T) {
 	const both = `"http://a:8080","nats://a:4222"`
+	many := both
+	for i := range maxServers {
+		many += fmt.Sprintf(`,"nats://pod%d:4222"`, i)
+	}
 	for _, c := range []struct {
 		name, listed, given, cluster string
 		usable                       bool
@@ -265,7 +269,8 @@ func TestFileForOtherServers(t *testing.T) {
 		{"a server in common", both, "b,a", "", true, `"nats://a:4222","nats://b:4222"`},
 		{"outage", both, "b", "", false, `"nats://b:4222"`},
 		{"another cluster", both, "b", "other", false, `"nats://b:4222"`},
-		{"the same cluster", both, "b", "c", true, `"http://a:8080","nats://b:4222"`},
+		{"the same cluster", both, "b", "c", true, both + `,"nats://b:4222"`},
+		{"too many addresses", many, "b", "c", true, `"nats://b:4222"`},
 		{"another protocol", `"http://a:8080"`, "b", "c", true, `"http://a:8080","nats://b:4222"`},
 		{"no addresses", "", "b", "", true, `"nats://b:4222"`},
 		{"embedded node", both, "", "c", true, both},

@@ -6,6 +6,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/watchcast/watchcast/internal/clusterid"
 )
 
 // natsScheme starts every NATS address in a file. Those of HTTP clients start with http://.
@@ -28,15 +30,26 @@ func addresses(urls []string) (all []string) {
 	return slices.Compact(all)
 }
 
-// partition separates the addresses in a file into those of this client's protocol and the others. A client without addresses,
-// such as an embedded node, has no protocol.
-func (f *File) partition(servers []string) (ours, others []string) {
-	for _, address := range servers {
-		if len(f.servers) > 0 && strings.HasPrefix(address, natsScheme) {
-			ours = append(ours, address)
-		} else {
-			others = append(others, address)
+// otherServers returns the addresses of this client's protocol for which s was saved, if it shares none of them. A client without
+// addresses, such as an embedded node, has no protocol.
+func (f *File) otherServers(s *Snapshot) (theirs []string) {
+	for _, address := range s.servers {
+		if len(f.servers) == 0 || slices.Contains(f.servers, address) {
+			return nil
+		}
+		if strings.HasPrefix(address, natsScheme) {
+			theirs = append(theirs, address)
 		}
 	}
-	return ours, others
+	return theirs
+}
+
+// serversOf returns the addresses to save with the keys of a cluster. They include those that the file lists for it, or a process
+// that reaches it through another address could no longer start during an outage.
+func (f *File) serversOf(cluster string) []string {
+	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(f.servers, f.listed))))
+	if !clusterid.Same(f.cluster, cluster) || len(all) > maxServers {
+		return f.servers
+	}
+	return all
 }

@@ -19,6 +19,8 @@ import { keyOf, storedOf, subjectForm, toBase64 } from "./encoding.js";
 
 const format = 1;
 const maxBytes = 256 << 20;
+const maxLinks = 40; // as many as Linux follows
+const maxServers = 64; // that a file collects, because addresses may change with every deployment
 const savePause = 1000; // after a write, so that a burst of changes costs one
 const checkInterval = 5000; // for a write that has failed, or a file that was deleted
 const protocol = "http://"; // starts the addresses that this client can compare with its own
@@ -78,7 +80,7 @@ export class Cache {
    */
   identify(cluster) {
     if (this.foreign?.cluster === cluster) {
-      this.saved = this.foreign;
+      this.saved = { ...this.foreign }; // as a copy, it is written again with this client's addresses
       this.#warning = "";
     }
     this.foreign = undefined;
@@ -137,8 +139,8 @@ class CacheFile {
   #paths = process?.getBuiltinModule?.("node:path");
   #pattern;
   #log;
-  /** @type {Snapshot | undefined} */
-  #loaded;
+  /** @type {{cluster: string, servers: string[]} | undefined} those of the file when it was last read */
+  #listed;
   /** @type {Snapshot | undefined} */
   #newest;
   /** @type {Snapshot | undefined} differs from the newest while a write is due */
@@ -172,7 +174,7 @@ class CacheFile {
   /** Returns the saved state, or undefined if the file is missing or unusable. */
   async load() {
     try {
-      return this.#stored = this.#loaded = snapshotOf(await this.#read(), this.#pattern);
+      return this.#stored = snapshotOf(await this.#read(), this.#pattern);
     } catch (/** @type {any} */ error) {
       if (error.code !== "ENOENT") console.warn(`ignoring the cache file ${this.path}: ${error.message}`);
     }
@@ -247,20 +249,34 @@ class CacheFile {
     if (!Array.isArray(servers) || servers.some(server => typeof server !== "string")) {
       throw new Error("it is corrupt: its servers are not a list of addresses");
     }
-    return { cluster: cluster.slice(0, clusterLength), servers, revision, saved, keys, modified: info.mtimeMs };
+    this.#listed = { cluster: cluster.slice(0, clusterLength), servers };
+    return { ...this.#listed, revision, saved, keys, modified: info.mtimeMs };
   }
 
-  /** Returns the path of the file to replace, which is that of a symbolic link's target even if it does not exist yet. */
+  /**
+   * Returns the path of the file to replace, which is that of a symbolic link's target even if it does not exist yet. Root
+   * follows another user's link only into a directory of that user, who could otherwise have it replace any file.
+   */
   async #target() {
     const fs = this.#fs, paths = this.#paths;
-    const dangling = async () => paths.resolve(await fs.realpath(paths.dirname(this.path)), await fs.readlink(this.path));
-    return fs.realpath(this.path).catch(dangling).catch(() => this.path);
+    for (let path = this.path, user = 0, links = 0; links < maxLinks; links++) {
+      const directory = await fs.realpath(paths.dirname(path));
+      if (user && process.geteuid() === 0 && (await fs.stat(directory)).uid !== user) {
+        throw new Error("another user's link leads to a directory that is not theirs; pass the path of its target");
+      }
+      path = paths.join(directory, paths.basename(path));
+      const info = await fs.lstat(path).catch(() => undefined);
+      if (!info?.isSymbolicLink()) return path;
+      [user, path] = [info.uid, paths.resolve(directory, await fs.readlink(path))];
+    }
+    throw new Error("it has too many levels of symbolic links");
   }
 
   /** @param {Snapshot} state */
   async #write(state) {
-    const others = this.#loaded?.cluster === state.cluster && this.#loaded.servers || [];
-    const servers = [...new Set([...this.servers, ...others.filter(server => !server.startsWith(protocol))])].sort();
+    await this.#read().catch(() => {}); // another process may need its own address of the cluster in an outage
+    const known = new Set([...this.servers, ...this.#listed?.cluster === state.cluster ? this.#listed.servers : []]);
+    const servers = [...known.size <= maxServers ? known : new Set(this.servers)].sort();
     const fs = this.#fs, data = Buffer.from(encode(this.#pattern, servers, state));
     const path = await this.#target(), previous = await fs.stat(path).catch(() => undefined);
     check(previous?.isFile() ?? true, data.length);
@@ -293,7 +309,8 @@ class CacheFile {
     if (!file) return false;
     if (file.cluster !== cluster) return !confirmed;
     const superseded = confirmed && !(confirmed <= file.modified && file.modified <= Date.now() + 1);
-    return file.revision >= revision && !superseded;
+    const isSame = file.revision === revision && this.servers.every(server => file.servers.includes(server));
+    return (isSame || file.revision > revision) && !superseded;
   }
 
   /**

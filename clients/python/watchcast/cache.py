@@ -12,7 +12,7 @@ import stat
 import threading
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, Union
 from urllib.parse import unquote
 
@@ -21,6 +21,8 @@ from .encoding import key_of, parse_time, subject_form, value_fields
 
 FORMAT = 1
 MAX_BYTES = 256 << 20
+MAX_LINKS = 40  # as many as Linux follows
+MAX_SERVERS = 64  # that a file collects, because addresses may change with every deployment
 SAVE_PAUSE = 1.0  # after a write, so that a burst of changes costs one
 CHECK_INTERVAL = 5.0  # for a write that has failed, or a file that was deleted
 SAVE_TIMEOUT = 2.0  # how long opening, closing and exiting wait for a write
@@ -95,7 +97,8 @@ class Cache:
     def identify(self, cluster: str) -> bool:
         """Reports whether a node's cluster shows that the file is usable after all."""
         if self.foreign and self.foreign.cluster == cluster:
-            self.saved, self.foreign, self._warnings = self.foreign, None, []
+            # As a copy, it is written again with this client's addresses.
+            self.saved, self.foreign, self._warnings = replace(self.foreign), None, []
             return True
         self.foreign = None
         self.warn_if_foreign()
@@ -117,7 +120,7 @@ class Cache:
             age = _age(time.time() - saved.saved)
             log.warning("%s: %s; starting with the %s, saved %s ago", self._match, reason, keys, age)
             self._using = f"using the cached {keys}: "
-            self.file.keep(saved)
+            self.file.save(saved)
 
     def accept(self, state: Snapshot, is_stored: bool) -> None:
         """Notes that the application runs with a state, and saves it if it is the cluster's."""
@@ -141,7 +144,7 @@ class File:
         self.disputed = False  # a node belongs to another cluster, which lacks most of the keys
         self._path, self._pattern, self._servers = path, _canonical(match), servers
         self._changed, self._closed = threading.Condition(), Signal()
-        self._loaded = Snapshot({})
+        self._listed: dict[str, frozenset[str]] = {}  # the file's cluster and addresses when it was last read
         self._newest: Snapshot | None = None
         self._stored: Snapshot | None = None  # differs from the newest while a write is due
         self._requests = 0  # numbers the calls of save and flush
@@ -155,8 +158,8 @@ class File:
         """Returns the saved state, or None if the file is missing or unusable."""
         try:
             fields, _ = self._read()
-            self._loaded = _snapshot(fields, self._pattern)
-            return self._loaded
+            self._stored = _snapshot(fields, self._pattern)
+            return self._stored
         except FileNotFoundError:
             pass
         except (OSError, ValueError) as e:
@@ -167,11 +170,6 @@ class File:
         with self._changed:
             self._newest, self._requests = state, self._requests + 1
             self._changed.notify_all()
-
-    def keep(self, loaded: Snapshot) -> None:
-        """Is save for the state that the file already holds."""
-        with self._changed:
-            self._newest = self._stored = loaded
 
     def flush(self) -> None:
         """Waits briefly until the newest state is written, or has failed to be."""
@@ -231,12 +229,15 @@ class File:
         servers = [] if fields.get("servers") is None else fields["servers"]
         if not (isinstance(servers, list) and all(isinstance(server, str) for server in servers)):
             raise ValueError("it is corrupt: its servers are not a list of addresses")
+        self._listed = {cluster[:CLUSTER_LENGTH]: frozenset(servers)}
         return fields | {"cluster": cluster[:CLUSTER_LENGTH], "servers": frozenset(servers)}, info.st_mtime
 
     def _write(self, state: Snapshot) -> None:
-        others = self._loaded.servers if self._loaded.cluster == state.cluster else ()
-        servers = sorted(self._servers.union(server for server in others if not server.startswith(PROTOCOL)))
-        data, path = memoryview(_encode(self._pattern, servers, state)), os.path.realpath(self._path)
+        with suppress(OSError, ValueError):  # another process may need its own address of the cluster in an outage
+            self._read()
+        known = self._servers.union(self._listed.get(state.cluster, ()))
+        servers = sorted(known if len(known) <= MAX_SERVERS else self._servers)
+        data, path = memoryview(_encode(self._pattern, servers, state)), _follow_links(self._path)
         previous = os.stat(path) if os.path.exists(path) else None
         _check(previous.st_mode if previous else stat.S_IFREG, len(data))
         directory, name = os.path.split(path)
@@ -276,7 +277,8 @@ class File:
         if fields["cluster"] != state.cluster:
             return not state.confirmed
         superseded = state.confirmed and not state.confirmed <= modified <= time.time()
-        return fields["revision"] >= state.revision and not superseded
+        is_same = fields["revision"] == state.revision and self._servers <= fields["servers"]
+        return (is_same or fields["revision"] > state.revision) and not superseded
 
 
 @atexit.register
@@ -330,6 +332,22 @@ def _check(mode: int, size: int) -> None:
         raise ValueError("it is not a regular file")
     if size > MAX_BYTES:
         raise ValueError(f"it is larger than {MAX_BYTES >> 20} MiB")
+
+
+def _follow_links(path: str) -> str:
+    """Returns the file that a path refers to, which need not exist yet.
+
+    Root follows another user's link only into a directory of that user, who could otherwise have it replace any file.
+    """
+    user = 0  # who owns the last link; always 0 on Windows
+    for _ in range(MAX_LINKS):
+        directory = os.path.realpath(os.path.dirname(path))
+        if user and os.geteuid() == 0 and os.stat(directory).st_uid != user:
+            raise ValueError("another user's link leads to a directory that is not theirs; pass the path of its target")
+        if not os.path.islink(path := os.path.join(directory, os.path.basename(path))):
+            return path
+        user, path = os.lstat(path).st_uid, os.path.join(directory, os.readlink(path))
+    raise ValueError("it has too many levels of symbolic links")
 
 
 def _sweep(directory: str, name: str) -> None:
