@@ -16,7 +16,10 @@ func TestAddressIsPinnedOnlyAfterATimeout(t *testing.T) {
 	n := nodetest.Start(t)
 	for faults, want := range map[string]string{
 		"ECONNRESET ECONNREFUSED":           "kv.test kv.test kv.test",
-		"503 503 late503":                   "kv.test kv.test kv.test 192.0.2.2",
+		"503 late503 late503":               "kv.test kv.test kv.test 192.0.2.2",
+		"late503 ok late503":                "kv.test kv.test kv.test kv.test",
+		"lateECONNRESET lateECONNRESET":     "kv.test kv.test 192.0.2.2",
+		"lateECONNREFUSED lateECONNREFUSED": "kv.test kv.test kv.test",
 		"timeout 403 timeout 403":           "kv.test 192.0.2.2 kv.test 192.0.2.3 kv.test",
 		"timeout":                           "kv.test 192.0.2.2",
 		"timeout ECONNRESET":                "kv.test 192.0.2.2 kv.test",

@@ -47,6 +47,7 @@ export class Nodes {
   #init;
   #endpoints;
   #index = 0;
+  #failingSince = Infinity; // spans requests, whose timeout may be shorter than an election
 
   /**
    * @param {string | string[]} urls
@@ -97,8 +98,9 @@ export class Nodes {
    */
   leave({ endpoint, address }, error, lasting) {
     if (endpoint === this.#endpoints[this.#index]) this.#index = (this.#index + 1) % this.#endpoints.length;
-    const stuck = error instanceof TimedOut || lasting && !(error instanceof TypeError); // fetch's error for a failed connection
-    return endpoint.leave(address, stuck ? "stuck" : error.cause?.code === "ECONNREFUSED" ? "refused" : "other");
+    const code = error.cause?.code;
+    const stuck = error instanceof TimedOut || lasting && !neverConnected.includes(code); // fetch tries every address itself
+    return endpoint.leave(address, stuck ? "stuck" : code === "ECONNREFUSED" ? "refused" : "other");
   }
 
   /**
@@ -145,13 +147,16 @@ export class Nodes {
         for await (const chunk of attempt.read(response)) chunks.push(chunk);
         const body = new Uint8Array(await new Blob(chunks).arrayBuffer());
         try {
-          return parse(body, response.headers);
+          const result = parse(body, response.headers);
+          this.#failingSince = Infinity;
+          return result;
         } catch {
           throw fromResponse(url, response.status, "the response is not from a node; check the URL and the proxy");
         }
       } catch (/** @type {any} */ error) {
         if (signal?.aborted) throw signal.reason;
         if (error.status && !isOutage(error)) {
+          if (!isFromProxy(error)) this.#failingSince = Infinity;
           if (isFromProxy(error) && (!rejected || node.address)) { // it may reject only the pinned address
             rejected ||= !node.address;
           } else if (maybeApplied && request.method && [401, 403].includes(error.status)) {
@@ -168,7 +173,8 @@ export class Nodes {
         attempt.end();
       }
       if (busy % busyAttempts === 0) {
-        await this.leave(node, failure, performance.now() - started > failover);
+        this.#failingSince = Math.min(this.#failingSince, now);
+        await this.leave(node, failure, performance.now() - this.#failingSince > failover);
         failures++;
       }
       if (busy || rejected || failures % this.size === 0) {

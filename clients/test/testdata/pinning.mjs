@@ -1,5 +1,6 @@
 // Sends a request to a name with several addresses, and prints the host of each attempt. The first attempts fail as the
-// arguments say: with a timeout, a status or an error code. The next one reaches the node.
+// arguments say: with a timeout, a status or an error code, and the next one reaches the node. A "late" failure uses up
+// the request's timeout, and "ok" lets it succeed. Then another request follows.
 
 import dns from "node:dns";
 import { fromResponse } from "../../javascript/src/errors.js";
@@ -25,11 +26,13 @@ function dispatch(request, handler) {
 const nodes = new Nodes("http://kv.test", { dispatcher: { dispatch } }), send = nodes.send.bind(nodes);
 nodes.send = async (node, path, request, attempt) => {
   fault = faults.shift();
+  if (fault === "ok") fault = undefined;
+  if (fault?.startsWith("late")) [clock, fault] = [clock + 3000, fault.slice(4)];
   const response = await send(node, path, request, fault === "timeout" ? attempt : {}); // others may take any time
   if (!fault) return response;
-  if (fault.startsWith("late")) clock += 5000;
-  throw fromResponse(url, Number(fault.slice(-3)), "");
+  throw fromResponse(url, Number(fault), "");
 };
-await nodes.request("/healthz", {}, { timeout: 60_000, maxSilence: 0, backoff: { fail() {}, remaining: 0 } }, () => {});
+const limits = { timeout: 3000, maxSilence: 0, backoff: { fail() {}, remaining: 0 } };
+do await nodes.request("/healthz", {}, limits, () => {}).catch(() => {}); while (fault || faults.length);
 console.log(hosts.join(" "));
 process.exit();
