@@ -105,15 +105,16 @@ func TestAdminCommandsShareClientSettings(t *testing.T) {
 	}
 
 	nowhere := "NATS_URL=nats://" + freeport.Address(t)
+	const noLocalNode = "WATCHCAST_HTTP=off" // this host may run a real one
 	for _, c := range []struct {
 		name string
 		env  []string
 		args []string
 	}{
-		{"NATS_URL", n.client(), nil},
-		{"WATCHCAST_SERVER", n.client(nowhere, "WATCHCAST_SERVER="+n.nats), nil},
-		{"flags", []string{"NATS_URL=" + n.nats}, []string{"--tlsca", n.ca, "--user", "app", "--password", "secret"}},
-		{"user without batches", n.client("WATCHCAST_USER=single"), nil},
+		{"NATS_URL", n.client(noLocalNode), nil},
+		{"WATCHCAST_SERVER", n.client(noLocalNode, nowhere, "WATCHCAST_SERVER="+n.nats), nil},
+		{"flags", []string{"NATS_URL=" + n.nats}, []string{"--http", "off", "--tlsca", n.ca, "--user", "app", "--password", "secret"}},
+		{"user without batches", n.client(noLocalNode, "WATCHCAST_USER=single"), nil},
 		{"--http", []string{nowhere}, overHTTP},
 		{"WATCHCAST_HTTP", []string{nowhere, "WATCHCAST_HTTP=" + n.web}, overHTTP[2:]},
 	} {
@@ -126,7 +127,7 @@ func TestAdminCommandsShareClientSettings(t *testing.T) {
 		}
 	}
 	for want, env := range map[string][]string{"you may read only under app": n.client(), "to restore over HTTP instead, pass --http": {nowhere}} {
-		if _, said := clitest.MustRun(t, env, cli.Failed, "restore", "--only", "other", file); !strings.Contains(said, want) {
+		if _, said := clitest.MustRun(t, env, cli.Failed, "restore", "--only", "other", "--http", "off", file); !strings.Contains(said, want) {
 			t.Errorf("restore printed %q, want %q", said, want)
 		}
 	}

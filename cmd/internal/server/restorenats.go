@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -13,25 +15,26 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
 )
 
-// natsRestore is how restore --only reaches a cluster that the environment specifies for the key commands. Over HTTP, it
-// would write to the local node, which may belong to another cluster.
+// natsRestore is how restore --only reaches a cluster that the environment specifies for the key commands.
 type natsRestore struct {
 	overNATS bool
 	natsArgs []string // the credentials on the command line, as flags of the key commands
 	session  *connect.Session
 }
 
-// AfterApply chooses NATS if NATS_URL or WATCHCAST_SERVER is set, and nothing asks for HTTP. kong calls it.
+// AfterApply considers NATS if NATS_URL or WATCHCAST_SERVER is set, and nothing asks for HTTP. kong calls it.
 func (f *restoreFlags) AfterApply(parsed *kong.Context) error {
 	f.overNATS = strings.TrimSpace(os.Getenv("NATS_URL"))+os.Getenv(cli.Environment+"_SERVER") != ""
 	for _, flag := range parsed.Flags() {
 		passed := slices.ContainsFunc(parsed.Path, func(p *kong.Path) bool { return p.Flag == flag && !p.Resolved })
 		switch name := flag.Name; name {
 		case "http", "config", "http-token-file", "http-tls-cert":
-			f.overNATS = f.overNATS && !passed && os.Getenv(flag.Envs[0]) == ""
+			f.overNATS = f.overNATS && (!passed && os.Getenv(flag.Envs[0]) == "" || f.HTTP == node.Off)
 		case "user", "password", "password-file", "certs", "http-ca":
 			if passed {
 				f.natsArgs = append(f.natsArgs, fmt.Sprintf("--%s=%v", strings.Replace(name, "http-ca", "tlsca", 1), flag.Target))
@@ -39,6 +42,62 @@ func (f *restoreFlags) AfterApply(parsed *kong.Context) error {
 		}
 	}
 	return nil
+}
+
+// chooseCluster decides between NATS and the local node. If done is true, it has printed an error.
+//
+// Earlier releases always used the local node, and a script may have NATS_URL for another purpose, or for a user with fewer
+// rights. So a local node that accepts this user has priority. If the two are different clusters, either may be meant.
+func (f *restoreFlags) chooseCluster(ctx context.Context, name string, stderr io.Writer) (code int, done bool) {
+	if !f.hasLocalNode(ctx) {
+		return f.connect(name, stderr)
+	}
+	f.overNATS = false
+	switch local, other := f.localCluster(ctx), f.natsCluster(ctx, name); {
+	case clusterid.Differ(local, other):
+		fmt.Fprintf(stderr, "%s: the node at %s and the one at %s belong to different clusters; pass --http %[2]s for the first, or --http off for the second\n",
+			name, f.HTTP, f.session.URL)
+		return cli.Failed, true
+	case !clusterid.Same(local, other):
+		fmt.Fprintf(stderr, "%s: using the node at %s, which may not belong to the cluster in NATS_URL or WATCHCAST_SERVER; pass --http off to use that one\n", name, f.HTTP)
+	}
+	return cli.OK, false
+}
+
+// hasLocalNode reports whether the node at --http lets this user list the keys, or would with a leader.
+func (f *restoreFlags) hasLocalNode(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
+	defer cancel()
+	resp, err := f.ask(ctx, http.MethodGet, "/v1/kv?match="+url.QueryEscape(*f.Only))
+	if err != nil {
+		return false
+	}
+	resp.Body.Close()
+	return resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusServiceUnavailable
+}
+
+// localCluster returns the cluster ID of the node at --http, or "".
+func (f *restoreFlags) localCluster(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
+	defer cancel()
+	var status struct{ Cluster string }
+	_ = askNode(ctx, http.MethodGet, f.httpFlags, "/v1/status", nil, &status) // the user may have no right to it
+	return status.Cluster
+}
+
+// natsCluster returns the ID of the cluster that the environment specifies, or "".
+func (f *restoreFlags) natsCluster(ctx context.Context, name string) string {
+	if _, failed := f.connect(name, io.Discard); failed {
+		return ""
+	}
+	defer f.session.Close()
+	list, err := f.session.List(ctx, *f.Only)
+	if err != nil {
+		return ""
+	}
+	defer list.Close()
+	position, _ := clusterid.ParsePosition(list.Position())
+	return position.Cluster
 }
 
 // connect opens the session as a key command would. If done is true, it has printed an error.

@@ -56,10 +56,12 @@ func (f *restoreFlags) restoreOnly(ctx context.Context, name string, stdout, std
 		return cli.NotFound
 	}
 	if err == nil && f.overNATS {
-		if code, done := f.connect(name, stderr); done {
+		if code, done := f.chooseCluster(ctx, name, stderr); done {
 			return code
 		}
-		defer f.session.Close()
+		if f.overNATS {
+			defer f.session.Close()
+		}
 	}
 	var d *keys.Differences
 	if err == nil {

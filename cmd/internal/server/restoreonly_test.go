@@ -10,10 +10,52 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/keys"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
+
+// TestRestoreOnlyPrefersTheLocalNode: NATS_URL never redirects a restore that the local node would accept.
+func TestRestoreOnlyPrefersTheLocalNode(t *testing.T) {
+	t.Parallel()
+	local, other, ctx := nodetest.Start(t), nodetest.Start(t), t.Context()
+	file, nowhere := filepath.Join(t.TempDir(), "state.backup"), freeport.Address(t)
+	put := func(n *node.Node, value string) {
+		if _, err := n.Put(ctx, "app.a", []byte(value)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	put(local, "old")
+	b := backupFlags{File: file, httpFlags: httpFlags{HTTP: local.HTTPURL()}}
+	if _, _, err := b.run(ctx); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		name, http, nats string
+		restored         *node.Node
+		output           string
+	}{
+		{"same cluster", local.HTTPURL(), local.NATSURL(), local, "1 key written"},
+		{"NATS is down", local.HTTPURL(), nowhere, local, "using the node at"},
+		{"no local node", nowhere, other.NATSURL(), other, "1 key written"},
+		{"different clusters", local.HTTPURL(), other.NATSURL(), nil, "different clusters"},
+	} {
+		put(local, "new")
+		put(other, "new")
+		f := &restoreFlags{File: file, httpFlags: httpFlags{HTTP: c.http}}
+		f.Only, f.overNATS, f.natsArgs = new("app.>"), true, []string{"--server", c.nats}
+		var out strings.Builder
+		if code := f.restoreOnly(ctx, "restore", &out, &out); (code == 0) != (c.restored != nil) || !strings.Contains(out.String(), c.output) {
+			t.Errorf("%s: restore exited with %d and printed %q, want %q", c.name, code, &out, c.output)
+		}
+		for _, n := range []*node.Node{local, other} {
+			if e, err := n.Get(ctx, "app.a"); err != nil || (string(e.Value) == "old") != (n == c.restored) {
+				t.Errorf("%s: app.a at %s = %q, %v", c.name, n.HTTPURL(), e.Value, err)
+			}
+		}
+	}
+}
 
 // TestRestoreOnlySkipsChangedKeys: a key that another client changes during the restore keeps its new value.
 func TestRestoreOnlySkipsChangedKeys(t *testing.T) {
