@@ -181,7 +181,7 @@ func (m *Mirror) Close() {
 // and contains at most one event per key. Do not modify the events; see [Event].
 //
 // With every [Source], PrevValue is the value that the mirror had before the change, which a slow loop may have skipped.
-// It is nil in the first element, and in the events of a [State].
+// It is nil in the first element. Do not rely on it in the events of a [State], where only in-process sources set it.
 //
 // The loop ends when ctx is done or the mirror closes. Concurrent loops are independent.
 func (m *Mirror) Changes(ctx context.Context) iter.Seq[[]*Event] {
@@ -194,7 +194,10 @@ func (m *Mirror) Changes(ctx context.Context) iter.Seq[[]*Event] {
 		}
 		f, s := m.follow()
 		defer m.unfollow(f)
-		all := slices.AppendSeq(make([]*Event, 0, s.Len()), s.All())
+		all := make([]*Event, 0, s.Len())
+		for e := range s.All() {
+			all = append(all, replacing(nil, e))
+		}
 		sortByRevision(all)
 		for yield(all) {
 			for all = nil; len(all) == 0; all = f.take() { // the signal may be for changes that were already taken
@@ -351,7 +354,7 @@ func (w *MirrorWriter) Apply(e *Event) {
 		w.changes = append(w.changes, replacing(w.entries.Get(e.Key), e))
 	}
 	if e.Op == Put {
-		w.entries.Set(e.Key, e.Revision, replacing(nil, e))
+		w.entries.Set(e.Key, e.Revision, e)
 	} else {
 		w.entries.Delete(e.Key)
 		if !e.Time.IsZero() { // otherwise it was inferred from a list, and its revision is unknown
@@ -361,16 +364,17 @@ func (w *MirrorWriter) Apply(e *Event) {
 }
 
 // replacing returns e with the value of old, which may be nil, as its PrevValue. Only some sources provide PrevValue, so a
-// mirror sets it itself. Events are shared, so this may take a copy.
+// mirror sets it itself. Events are shared among all mirrors of a process, so it takes a copy, but only if e differs.
 func replacing(old, e *Event) *Event {
-	if old == nil && e.PrevValue == nil {
+	var prev []byte
+	if old != nil {
+		prev = old.Value
+	}
+	if (prev == nil) == (e.PrevValue == nil) && bytes.Equal(prev, e.PrevValue) {
 		return e
 	}
 	change := *e
-	change.PrevValue = nil
-	if old != nil {
-		change.PrevValue = old.Value
-	}
+	change.PrevValue = prev
 	return &change
 }
 

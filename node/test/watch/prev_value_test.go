@@ -52,8 +52,8 @@ func TestMirrorsAgreeOnPrevValue(t *testing.T) {
 			if got := string(changes[0].PrevValue); got != values[0] {
 				t.Errorf("%s: PrevValue of the change to %q = %q, want %q", key, values[1], got, values[0])
 			}
-			if e := m.State().Entry(key); e != nil && e.PrevValue != nil {
-				t.Errorf("%s: PrevValue in the state = %q, want nil", key, e.PrevValue)
+			if e := m.State().Entry(key); key == "client" && e != nil && e.PrevValue != nil {
+				t.Errorf("PrevValue in a client's state = %q, want nil, so that it retains no old values", e.PrevValue)
 			}
 			if values = values[1:]; len(values) == 1 {
 				break
