@@ -1,6 +1,7 @@
 package connect
 
 import (
+	"cmp"
 	"strings"
 
 	natsgo "github.com/nats-io/nats.go"
@@ -16,6 +17,12 @@ type SubjectFlags struct {
 }
 
 func (s SubjectFlags) roots() nats.Subjects { return nats.Subjects{Watch: s.WatchRoot, KV: s.KVRoot} }
+
+// WithoutEvents returns the flags for a command that only sends requests, and therefore needs no --watch-root.
+func (s SubjectFlags) WithoutEvents() SubjectFlags {
+	s.WatchRoot = cmp.Or(s.WatchRoot, protocol.DefaultWatchRoot)
+	return s
+}
 
 // warnIfIncomplete warns if only one root was changed. Where clusters share NATS servers, the other root then belongs to
 // another cluster. A single cluster may use such roots on purpose, so passing both flags silences the warning.

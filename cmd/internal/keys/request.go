@@ -70,7 +70,7 @@ func (r *request) try(ctx context.Context, name string, stderr io.Writer, do fun
 	}
 	reporter := connect.NewReporter(name, stderr)
 	r.ConnectTimeout = r.Timeout
-	client, err := connect.Open(r.ServerFlags, r.SubjectFlags, reporter, nats.ClientOptions{Timeout: r.Timeout})
+	client, err := connect.Open(r.ServerFlags, r.WithoutEvents(), reporter, nats.ClientOptions{Timeout: r.Timeout})
 	if err != nil {
 		return err
 	}

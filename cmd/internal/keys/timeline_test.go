@@ -73,7 +73,7 @@ func TestHistoryFromAnOlderNode(t *testing.T) {
 	if err != nil || conn.Flush() != nil {
 		t.Fatal("cannot subscribe: ", err)
 	}
-	term := terminal{t, []string{"-s", n.NATSURL(), "--kv-root", "old", "--watch-root", "watch"}}
+	term := terminal{t, []string{"-s", n.NATSURL(), "--kv-root", "old"}}
 	term.want(term.run(cli.OK, "history", "app.>"), `^revision 9  \S+  -\n  put  app.k  v\n.*older version.*--dry-run\n$`)
 }
 

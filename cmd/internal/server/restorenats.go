@@ -111,7 +111,7 @@ func (r *natsRestore) connect(name string, stderr io.Writer) (code int, done boo
 	}
 	err := f.Locate()
 	if err == nil {
-		r.session, err = connect.Open(f.ServerFlags, f.SubjectFlags, connect.NewReporter(name, stderr), nats.ClientOptions{})
+		r.session, err = connect.Open(f.ServerFlags, f.WithoutEvents(), connect.NewReporter(name, stderr), nats.ClientOptions{})
 	}
 	if err != nil {
 		return connect.ExitCode(name, fmt.Errorf("%w; to restore over HTTP instead, pass --http", err), stderr), true
