@@ -37,8 +37,9 @@ type Mirror struct {
 	end   context.CancelCauseFunc
 	ended chan struct{} // closed when the feed has returned
 
-	refresh atomic.Pointer[func()] // see [MirrorWriter.OnWait]
-	relayed atomic.Pointer[Mirror] // see [MirrorWriter.Relay]
+	refresh atomic.Pointer[func()]       // see [MirrorWriter.OnWait]
+	doubt   atomic.Pointer[func() error] // see [MirrorWriter.OnStale]
+	relayed atomic.Pointer[Mirror]       // see [MirrorWriter.Relay]
 
 	mu        sync.Mutex
 	moved     chan struct{} // closed by the next Commit; nil if nobody is waiting
@@ -152,10 +153,14 @@ func (m *Mirror) whyStale() error {
 	if source := m.relayed.Load(); source != nil {
 		return source.Stale()
 	}
+	var doubt error
+	if check := m.doubt.Load(); check != nil {
+		doubt = (*check)() // first, because the feed may be about to record that reason instead
+	}
 	if err := m.stale.Load(); err != nil {
 		return *err
 	}
-	return nil
+	return doubt
 }
 
 // Err returns nil while the mirror is running, [ErrClosed] after Close, or the error that stopped its source.
@@ -470,6 +475,10 @@ func (w *MirrorWriter) Relay(ctx context.Context, source *Mirror, check func(*St
 // OnWait sets a function to call, from any goroutine, when a reader waits for a later revision. It should
 // trigger a Commit soon.
 func (w *MirrorWriter) OnWait(ask func()) { w.mirror.refresh.Store(&ask) }
+
+// OnStale sets a function that [Mirror.Stale] calls from any goroutine. It returns a reason that a reader may meet before the
+// feed does, such as a deadline, and must not block.
+func (w *MirrorWriter) OnStale(check func() error) { w.mirror.doubt.Store(&check) }
 
 // Stale records why changes may be missing, or nil if the mirror is up to date.
 func (w *MirrorWriter) Stale(why error) {

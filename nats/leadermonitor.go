@@ -42,6 +42,7 @@ type leaderMonitor struct {
 	checkConn     chan struct{}             // one slot: check the connection
 	term          atomic.Uint64             // of the last beacon
 	checkDue      atomic.Pointer[time.Time] // a later check shows that the process was frozen
+	thaws         atomic.Uint64             // how often one has
 	started       bool                      // guarded by Client.mu
 	sub           *nats.Subscription        // to ordinary beacons; nil while slow ones suffice
 	slowSub       *nats.Subscription        // to slow beacons; nil unless the leader offers them
@@ -293,7 +294,10 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 // counts the time for which the whole host was suspended.
 func (l *leaderMonitor) checkFrozen() {
 	now := time.Now().Round(0)
-	if due := l.checkDue.Swap(new(now.Add(frozenAfter + l.c.congestion.slack()))); due != nil && now.After(*due) {
+	due := l.checkDue.Load()
+	defer l.checkDue.CompareAndSwap(due, new(now.Add(frozenAfter+l.c.congestion.slack()))) // last, for mirrorFeed.thawed
+	if due != nil && now.After(*due) {
+		l.thaws.Add(1)
 		l.c.eachWatch(func(w *Watch) {
 			w.resyncFor(resyncReason{cause: frozenCause})
 			w.leaderSilent(frozenCause)

@@ -163,3 +163,28 @@ func TestThawedWatchResyncs(t *testing.T) {
 		u = l.until(Stale)
 	}
 }
+
+// TestThawedMirrorIsStaleAtTheFirstRead: a reader may run before the goroutines that notice the freeze.
+func TestThawedMirrorIsStaleAtTheFirstRead(t *testing.T) {
+	t.Parallel()
+	l := startFakeLeader(t, 0)
+	m, err := l.c.Mirror(l.ctx, "bank.*")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	isCurrent := func() bool {
+		<-l.beat.C
+		l.beacon()
+		return m.Stale() == nil
+	}
+	wait.Eventually(t, "the mirror is current", isCurrent)
+	l.c.mu.Lock() // keeps the monitor from notifying the watch
+	l.c.monitor.checkDue.Store(new(time.Time))
+	err = m.Stale()
+	l.c.mu.Unlock()
+	if err == nil {
+		t.Error("the mirror is current right after the thaw")
+	}
+	wait.Eventually(t, "the mirror is current again", isCurrent)
+}

@@ -3,6 +3,8 @@ package nats
 import (
 	"context"
 	"errors"
+	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -46,7 +48,10 @@ func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, er
 		defer w.Stop()
 		m.Stale(nil)
 		m.OnWait(w.requestResync)
-		return (&mirrorFeed{MirrorWriter: m, watch: w, progress: lastgood.Progress(ctx)}).run(ctx)
+		f := &mirrorFeed{MirrorWriter: m, watch: w, progress: lastgood.Progress(ctx)}
+		f.thaws.Store(c.monitor.thaws.Load())
+		m.OnStale(f.thawed)
+		return f.run(ctx)
 	})
 }
 
@@ -78,10 +83,21 @@ const commitEvery = 256
 type mirrorFeed struct {
 	*fanout.MirrorWriter
 	watch       *Watch
-	progress    func() // called for each key of a reply
-	complete    bool   // the applied changes add up to the store's state at revision
-	revision    uint64 // valid while complete
-	uncommitted int    // number of updates since the last commit
+	progress    func()        // called for each key of a reply
+	complete    bool          // the applied changes add up to the store's state at revision
+	revision    uint64        // valid while complete
+	uncommitted int           // number of updates since the last commit
+	thaws       atomic.Uint64 // those that the watch has passed on; see [leaderMonitor.checkFrozen]
+}
+
+// thawed returns an error if the process has been frozen, and the watch has yet to say so. The request for which a serverless
+// function is woken reads the mirror before any timer has run.
+func (f *mirrorFeed) thawed() error {
+	l := f.watch.client.monitor
+	if due := l.checkDue.Load(); due != nil && time.Now().After(*due) || f.thaws.Load() != l.thaws.Load() {
+		return errors.New(frozenCause)
+	}
+	return nil
 }
 
 func (f *mirrorFeed) run(ctx context.Context) error {
@@ -115,6 +131,9 @@ func (f *mirrorFeed) run(ctx context.Context) error {
 		case Fresh:
 			f.commit()
 			f.Stale(nil)
+		}
+		if u.Kind != Changed {
+			f.thaws.Store(f.watch.client.monitor.thaws.Load())
 		}
 		if f.uncommitted >= commitEvery {
 			f.commit()
