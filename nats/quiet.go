@@ -24,6 +24,10 @@ func (q *quietRange) observe(s protocol.Summary, published uint64) {
 	q.until = published
 }
 
+// forget empties the range, because the store may have been restored from older files. Its revisions above the floor would
+// then be used again, and a floor that rose past them would hide their changes permanently.
+func (q *quietRange) forget() { q.after, q.until = 0, 0 }
+
 // covers reports whether no key has changed above floor and up to published.
 func (q *quietRange) covers(floor, published uint64) bool {
 	return q.after <= floor && published <= q.until

@@ -43,6 +43,12 @@ func TestVerificationWithoutRequest(t *testing.T) {
 		{name: "there is a new leader", beacons: beacons{summarized(10, 20)}, request: true, current: true, then: func(w *Watch) {
 			w.resyncFor(resyncReason{canWait: true})
 		}},
+		{name: "the store returned with fewer revisions", beacons: beacons{summarized(10, 20, "x")}, request: true, then: func(w *Watch) {
+			w.resyncFor(resyncReason{cause: "the connection was lost", loss: true})
+			since, _ := w.due()
+			w.beginReply(since, 10, "c", "c")
+			w.finishResync(since, 10, 0)
+		}},
 		{name: "the store was replaced", beacons: beacons{summarized(10, 20)}, request: true, then: func(w *Watch) {
 			w.restart()
 			list, _ := w.due()

@@ -69,6 +69,7 @@ func (w *Watch) resyncFor(reason resyncReason) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.silence = ""
+	w.quiet.forget()
 	switch {
 	case reason.mayPredate && w.phase == settled && w.keys.floor >= reason.lostRange.To:
 	case reason.canWait:
