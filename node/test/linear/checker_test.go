@@ -115,10 +115,10 @@ func TestCheckerRejectsInvalidHistories(t *testing.T) {
 			{1, never, putOf("k", "b"), lost},
 			{2, 3, getOf("k"), read("b", 6)},
 			{4, 5, getOf("k"), read("b", 7)}}},
-		"two changes of one revision": {"one revision", []timedOp{
+		"two changes of one revision": {"the same revision", []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{1, 2, putOf("l", "b"), ok(5)}}},
-		"revisions against time, across keys": {"began after", []timedOp{
+		"revisions against time, across keys": {"started after", []timedOp{
 			{1, 2, putOf("k", "a"), ok(6)},
 			{3, 4, putOf("l", "b"), ok(5)}}},
 	} {
