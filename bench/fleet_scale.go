@@ -16,26 +16,26 @@ var fleetScale = fleetMeasure(comparison{
 	nodes:  3,
 	stores: scaleStores,
 	trials: []trial{{run: scale, columns: []column{
-		{"9000", "s", "9,000, s", []ratio{{watchcast, atMost(1.3), etcdPinned}, {watchcastTLS, atMost(1.5), watchcast}}},
+		{"9000", "s", "9,000, s", []ratio{{watchcast, atMost(1.3), etcdPinned}, {watchcastSlow, atMost(0.8), etcdPinned}, {watchcastTLS, atMost(1.5), watchcast}}},
 		{"growth", "x", "9,000 / 900", []ratio{{watchcast, atMost(12), nil}}},
-		{"longest-put", "s", "longest put, s", limitFor(0.5, watchcast, watchcastTLS)},
-		{"elections", incidents, "elections", limitFor(0, watchcast, watchcastTLS, httpWatch, httpWatchTLS)},
+		{"longest-put", "s", "longest put, s", limitFor(0.5, watchcast, watchcastSlow, watchcastTLS)},
+		{"elections", incidents, "elections", limitFor(0, watchcast, watchcastSlow, watchcastTLS, httpWatch, httpWatchTLS)},
 		{"latency", "ms", "then p50, ms", []ratio{{watchcast, atMost(1.3), bareNATS}}},
-		{"left", incidents, "left a node", limitFor(0, watchcast, watchcastTLS)},
-		{"idle-cpu", "% of a core", "idle servers, % of a core", []ratio{{watchcast, atMost(6), etcdPinned}}},
+		{"left", incidents, "left a node", limitFor(0, watchcast, watchcastSlow, watchcastTLS)},
+		{"idle-cpu", "% of a core", "idle servers, % of a core", []ratio{{watchcast, atMost(6), etcdPinned}, {watchcastSlow, atMost(2), etcdPinned}}},
 		{"idle-client-cpu", "% of a core", "idle clients, % of a core", nil},
-		{"memory", "MB", "servers' memory, MB", []ratio{{watchcast, atMost(1), etcdPinned}}},
-		{"kill", "s", "leader killed, s", []ratio{{watchcast, atMost(2.8), etcdPinned}}},
+		{"memory", "MB", "servers' memory, MB", []ratio{{watchcast, atMost(1), etcdPinned}, {watchcastSlow, atMost(1), etcdPinned}}},
+		{"kill", "s", "leader killed, s", []ratio{{watchcast, atMost(2.8), etcdPinned}, {watchcastSlow, atMost(1.2), etcdPinned}}},
 		{"restart", "s", "all restarted, s", nil},
 		{"recovery", "x", "slower of both / start", limitFor(1, watchcast, watchcastTLS)},
-		{"refused", incidents, "failed connections", limitFor(0, watchcast, watchcastTLS)},
-		{"failed", incidents, "failed watches", limitFor(0, watchcast, watchcastTLS, httpWatch, httpWatchTLS)},
+		{"refused", incidents, "failed connections", limitFor(0, watchcast, watchcastSlow, watchcastTLS)},
+		{"failed", incidents, "failed watches", limitFor(0, watchcast, watchcastSlow, watchcastTLS, httpWatch, httpWatchTLS)},
 	}}},
 }, size{watchers: 9000, count: 500, duration: 10 * time.Second})
 
 var (
-	scaleStores = []*store{watchcast, watchcastTLS, httpWatch, httpWatchTLS, etcdPinned, bareNATS}
-	idleStores  = []*store{watchcast, httpWatch, etcdPinned} // only some, because idling takes a minute
+	scaleStores = []*store{watchcast, watchcastSlow, watchcastTLS, httpWatch, httpWatchTLS, etcdPinned, bareNATS}
+	idleStores  = []*store{watchcast, watchcastSlow, httpWatch, etcdPinned} // only some, because idling takes a minute
 )
 
 // limitFor returns the same goal for each of the stores.
@@ -107,6 +107,9 @@ func scale(ctx context.Context, s *store, members []*member, size size) ([]float
 		p50, left, settle = median(ms), f.disconnected(), 4*size.duration // and later changes within 36 s
 	}
 
+	if s == watchcastSlow {
+		settle += size.duration // until the first slow beacon
+	}
 	idle := idleUsage{notApplicable, notApplicable, notApplicable}
 	if slices.Contains(idleStores, s) && size.wants("idle-cpu", "idle-client-cpu", "memory") {
 		if idle, err = f.idle(ctx, members, settle, 3*size.duration); err != nil {

@@ -78,6 +78,16 @@ func serverMember(id, url, health, program string, args func() []string) *member
 	return &member{id: id, url: url, health: health, command: func() *exec.Cmd { return serverCommand(program, args()...) }}
 }
 
+// addArgs appends arguments to the member's command.
+func (m *member) addArgs(args ...string) {
+	command := m.command
+	m.command = func() *exec.Cmd {
+		c := command()
+		c.Args = append(c.Args, args...)
+		return c
+	}
+}
+
 func memberID(i int) string { return fmt.Sprintf("n%d", i+1) }
 
 // freeAddresses returns free addresses that stay reserved while a server is restarted.

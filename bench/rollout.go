@@ -18,16 +18,16 @@ var rollout = func() *measure {
 		name:   "rollout",
 		title:  "900 and 9,000 reporting consumers",
 		nodes:  3,
-		stores: []*store{watchcast},
-		trials: []trial{{run: rollOut, columns: []column{
+		stores: []*store{watchcast, watchcastSlow},
+		trials: []trial{{run: rollOut, only: []*store{watchcast}, columns: []column{
 			{"time", "s", "put to exit, s", []ratio{{watchcast, atMost(2), nil}}},
 			{"longest-put", "s", "longest other put, s", []ratio{{watchcast, atMost(0.3), nil}}},
 			{"idle-cpu", "ms/s", "idle CPU of all nodes, ms/s", nil},
 			{"idle-cpu-without", "ms/s", "without reports, ms/s", nil},
 			{"idle-entries", "entries/s", "idle log entries/s", nil},
 		}}, {run: rollOutLarge, columns: []column{
-			{"9000-time", "s", "9,000: put to exit, s", []ratio{{watchcast, atMost(18), nil}}},
-			{"9000-longest-put", "s", "longest other put, s", []ratio{{watchcast, atMost(0.3), nil}}},
+			{"9000-time", "s", "9,000: put to exit, s", []ratio{{watchcast, atMost(18), nil}, {watchcastSlow, atMost(8), nil}}},
+			{"9000-longest-put", "s", "longest other put, s", limitFor(0.3, watchcast, watchcastSlow)},
 		}}},
 	}.measure()
 	m.group = ""

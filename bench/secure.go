@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -91,14 +90,10 @@ func secureNodes(dir string, n int) ([]*member, error) {
 	}
 	members, err := watchcastNodes(dir, n)
 	for _, m := range members {
-		login, command := "://"+operator+":"+password+"@", m.command
+		const login = "://" + operator + ":" + password + "@"
 		m.url = strings.Replace(m.url, "nats://", "tls"+login, 1)
 		m.health = strings.Replace(m.health, "http://", "https"+login, 1)
-		m.command = func() *exec.Cmd {
-			node := command()
-			node.Args = append(node.Args, "--nats-config", config, "--http-tls-cert", cert, "--http-tls-key", key)
-			return node
-		}
+		m.addArgs("--nats-config", config, "--http-tls-cert", cert, "--http-tls-key", key)
 	}
 	return members, err
 }

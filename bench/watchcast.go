@@ -19,6 +19,9 @@ var (
 
 	watchcastTLS = &store{name: "Watchcast (TLS)", servers: secureNodes, dial: dialWatchcast, leader: watchcastLeader, term: watchcastTerm}
 
+	// watchcastSlow is Watchcast as it is configured for a large fleet.
+	watchcastSlow = &store{name: "Watchcast (10 s beacons)", servers: slowBeaconNodes, dial: dialWatchcast, leader: watchcastLeader, term: watchcastTerm}
+
 	// watchcastMirror is Watchcast with clients that keep all values in a mirror.
 	watchcastMirror = &store{
 		name:    "Watchcast (Mirror)",
@@ -63,6 +66,15 @@ func watchcastNodes(dir string, n int) ([]*member, error) {
 		})
 	}
 	return members, nil
+}
+
+// slowBeaconNodes is [watchcastNodes] with a longer beacon period.
+func slowBeaconNodes(dir string, n int) ([]*member, error) {
+	members, err := watchcastNodes(dir, n)
+	for _, m := range members {
+		m.addArgs("--beacon-period", "10s")
+	}
+	return members, err
 }
 
 // watchcastLeader returns the node that sends the next beacon.
