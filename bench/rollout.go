@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"os/exec"
 	"strconv"
 	"time"
@@ -99,9 +100,10 @@ func rollOutLarge(ctx context.Context, s *store, members []*member, size size) (
 
 // startReporting opens a reporting mirror on each client, and waits until all are current.
 func startReporting(ctx context.Context, members []*member, clients []client) error {
+	quiet := slog.New(slog.DiscardHandler) // on an overloaded host, each mirror would warn about late beacons
 	err := inParallel(len(clients), dialsAtOnce, func(i int) error {
 		o := nats.ReportOptions{Prefix: reportPrefix, Name: fmt.Sprint("web-", i)}
-		_, err := nats.OpenMirror(ctx, clients[i].(watchcastClient).Client, fleetPrefix+">", nil, nats.MirrorOptions{Report: o})
+		_, err := nats.OpenMirror(ctx, clients[i].(watchcastClient).Client, fleetPrefix+">", nil, nats.MirrorOptions{Report: o, Logger: quiet})
 		return err
 	})
 	if err != nil {
