@@ -95,7 +95,8 @@ func (s *store) startFleet(ctx context.Context, members []*member, user string, 
 // load connects the ith client and starts its watch. A client that cannot connect is restarted, as by a supervisor.
 func (f *fleet) load(ctx context.Context, s *store, url string, i, keys int) error {
 	ctx, cancel := context.WithCancel(ctx) // not a deadline, because the watch must outlive its start
-	defer time.AfterFunc(startTimeout, cancel).Stop()
+	timeout := time.AfterFunc(startTimeout, cancel)
+	defer timeout.Stop()
 	c, err := s.dial(ctx, url)
 	for ; err != nil; c, err = s.dial(ctx, url) {
 		f.refused.Add(1)
@@ -110,6 +111,9 @@ func (f *fleet) load(ctx context.Context, s *store, url string, i, keys int) err
 	got, err := c.(loader).load(ctx, keys, func(value []byte) { f.receive(&f.watchers[i], value) })
 	if err == nil && got != keys {
 		err = fmt.Errorf("a watcher read %d of %d keys", got, keys)
+	}
+	if err == nil && !timeout.Stop() { // the watch was canceled after it had received the keys
+		err = fmt.Errorf("a watcher took more than %v to start", startTimeout)
 	}
 	return err
 }
