@@ -96,7 +96,7 @@ func scale(ctx context.Context, s *store, members []*member, size size) ([]float
 		}
 	}
 
-	allSteps := size.wants("growth", "restart", "recovery", "refused", "failed") // except for idling
+	allSteps := size.wants("growth", "restart", "recovery") // except for idling
 	const changes = 10
 	p50, left, settle := notApplicable, notApplicable, size.duration*3/2 // Go clients verify their first read within 12 s
 	if allSteps || size.wants("latency", "left") {
@@ -139,7 +139,7 @@ func scale(ctx context.Context, s *store, members []*member, size size) ([]float
 			return nil, err
 		}
 	}
-	if f.failed > 0 && !allSteps { // no result would show it
+	if f.failed > 0 && !size.wants("failed") { // no result would show it
 		return nil, fmt.Errorf("%d watches failed to start or recover", f.failed)
 	}
 	return []float64{
