@@ -128,7 +128,7 @@ type env struct {
 }
 
 func (e env) includes(s *store) bool {
-	return len(e.stores) == 0 || s == watchcast || slices.Contains(e.stores, s.name)
+	return len(e.stores) == 0 || s.name == watchcast.name || slices.Contains(e.stores, s.name)
 }
 
 // finding is the result of a measure for one of its figures.

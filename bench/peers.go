@@ -263,9 +263,10 @@ func (c comparison) turn(ctx context.Context, dir string, s *store, trials []tri
 
 // goalsAmong returns the goals that concern only the stores that took part.
 func (c column) goalsAmong(stores []*store) []ratio {
-	return slices.DeleteFunc(slices.Clone(c.goals), func(g ratio) bool {
-		return !slices.Contains(stores, g.of) || g.to != nil && !slices.Contains(stores, g.to)
-	})
+	absent := func(named *store) bool { // by name, because a measure may have its own variant of a store
+		return named != nil && !slices.ContainsFunc(stores, func(s *store) bool { return s.name == named.name })
+	}
+	return slices.DeleteFunc(slices.Clone(c.goals), func(g ratio) bool { return absent(g.of) || absent(g.to) })
 }
 
 // judge returns the samples of Watchcast with the medians of the other stores, and whether a

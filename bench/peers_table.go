@@ -17,7 +17,7 @@ func (c comparison) print(w io.Writer, results []result) error {
 		found[r.Name] = r
 	}
 	stores := slices.DeleteFunc(slices.Clone(c.stores), func(s *store) bool {
-		return s != watchcast && !slices.ContainsFunc(results, func(r result) bool { return r.Rounds[s.name] != nil })
+		return s.name != watchcast.name && !slices.ContainsFunc(results, func(r result) bool { return r.Rounds[s.name] != nil })
 	})
 	rows := [][]string{{c.title}}
 	for _, s := range stores {
