@@ -245,7 +245,7 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 	if u == nil || !allowed(u.AllowedConnectionTypes) {
 		return nil, errNoUser
 	}
-	return u, users.passwords[u.Username].Check(a.alive, password, address.String())
+	return u, users.passwords[u.Username].Check(a.alive, password)
 }
 
 // acceptsCertificate reports whether a client's certificate is from one of cas, and has a key in pins. If either is nil,

@@ -81,7 +81,7 @@ func (s *Server) guarded(next http.Handler) (http.Handler, error) {
 		admits := func() bool { return s.admits(name, token, state, known()) }
 		err := errs.ErrUnauthorized
 		if user != nil {
-			err = user.Password.Check(r.Context(), password, r.RemoteAddr)
+			err = user.Password.Check(r.Context(), password)
 		}
 		switch {
 		case user != nil && err == nil:

@@ -5,8 +5,6 @@ import (
 	"crypto/sha256"
 	"crypto/subtle"
 	"errors"
-	"maps"
-	"net"
 	"regexp"
 	"runtime"
 	"sync"
@@ -21,14 +19,13 @@ import (
 // The errors of [Password.Check].
 var (
 	ErrWrongPassword = errors.New("wrong password")
-	// ErrUnchecked means that the password may be correct. The client should retry, and then has a higher priority.
+	// ErrUnchecked means that the password may be correct. The client should retry.
 	ErrUnchecked = errors.New("the password was not checked, because other clients are trying too many wrong ones for this user; retry")
 )
 
 const (
-	maxOvertaken  = 4    // wrong passwords that may be checked ahead of a login before it gets ErrUnchecked
-	maxRemembered = 4096 // guesses, and hosts, for each user
-	steadyWeight  = 1000 // priority of an attempt from a host that has not tried another password, instead of 1
+	maxAhead      = 20   // wrong passwords that may be checked while a login waits, before it gets ErrUnchecked
+	maxRemembered = 4096 // wrong passwords, for each user
 )
 
 // bcryptSlots keeps logins from occupying more than half of the cores. A user waits for one slot at a time, so users
@@ -44,36 +41,24 @@ type digest = [sha256.Size]byte
 
 // Password checks the logins of one user, over both NATS and HTTP.
 //
-// bcrypt takes about 0.1 s, so it runs once for each distinct password, and never again once it has accepted one. Until
-// then, only bcrypt can tell a right password from a wrong one, so the likeliest goes first: the one that was tried
-// most, above all by hosts that have tried no other.
+// bcrypt takes about 0.1 s, so it runs once for each distinct password, in the order of arrival, and never again once it
+// has accepted one.
 type Password struct {
 	stored string // the password itself, or its bcrypt hash
 	hashed bool
+	turn   chan struct{} // held by the login that runs bcrypt, or waits for a slot
 
 	mu       sync.Mutex
 	right    *digest // nil until bcrypt has accepted a password
-	guesses  map[digest]*guess
-	hosts    map[string]digest // the first password that each host tried
-	failures int               // passwords that bcrypt has rejected
-	checking bool              // a login is running bcrypt, or waiting for a slot
-	checked  sync.Cond         // signals that checking has become false
-}
-
-// guess is a password that clients have tried.
-type guess struct {
-	key      []byte // see bcryptKey
-	priority int
-	waiting  int // logins
-	wrong    bool
+	wrong    map[digest]bool
+	failures int // runs of bcrypt that have rejected a password
 }
 
 // NewPassword returns the check for a password, or for its bcrypt hash.
 func NewPassword(stored string) *Password {
 	p := &Password{stored: stored, hashed: Hashed(stored)}
-	p.checked.L = &p.mu
 	if p.hashed {
-		p.guesses, p.hosts = make(map[digest]*guess), make(map[string]digest)
+		p.turn, p.wrong = make(chan struct{}, 1), make(map[digest]bool)
 	} else {
 		p.right = new(sha256.Sum256([]byte(stored)))
 	}
@@ -83,38 +68,62 @@ func NewPassword(stored string) *Password {
 // Same reports whether p and other check against the same password or hash.
 func (p *Password) Same(other *Password) bool { return other != nil && p.stored == other.stored }
 
-// Check returns nil if a client at address, which is host:port, has presented the correct password. Otherwise it
-// returns [ErrWrongPassword] or [ErrUnchecked]. It may wait for a few runs of bcrypt.
-func (p *Password) Check(ctx context.Context, password, address string) error {
+// Check returns nil if a client has presented the correct password. Otherwise it returns [ErrWrongPassword] or
+// [ErrUnchecked]. It may wait for several runs of bcrypt.
+func (p *Password) Check(ctx context.Context, password string) error {
 	key := []byte(password)
 	if p.hashed {
 		key = bcryptKey(password)
 	}
 	shown := sha256.Sum256(key)
+	before, err := p.recall(shown)
+	if !errors.Is(err, ErrUnchecked) || !acquire(ctx, p.turn) {
+		return err
+	}
+	defer func() { <-p.turn }()
+	// Without a limit, the queue could grow forever, because nats-server does not report that a waiting client has left.
+	failures, err := p.recall(shown)
+	if !errors.Is(err, ErrUnchecked) || failures-before >= maxAhead || !acquire(ctx, bcryptSlots) {
+		return err
+	}
+	err = bcrypt.CompareHashAndPassword([]byte(p.stored), key)
+	<-bcryptSlots
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.right == nil {
-		g := p.note(shown, key, address)
-		g.waiting++
-		defer func() { g.waiting-- }()
-		for giveUp := p.failures + maxOvertaken; p.right == nil; {
-			switch {
-			case g.wrong:
-				return ErrWrongPassword
-			case p.failures >= giveUp || ctx.Err() != nil:
-				return ErrUnchecked
-			case p.checking:
-				p.checked.Wait()
-			default:
-				p.checkLikeliest(ctx)
-			}
-		}
+	if err == nil {
+		p.right, p.wrong = &shown, nil
+		return nil
 	}
-	if subtle.ConstantTimeCompare(p.right[:], shown[:]) != 1 {
-		return ErrWrongPassword
+	if len(p.wrong) >= maxRemembered {
+		clear(p.wrong)
 	}
-	return nil
+	p.wrong[shown] = true
+	p.failures++
+	return ErrWrongPassword
+}
+
+// recall returns the verdict on a password, which is [ErrUnchecked] if it takes bcrypt.
+func (p *Password) recall(shown digest) (failures int, verdict error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.right == nil && !p.wrong[shown]:
+		verdict = ErrUnchecked
+	case p.right == nil || subtle.ConstantTimeCompare(p.right[:], shown[:]) != 1:
+		verdict = ErrWrongPassword
+	}
+	return p.failures, verdict
+}
+
+// acquire takes a slot of a semaphore, unless ctx ends first.
+func acquire(ctx context.Context, slots chan<- struct{}) bool {
+	select {
+	case slots <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // bcryptKey returns the 72 bytes that bcrypt uses of a password: it appends a zero byte, and repeats or truncates the
@@ -126,60 +135,6 @@ func bcryptKey(password string) []byte {
 		key[i] = password[i%len(password)]
 	}
 	return key
-}
-
-// note records an attempt. The caller holds p.mu.
-func (p *Password) note(shown digest, key []byte, address string) *guess {
-	if len(p.guesses) >= maxRemembered {
-		maps.DeleteFunc(p.guesses, func(_ digest, g *guess) bool { return g.waiting == 0 })
-	}
-	if len(p.hosts) >= maxRemembered {
-		clear(p.hosts)
-	}
-	g := p.guesses[shown]
-	if g == nil {
-		g = &guess{key: key}
-		p.guesses[shown] = g
-	}
-	host, _, _ := net.SplitHostPort(address) // in-process clients have none
-	if _, known := p.hosts[host]; !known {
-		p.hosts[host] = shown
-	}
-	if p.hosts[host] == shown {
-		g.priority += steadyWeight
-	} else {
-		g.priority++
-	}
-	return g
-}
-
-// checkLikeliest runs bcrypt for one of the waiting logins, of which the caller is one. The caller holds p.mu, which is
-// released in the meantime.
-func (p *Password) checkLikeliest(ctx context.Context) {
-	var best *guess
-	for _, g := range p.guesses {
-		if g.waiting > 0 && !g.wrong && (best == nil || g.priority > best.priority) {
-			best = g
-		}
-	}
-	p.checking = true
-	p.mu.Unlock()
-	var ran, accepted bool
-	select {
-	case bcryptSlots <- struct{}{}:
-		ran, accepted = true, bcrypt.CompareHashAndPassword([]byte(p.stored), best.key) == nil
-		<-bcryptSlots
-	case <-ctx.Done():
-	}
-	p.mu.Lock()
-	p.checking = false
-	p.checked.Broadcast()
-	if accepted {
-		p.right, p.guesses, p.hosts = new(sha256.Sum256(best.key)), nil, nil
-	} else if ran {
-		best.wrong = true
-		p.failures++
-	}
 }
 
 // Throttle slows down clients that keep retrying with wrong credentials, whose connections and TLS handshakes would

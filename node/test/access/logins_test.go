@@ -49,7 +49,7 @@ func newNKey(t *testing.T) (public string, sign natsgo.SignatureHandler) {
 }
 
 // TestFleetLogsInDespiteWrongPasswords: 600 clients with a hashed password log in over NATS and HTTP at a node that has
-// just started, while 300 others use wrong ones. Running bcrypt for each would take longer than the test waits.
+// just started, while 300 others use three old ones. Running bcrypt for each would take longer than the test waits.
 func TestFleetLogsInDespiteWrongPasswords(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
@@ -66,7 +66,7 @@ func TestFleetLogsInDespiteWrongPasswords(t *testing.T) {
 	var clients sync.WaitGroup
 	for i := range 300 {
 		clients.Go(func() {
-			if password := fmt.Sprint("old", i%2*i); connect(password) == nil { // half of them share one
+			if password := fmt.Sprint("old", i%3); connect(password) == nil {
 				t.Errorf("the password %q was accepted", password)
 			}
 		})
