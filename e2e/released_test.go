@@ -443,12 +443,14 @@ func run(t *testing.T, name string, args ...string) {
 func TestBeaconPeriodInAMixedCluster(t *testing.T) {
 	t.Parallel()
 	c := newMachines(t)
-	nodes := []node{c.start(released(t, "node"), 0), c.start(released(t, "node"), 1), c.start(released(t, "node"), 2)}
+	const election = "--election-timeout=2s" // so that the node with the flag stays the leader on a busy host
+	startReleased := func(i int) node { return c.start(released(t, "node"), i, election) }
+	nodes := []node{startReleased(0), startReleased(1), startReleased(2)}
 	for i := range nodes {
 		c.awaitReady(i)
 	}
 	nodes[0].stop()
-	nodes[0] = c.start(filepath.Join(bin, "node"), 0, "--beacon-period", "2s")
+	nodes[0] = c.start(filepath.Join(bin, "node"), 0, election, "--beacon-period", "2s")
 	c.awaitReady(0)
 	conn := natstest.Connect(t, nodes[1].url, nats.ClientConn()...)
 	beacons, err := conn.SubscribeSync("_watch.slow")
@@ -462,7 +464,7 @@ func TestBeaconPeriodInAMixedCluster(t *testing.T) {
 	for turn := 0; slowBeacons() == 0; turn++ { // the oldest releases cannot transfer leadership on request
 		i := 1 + turn%2
 		nodes[i].stop()
-		nodes[i] = c.start(released(t, "node"), i)
+		nodes[i] = startReleased(i)
 		c.awaitReady(i)
 		if turn == 40 {
 			t.Fatal("the node with the flag never became the leader")
