@@ -99,6 +99,17 @@ func TestGuessesDoNotQueueUp(t *testing.T) {
 	wantCheck(t, p, "secret", nil)
 }
 
+func TestRememberedPasswordsAreBounded(t *testing.T) {
+	p := hashedPassword(t, "secret")
+	for i := range maxRemembered { // running bcrypt for each would take seconds
+		p.wrong[digest{byte(i), byte(i >> 8)}] = true
+	}
+	wantCheck(t, p, "one more", ErrWrongPassword)
+	if len(p.wrong) > maxRemembered {
+		t.Errorf("remembered %d wrong passwords, want at most %d", len(p.wrong), maxRemembered)
+	}
+}
+
 // TestCanceledLoginLeavesNoVerdict: a password whose login was canceled is checked again.
 func TestCanceledLoginLeavesNoVerdict(t *testing.T) {
 	p := hashedPassword(t, "secret")
