@@ -15,6 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
@@ -48,9 +49,19 @@ func (f *restoreFlags) AfterApply(parsed *kong.Context) error {
 //
 // Earlier releases always used the local node, and a script may have NATS_URL for another purpose, or for a user with fewer
 // rights. So a local node that accepts this user has priority. If the two are different clusters, either may be meant.
+// The local node may also just be down, so without --http off, NATS gets only a backup of its own cluster.
 func (f *restoreFlags) chooseCluster(ctx context.Context, name string, stderr io.Writer) (code int, done bool) {
 	if !f.hasLocalNode(ctx) {
-		return f.connect(name, stderr)
+		if code, done := f.connect(name, stderr); done || f.HTTP == node.Off {
+			return code, done
+		}
+		if err := f.checkOrigin(ctx); err != nil {
+			f.session.Close()
+			fmt.Fprintf(stderr, "%s: %s\n", name, cli.OneLine(err))
+			return cli.Failed, true
+		}
+		fmt.Fprintf(stderr, "%s: using the cluster at %s\n", name, f.session.URL)
+		return cli.OK, false
 	}
 	f.overNATS = false
 	switch local, other := f.localCluster(ctx), f.natsCluster(ctx, name); {
@@ -62,6 +73,25 @@ func (f *restoreFlags) chooseCluster(ctx context.Context, name string, stderr io
 		fmt.Fprintf(stderr, "%s: using the node at %s, which may not belong to the cluster in NATS_URL or WATCHCAST_SERVER; pass --http off to use that one\n", name, f.HTTP)
 	}
 	return cli.OK, false
+}
+
+// checkOrigin returns an error if the backup was taken from another cluster than the session's.
+func (f *restoreFlags) checkOrigin(ctx context.Context) error {
+	file, err := openBackup(f.File)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	backup, err := fsm.CheckBackup(file)
+	if err != nil {
+		return notRestorable(f.File, err)
+	}
+	target, err := f.sessionCluster(ctx)
+	if clusterid.Differ(backup.Cluster.ID, target) {
+		return fmt.Errorf("no node at %s accepts the request, and %s is not a backup of the cluster at %s; pass --http off to restore into that cluster anyway",
+			f.HTTP, f.File, f.session.URL)
+	}
+	return err
 }
 
 // hasLocalNode reports whether the node at --http lets this user list the keys, or would with a leader.
@@ -91,13 +121,18 @@ func (f *restoreFlags) natsCluster(ctx context.Context, name string) string {
 		return ""
 	}
 	defer f.session.Close()
+	id, _ := f.sessionCluster(ctx) // the user may have no right to the keys
+	return id
+}
+
+func (f *restoreFlags) sessionCluster(ctx context.Context) (id string, err error) {
 	list, err := f.session.List(ctx, *f.Only)
 	if err != nil {
-		return ""
+		return "", f.session.Explain(ctx, err)
 	}
 	defer list.Close()
 	position, _ := clusterid.ParsePosition(list.Position())
-	return position.Cluster
+	return position.Cluster, nil
 }
 
 // connect opens the session as a key command would. If done is true, it has printed an error.

@@ -16,7 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestRestoreOnlyPrefersTheLocalNode: NATS_URL never redirects a restore that the local node would accept.
+// TestRestoreOnlyPrefersTheLocalNode: NATS_URL never redirects a restore that the local node would accept, nor a
+// backup to another cluster just because the local node is down.
 func TestRestoreOnlyPrefersTheLocalNode(t *testing.T) {
 	t.Parallel()
 	local, other, ctx := nodetest.Start(t), nodetest.Start(t), t.Context()
@@ -38,7 +39,9 @@ func TestRestoreOnlyPrefersTheLocalNode(t *testing.T) {
 	}{
 		{"same cluster", local.HTTPURL(), local.NATSURL(), local, "1 key written"},
 		{"NATS is down", local.HTTPURL(), nowhere, local, "using the node at"},
-		{"no local node", nowhere, other.NATSURL(), other, "1 key written"},
+		{"no local node", nowhere, local.NATSURL(), local, "using the cluster at"},
+		{"no local node, another cluster", nowhere, other.NATSURL(), nil, "is not a backup of the cluster"},
+		{"--http off", node.Off, other.NATSURL(), other, "1 key written"},
 		{"different clusters", local.HTTPURL(), other.NATSURL(), nil, "different clusters"},
 	} {
 		put(local, "new")
