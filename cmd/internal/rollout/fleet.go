@@ -222,17 +222,18 @@ func (f *fleet) judge(c *consumer) (_ status, detail string) {
 }
 
 // rejectedChange returns the revision of the last change to the keys that a consumer has rejected. Clients up to release 0.6
-// report the position of their watch instead, which any write advances. The caller must hold f.mu.
+// report the position of their watch instead, which any write advances, and later ones miss a deletion from before their start.
+// The caller must hold f.mu.
 func (f *fleet) rejectedChange(c *consumer) uint64 {
 	var last uint64
 	for _, pattern := range c.patterns {
 		h := f.patterns[pattern]
-		if !h.searched {
+		if !h.searched || c.Digests[pattern] != h.digest.String() { // the keys have changed since
 			return c.Revision
 		}
 		last = max(last, h.newest, h.deleted)
 	}
-	return min(cmp.Or(last, c.Revision), c.Revision)
+	return cmp.Or(last, c.Revision)
 }
 
 // findDeletions completes what rejectedChange needs. If the store cannot tell, the reported revision is shown.

@@ -90,7 +90,7 @@ func TestVerdicts(t *testing.T) {
 	if !slices.Equal(got.Consumers, want) {
 		t.Errorf("got\n%q\nwant\n%q", got.Consumers, want)
 	}
-	text := wantRollout(t, n, "", cli.Failing, fmt.Sprintf("5 of %d are current\n", len(want)), "failing    revision 7 rejected: bad port\n")
+	text := wantRollout(t, n, "", cli.Failing, fmt.Sprintf("5 of %d are current\n", len(want)), "failing    "+want[0].Detail+"\n")
 	if lines := strings.Count(text, "\n"); lines != 1+len(want)-5 || strings.ContainsAny(text, "\x1b\u009b\u202e") {
 		t.Errorf("want one line of plain text for each consumer that is not current, got %d:\n%q", lines, text)
 	}
@@ -396,4 +396,20 @@ func TestWaitEndsWhileKeysKeepChanging(t *testing.T) {
 	clitest.Put(t, n, "cfg.a", "3")
 	reportcases.Put(t, n, prefix+".a", string(between.Encode()))
 	o.await(0, "current")
+}
+
+// A consumer that has not seen the fix yet has not rejected it.
+func TestLaterChangeIsNotBlamed(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	bad := reportcases.Put(t, n, "cfg.a", "bad")
+	r := protocol.Report{State: protocol.ReportFailing, Revision: bad, Digests: map[string]string{"cfg.>": reportcases.Digest(t, n, "cfg.>")}}
+	reportcases.Put(t, n, prefix+".slow", string(r.Encode()))
+	o := observe(t, n)
+	o.await(0, "failing")
+	reportcases.Put(t, n, "cfg.a", "good")
+	reportcases.Report(t, n, "fast", "cfg.>")
+	if got := o.await(0, "failing current").Consumers[0].Revision; got != bad {
+		t.Errorf("the rejected revision is %d, want %d", got, bad)
+	}
 }

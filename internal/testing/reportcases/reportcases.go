@@ -69,7 +69,7 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 	Put(t, n, "idle.a b.\xff", "1")
 	Put(t, n, "cfg.a", "1")
 	Put(t, n, "shrunk.a", "1")
-	Put(t, n, "shrunk.b", "1")
+	kept := Put(t, n, "shrunk.b", "1")
 	beforePut, beforeDelete := Digest(t, n, "cfg.>"), Digest(t, n, "shrunk.>")
 	put := Put(t, n, "cfg.a", "1") // the same value
 	deleted, err := n.Delete(wait.Bounded(t), "shrunk.a")
@@ -82,23 +82,28 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 	)
 	const notJSON, invalid = "the report is not a JSON object", "a digest or its pattern is invalid"
 	needsPut := fmt.Sprintf("revision 1, needs %d", put)
+	rejectedPut := fmt.Sprintf("revision %d rejected: ", put)
 	cases := []struct {
 		key, value string
 		Verdict
 	}{
-		{"f1", `{"state":"failing","revision":7,"digests":{$NOW},"reason":"bad port"}`, Verdict{"", "failing", "revision 7 rejected: bad port"}},
+		{"f1", `{"state":"failing","revision":7,"digests":{$NOW},"reason":"bad port"}`, Verdict{"", "failing", rejectedPut + "bad port"}},
 		{"f2", `{"state":"failing","digests":{},"reason":"HTTP status 500"}`, Verdict{"", "failing", "unhealthy: HTTP status 500"}},
 		{
 			"f3", `{"name":"f3<b>\u001b[2J","state":"failing","digests":{},"reason":"<img src=x>\n\u202e\u009b` + strings.Repeat("😀", 400) + `"}`,
 			Verdict{"f3<b>\ufffd[2J", "failing", "unhealthy: <img src=x> \ufffd\ufffd" + strings.Repeat("😀", 286)},
 		},
-		{"f4", `{"state":"failing","revision":7,"digests":{$NOW},"reason":"crash","exited":true}`, Verdict{"", "failing", "revision 7 rejected: crash"}},
+		{"f4", `{"state":"failing","revision":7,"digests":{$NOW},"reason":"crash","exited":true}`, Verdict{"", "failing", rejectedPut + "crash"}},
 		{
 			"f5", fmt.Sprintf(`{"state":"failing","revision":%d,"digests":{$IDLE,$NOW},"reason":"bad"}`, later),
-			Verdict{"", "failing", fmt.Sprintf("revision %d rejected: bad", put)},
+			Verdict{"", "failing", rejectedPut + "bad"},
 		},
 		{
 			"f6", fmt.Sprintf(`{"state":"failing","revision":%d,"digests":{"shrunk.>":%q},"reason":"bad"}`, later, Digest(t, n, "shrunk.>")),
+			Verdict{"", "failing", fmt.Sprintf("revision %d rejected: bad", deleted)},
+		},
+		{ // it started after the deletion, so it knows only of the last put
+			"f7", fmt.Sprintf(`{"state":"failing","revision":%d,"digests":{"shrunk.>":%q},"reason":"bad"}`, kept, Digest(t, n, "shrunk.>")),
 			Verdict{"", "failing", fmt.Sprintf("revision %d rejected: bad", deleted)},
 		},
 		{"m1", "ok", Verdict{"", "malformed", notJSON}},

@@ -160,9 +160,10 @@ function judge({ report: r, trusted, expired }, patterns) {
   if (!trusted) return ["behind", "its report may come from a backup, and has not been renewed yet"];
   if (r.state === "ok") return ["current", ""];
   if (!r.digests.length) return ["failing", "unhealthy: " + r.reason];
-  // Clients up to release 0.6 report the position of their watch, which any write advances.
-  const change = Math.min(r.revision, Math.max(...r.digests.map(([pattern]) => patterns.get(pattern).lastChange)));
-  return ["failing", `revision ${change} rejected: ${r.reason}`];
+  // Clients up to release 0.6 report the position of their watch, which any write advances, and later ones miss a
+  // deletion from before their start.
+  const change = Math.max(...r.digests.map(([pattern]) => patterns.get(pattern).lastChange));
+  return ["failing", `revision ${Number.isFinite(change) ? change : r.revision} rejected: ${r.reason}`];
 }
 
 // readFleet reads the reports and then their keys. before is its previous result, if there is one.
