@@ -219,7 +219,9 @@ func (a *applier) configure(ctx context.Context, source fanout.Source, o MirrorO
 // sourceOf adds what is known about a source: its cluster, its servers, and whether those reject the login.
 func (a *applier) sourceOf(ctx context.Context, source fanout.Source) (s lastgood.Source, servers []string) {
 	s.Open = func(ctx context.Context) (*fanout.Mirror, error) { return source.Mirror(ctx, a.pattern) }
-	s.Closed = isClosed
+	s.Closed = func(err error) bool {
+		return errors.Is(err, ErrClientClosed) || errors.Is(err, nats.ErrConnectionClosed)
+	}
 	s.Timeout = lastgood.StartTimeoutFor(ctx)
 	s.Log = func(level slog.Level, text string) {
 		a.log.Log(context.Background(), level, text, "pattern", a.pattern)
@@ -247,11 +249,6 @@ func (a *applier) sourceOf(ctx context.Context, source fanout.Source) (s lastgoo
 		servers = append([]string{o.Url}, o.Servers...)
 	}
 	return s, servers
-}
-
-// isClosed reports whether an error means that the application has closed a mirror or its source.
-func isClosed(err error) bool {
-	return errors.Is(err, fanout.ErrClosed) || errors.Is(err, ErrClientClosed) || errors.Is(err, nats.ErrConnectionClosed)
 }
 
 // rejection returns an error if the client is disconnected because a server has rejected its login or its TLS handshake.

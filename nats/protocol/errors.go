@@ -6,10 +6,10 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
-	"time"
 )
 
 // Code identifies why a request failed. Over NATS it is the value of the header Nats-Service-Error-Code, over

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
-// firstRetry is the initial delay after a failed write or command.
-const firstRetry = 250 * time.Millisecond
+// The delay after a failed write or command doubles from firstRetry to maxRetry.
+const firstRetry, maxRetry = 250 * time.Millisecond, 30 * time.Second
 
 // syncLoop writes files and runs the command.
 type syncLoop struct {
@@ -149,7 +149,7 @@ func (s *syncLoop) follow(ctx context.Context) error {
 			failed, again = true, time.After(time.Until(rejection.recheckAt))
 		} else if err != nil {
 			s.reporter.WarnOnce(fmt.Sprintf("%v; retrying", err))
-			failed, again = true, time.After(backoff.Next(firstRetry, follow.MaxRetryDelay))
+			failed, again = true, time.After(backoff.Next(firstRetry, maxRetry))
 		} else {
 			backoff.Reset()
 			s.reporter.ClearWarning()

@@ -15,7 +15,6 @@ import (
 
 // fallback returns the keys to start with while no leader of the right cluster responds, or nil if there are none.
 func (f *Flags) fallback(ctx context.Context, k *Source, file *lastgood.File, cached *Keys, why error) *Keys {
-	cluster := ""
 	if session := k.session.Load(); f.Stale && session != nil && why == lastgood.ErrNoNode {
 		switch stale, err := listStale(ctx, session, k.Pattern); {
 		case err != nil:
@@ -25,10 +24,10 @@ func (f *Flags) fallback(ctx context.Context, k *Source, file *lastgood.File, ca
 			k.reporter.Printf("no leader responds; a node has the keys of revision %d, which may be out of date", stale.Revision())
 			return stale
 		default:
-			why, cluster = errors.New("no leader responds"), stale.Cluster
+			why = errors.New("no leader responds")
 		}
 	}
-	if ctx.Err() != nil || !file.Usable(cached, cluster) {
+	if ctx.Err() != nil || !file.Usable(cached, "") {
 		return nil
 	}
 	k.reporter.Printf("%v; starting with %s", why, cached)

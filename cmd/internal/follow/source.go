@@ -180,6 +180,3 @@ func (k *Source) disconnect() {
 		s.Close()
 	}
 }
-
-// MaxRetryDelay caps the exponential backoff between retries.
-const MaxRetryDelay = 30 * time.Second
