@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -43,27 +44,19 @@ func (p *page) helpText(text string) {
 }
 
 // options renders a table with the first sentence of each flag's help, and lists the other sentences after it.
-func (p *page) options(options []option, withKeys bool) {
+func (p *page) options(options []option) {
 	if len(options) == 0 {
 		return
 	}
-	if withKeys {
-		p.header("Flag", "Variable", "Config key", "Default", "Description")
-	} else {
-		p.header("Flag", "Variable", "Default", "Description")
-	}
+	p.header("Flag", "Variable", "Default", "Description")
 	notes := ""
 	for _, o := range options {
-		cells := []string{code(o.usage), code(o.variable)}
-		if withKeys {
-			cells = append(cells, code(o.name))
-		}
 		fallback := code(o.fallback)
 		if strings.Contains(o.fallback, " ") {
 			fallback = escape(o.fallback)
 		}
 		summary, rest := firstSentence(o.help)
-		p.row(append(cells, fallback, escape(summary))...)
+		p.row(code(o.usage), code(o.variable), fallback, escape(summary))
 		if rest != "" {
 			notes += wrap(code("--"+o.name)+": "+escape(rest), "- ", "  ", 120) + "\n"
 		}
@@ -75,12 +68,18 @@ func (p *page) options(options []option, withKeys bool) {
 
 var exitCode = regexp.MustCompile(`^(\d+) (.*)`)
 
+// usualExitCodes are stated once, at the top of docs/cli.md.
+var usualExitCodes = []string{"0 done", "1 failed", "1 no response", "1 rejected or no response", "2 usage error"}
+
 func (p *page) exitCodes(list string) {
-	if list == "" {
+	items := slices.DeleteFunc(strings.Split(strings.TrimSuffix(list, "."), "; "), func(item string) bool {
+		return item == "" || slices.Contains(usualExitCodes, item)
+	})
+	if len(items) == 0 {
 		return
 	}
 	p.header("Exit code", "Meaning")
-	for item := range strings.SplitSeq(strings.TrimSuffix(list, "."), "; ") {
+	for _, item := range items {
 		if m := exitCode.FindStringSubmatch(item); m != nil {
 			p.row(m[1], escape(m[2]))
 		} else {
@@ -110,9 +109,9 @@ func code(text string) string {
 	return "`" + text + "`"
 }
 
-func link(heading string) string {
-	return fmt.Sprintf("[%s](#%s)", heading, strings.ToLower(strings.ReplaceAll(heading, " ", "-")))
-}
+func link(heading string) string { return fmt.Sprintf("[%s](#%s)", heading, anchor(heading)) }
+
+func anchor(heading string) string { return strings.ToLower(strings.ReplaceAll(heading, " ", "-")) }
 
 // wrap breaks text into lines of at most width bytes. The first line starts with first, and the others with next.
 func wrap(text, first, next string, width int) string {

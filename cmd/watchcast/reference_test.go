@@ -117,15 +117,75 @@ func optionsOf(app *kong.Application) (all []option) {
 	return all
 }
 
+// guides maps a command to the page that explains everything in its help. The reference links there instead of repeating it.
+var guides = map[string]string{
+	"watchcast history": "[History and undo](history.md)",
+	"watchcast revert":  "[History and undo](history.md#revert-one-key)",
+	"watchcast watch": "[Watch from the command line](nats.md#watch-from-the-command-line) and " +
+		"[Run a command on each change](sync.md#run-a-command-on-each-change)",
+	"watchcast sync":    "[Sync and run](sync.md#sync-keys-to-files)",
+	"watchcast run":     "[Sync and run](sync.md#run-a-program-with-keys-in-its-environment)",
+	"watchcast rollout": "[Rollouts](rollout.md)",
+	"watchcast hold":    "[Register a service](locks.md#register-a-service)",
+	"watchcast lock":    "[Locks and held keys](locks.md)",
+}
+
+// statedAtTop matches the sentences that each command's help needs, but that the top of docs/cli.md states for all.
+var statedAtTop = regexp.MustCompile(`(The node's address comes from|Any node will do,|--http can also be set with) [^.]*\. ?`)
+
+// flagGroup is a set of flags that several commands share, and that the reference lists once.
+type flagGroup struct {
+	title   string
+	options []option
+}
+
+func flagGroups(t *testing.T) (groups []flagGroup) {
+	var listed []option
+	add := func(title string, commands ...string) {
+		options := without(commonOptions(t, commands...), listed)
+		groups, listed = append(groups, flagGroup{title, options}), append(listed, options...)
+	}
+	add("Client flags", "get", "watch", "lock")
+	add("Request flags", "put", "get")
+	add("Report flags", "watch", "hold")
+	add("Sync and run flags", "sync", "run")
+	add("Health check flags", "run", "hold")
+	add("Admin flags", "health", "backup")
+	add("Admin timeout", "status", "members")
+	return groups
+}
+
+// extract replaces the group's flags among a command's with a link, if the command has most of them.
+func (g flagGroup) extract(all []option) (rest []option, reference string) {
+	different := without(g.options, all)
+	if 2*len(different) >= len(g.options) {
+		return all, ""
+	}
+	rest = without(all, g.options)
+	missing := slices.DeleteFunc(different, func(o option) bool {
+		return slices.ContainsFunc(rest, func(own option) bool { return own.name == o.name })
+	})
+	const maxNamed = 5
+	switch {
+	case len(missing) > 0:
+		return rest, link(g.title) + " (without " + flagNames(missing) + ")"
+	case len(g.options) <= maxNamed:
+		return rest, fmt.Sprintf("[%s](#%s)", flagNames(g.options), anchor(g.title))
+	}
+	return rest, link(g.title)
+}
+
+func flagNames(options []option) string {
+	var names []string
+	for _, o := range options {
+		names = append(names, code("--"+o.name))
+	}
+	return strings.Join(names, ", ")
+}
+
 // commandReference returns the generated part of docs/cli.md.
 func commandReference(t *testing.T) string {
-	shared := []struct {
-		title   string
-		options []option
-	}{
-		{"Client flags", commonOptions(t, "get", "watch", "lock")},
-		{"Admin flags", commonOptions(t, "health", "backup")},
-	}
+	shared := flagGroups(t)
 	var index, p page
 	index.heading(2, "All commands")
 	index.header("Command", "Purpose")
@@ -135,7 +195,12 @@ func commandReference(t *testing.T) string {
 		p.heading(2, app.Name)
 		p.codeBlock(app.Name + usage)
 		description, codes, _ := strings.Cut(app.Help, exitCodes)
-		p.helpText(description)
+		if guide, ok := guides[app.Name]; ok {
+			p.helpText(strings.Join(strings.Split(description, "\n\n")[:2], "\n\n")) // the summary and the examples
+			p.paragraph("See " + guide + ".")
+		} else {
+			p.helpText(statedAtTop.ReplaceAllString(description, ""))
+		}
 		if len(app.Positional) > 0 {
 			p.header("Argument", "Description")
 			for _, arg := range app.Positional {
@@ -144,15 +209,15 @@ func commandReference(t *testing.T) string {
 		}
 		own := optionsOf(app)
 		var links []string
-		for _, s := range shared {
-			if rest := without(own, s.options); len(rest)+len(s.options) == len(own) {
-				own, links = rest, append(links, link(s.title))
+		for _, s := range slices.Backward(shared) { // the most specific first
+			if rest, reference := s.extract(own); reference != "" {
+				own, links = rest, append(links, reference)
 			}
 		}
 		if app.Name == "watchcast node" {
 			own, links = nil, []string{"see [Configuration](configuration.md#options)"}
 		}
-		p.options(own, false)
+		p.options(own)
 		if len(links) > 0 {
 			p.paragraph("More flags: " + strings.Join(links, ", ") + ".")
 		}
@@ -172,7 +237,7 @@ func commandReference(t *testing.T) string {
 	add(subscriber, subscriber.Summary())
 	for _, s := range shared {
 		p.heading(2, s.title)
-		p.options(s.options, false)
+		p.options(s.options)
 	}
 	return index.String() + p.String()
 }
@@ -217,7 +282,7 @@ func optionReference(node *kong.Application) string {
 	var p page
 	p.heading(2, "Options")
 	p.paragraph("These flags control the command itself, and do not belong in the config file:")
-	p.options(slices.DeleteFunc(optionsOf(node), func(o option) bool { return !slices.Contains(commandLineOnly, o.name) }), false)
+	p.options(slices.DeleteFunc(optionsOf(node), func(o option) bool { return !slices.Contains(commandLineOnly, o.name) }))
 	titles, groups := nodeGroups(node)
 	for _, title := range titles {
 		p.heading(3, title)
@@ -225,7 +290,7 @@ func optionReference(node *kong.Application) string {
 		for _, f := range groups[title] {
 			options = append(options, optionOf(f))
 		}
-		p.options(options, true)
+		p.options(options)
 	}
 	return p.String()
 }
