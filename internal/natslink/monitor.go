@@ -133,7 +133,9 @@ func (l *Link) Silence() time.Duration { return time.Duration(l.silence.Load()) 
 // socket is a connection that notes when data arrives.
 type socket struct {
 	net.Conn
+	address       string // as dialed
 	heard, closed atomic.Bool
+	skip          atomic.Bool // the next attempt to dial address fails; see [Link.Dial]
 }
 
 func (s *socket) Read(p []byte) (int, error) {
@@ -152,6 +154,7 @@ func (s *socket) Close() error {
 // abort closes the socket and discards what it has not sent. The kernel would otherwise keep trying for minutes, and deliver
 // old events after newer ones.
 func (s *socket) abort() {
+	s.skip.Store(true)
 	if tcp, ok := s.Conn.(interface{ SetLinger(int) error }); ok {
 		_ = tcp.SetLinger(0) // this fails only if the socket is closed
 	}

@@ -48,19 +48,29 @@ func of(o *nats.Options) (l *Link) {
 	return l
 }
 
-// Dial implements [nats.CustomDialer].
+// Dial implements [nats.CustomDialer]. It skips a server that [Link.Monitor] has just left, because nats.go lists a server
+// both by its name and by the IP address that it advertises, and would wait out its timeout there. It does so only once,
+// since the other servers may reject this client.
 func (l *Link) Dial(network, address string) (net.Conn, error) {
-	return l.open(func() (net.Conn, error) { return l.dialer.Dial(network, address) })
+	return l.open(address, func() (net.Conn, error) {
+		if last := l.socket.Load(); last != nil && last.address == address && last.skip.Swap(false) {
+			return nil, errSilent
+		}
+		return l.dialer.Dial(network, address)
+	})
 }
 
 // InProcessConn implements [nats.InProcessConnProvider].
-func (l *Link) InProcessConn() (net.Conn, error) { return l.open(l.provider.InProcessConn) }
+func (l *Link) InProcessConn() (net.Conn, error) { return l.open("", l.provider.InProcessConn) }
 
-var errHeld = errors.New("still publishing on the previous connection")
+var (
+	errHeld   = errors.New("still publishing on the previous connection")
+	errSilent = errors.New("the server did not respond on the previous connection")
+)
 
 // open fails instead of waiting for a holder, because nats.go dials under the lock that the holder needs to publish.
 // nats.go then releases the lock and dials again.
-func (l *Link) open(dial func() (net.Conn, error)) (net.Conn, error) {
+func (l *Link) open(address string, dial func() (net.Conn, error)) (net.Conn, error) {
 	l.dials.Add(1)
 	if l.holders.Load() > 0 {
 		return nil, errHeld
@@ -69,7 +79,7 @@ func (l *Link) open(dial func() (net.Conn, error)) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &socket{Conn: conn}
+	s := &socket{Conn: conn, address: address}
 	l.socket.Store(s)
 	return s, nil
 }

@@ -34,3 +34,16 @@ func TestHoldEndsWithItsConnection(t *testing.T) {
 		t.Error("Hold returned false for the current epoch; want true")
 	}
 }
+
+// TestSilentServerIsSkippedOnce: the reconnect does not wait for the server that was just left for its silence. That server
+// is tried again afterwards, and no other reconnect is delayed.
+func TestSilentServerIsSkippedOnce(t *testing.T) {
+	l := &Link{dialer: fakeDialer{}}
+	mustDial(t, l, "a:4222").Close()
+	mustDial(t, l, "a:4222").abort()
+	mustDial(t, l, "b:4222").abort()
+	if _, err := l.Dial("tcp", "b:4222"); err == nil {
+		t.Error("Dial connected to the silent server again; want an error")
+	}
+	mustDial(t, l, "b:4222")
+}
