@@ -23,10 +23,6 @@ const (
 	// expired long before.
 	restoredAfter = 10 * protocol.BeaconPeriod
 
-	// frozenAfter is the time between two checks that shows that the process has not been running.
-	frozenAfter = maxSilence + 2*protocol.BeaconPeriod
-	frozenCause = "the process was suspended"
-
 	minCheckInterval = protocol.BeaconPeriod / 4 // between two checks without a beacon
 	probeInterval    = 5 * time.Second           // between two pings while beacons are missing
 )
@@ -286,22 +282,6 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 		}
 		timing.Wake(l.checkConn)
 		timer.Reset(max(time.Until(next), minCheckInterval))
-	}
-}
-
-// checkFrozen makes the watches stale until they have resynced if the process has not been running, because the beacons that have
-// waited in its socket prove nothing about the present. A wrong guess costs one resync. It uses the wall clock, which also
-// counts the time for which the whole host was suspended.
-func (l *leaderMonitor) checkFrozen() {
-	now := time.Now().Round(0)
-	due := l.checkDue.Load()
-	defer l.checkDue.CompareAndSwap(due, new(now.Add(frozenAfter+l.c.congestion.slack()))) // last, for mirrorFeed.thawed
-	if due != nil && now.After(*due) {
-		l.thaws.Add(1)
-		l.c.eachWatch(func(w *Watch) {
-			w.resyncFor(resyncReason{cause: frozenCause})
-			w.leaderSilent(frozenCause)
-		})
 	}
 }
 

@@ -188,3 +188,26 @@ func TestThawedMirrorIsStaleAtTheFirstRead(t *testing.T) {
 	}
 	wait.Eventually(t, "the mirror is current again", isCurrent)
 }
+
+// TestOverloadIsNotAFreeze: a client that is late while another one keeps running does not resync. If none has run, all do.
+func TestOverloadIsNotAFreeze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		late, punctual := newTestWatch(t, 1).client.monitor, newTestWatch(t, 1).client.monitor
+		late.checkFrozen()
+		for range 10 {
+			time.Sleep(protocol.BeaconPeriod)
+			punctual.checkFrozen()
+		}
+		late.checkFrozen()
+		if got := late.thaws.Load(); got != 0 {
+			t.Fatalf("a late client counted %d freezes while the process was running, want 0", got)
+		}
+		time.Sleep(frozenAfter + time.Millisecond)
+		for i, m := range []*leaderMonitor{punctual, late, punctual} {
+			m.checkFrozen()
+			if got := m.thaws.Load(); got != 1 {
+				t.Errorf("check %d after a freeze: the client has counted %d freezes, want 1", i+1, got)
+			}
+		}
+	})
+}

@@ -1,0 +1,54 @@
+package nats
+
+import (
+	"sync"
+	"time"
+
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+const (
+	// frozenAfter is the time between two checks that shows that the process has not been running.
+	frozenAfter = maxSilence + 2*protocol.BeaconPeriod
+	frozenCause = "the process was suspended"
+)
+
+// checkFrozen makes the watches stale until they have resynced if the process has not been running, because the beacons that have
+// waited in its socket prove nothing about the present. A wrong guess costs one resync.
+//
+// A check is also late if the process is overloaded, and resyncs would then sustain the overload. It therefore counts only if no
+// other client in the process has run either.
+func (l *leaderMonitor) checkFrozen() {
+	now, resumed := process.tick()
+	due := l.checkDue.Load()
+	defer l.checkDue.CompareAndSwap(due, new(now.Add(frozenAfter+l.c.congestion.slack()))) // last, for mirrorFeed.thawed
+	if due != nil && resumed.After(*due) {
+		l.thaws.Add(1)
+		l.c.eachWatch(func(w *Watch) {
+			w.resyncFor(resyncReason{cause: frozenCause})
+			w.leaderSilent(frozenCause)
+		})
+	}
+}
+
+// process is shared by all clients.
+var process pauseClock
+
+// pauseClock detects gaps between the checks of all clients. It uses the wall clock, which also counts the time for which the
+// whole host was suspended.
+type pauseClock struct {
+	mu            sync.Mutex
+	last, resumed time.Time
+}
+
+// tick records a check. It returns the current time, and the end of the last gap that was longer than frozenAfter.
+func (c *pauseClock) tick() (now, resumed time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now = time.Now().Round(0)
+	if now.Sub(c.last) > frozenAfter || now.Before(c.resumed) { // the clock can be set back
+		c.resumed = now
+	}
+	c.last = now
+	return now, c.resumed
+}
