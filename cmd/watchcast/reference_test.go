@@ -131,7 +131,7 @@ var guides = map[string]string{
 }
 
 // statedAtTop matches the sentences that each command's help needs, but that the top of docs/cli.md states for all.
-var statedAtTop = regexp.MustCompile(`(The node's address comes from|Any node will do,|--http can also be set with) [^.]*\. ?`)
+var statedAtTop = regexp.MustCompile(`(The node's address comes from|The node need not be the leader,|--http can also be set with) [^.]*\. ?`)
 
 // flagGroup is a set of flags that several commands share, and that the reference lists once.
 type flagGroup struct {

@@ -22,7 +22,7 @@ const membersDescription = `Lists the members of the cluster. HEARD is when a no
 
 ` + membersNotes
 
-const membersNotes = `The node's address comes from the environment or the config file, so no flags are needed on the node's host. Any node will do, because followers forward changes to the leader.
+const membersNotes = `The node's address comes from the environment or the config file, so no flags are needed on the node's host. The node need not be the leader, because followers forward changes.
 
 Exit codes: 0 done; 1 rejected or no response; 2 usage error.`
 
