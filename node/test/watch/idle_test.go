@@ -2,6 +2,7 @@ package watch_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,6 +15,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -91,6 +93,50 @@ func TestIdleMirrorSendsNoRequests(t *testing.T) {
 				}
 				return nil
 			})
+		})
+	}
+}
+
+// TestSummariesHideNoLostChange: a mirror that receives no events finds every kind of change, of a key that needs escaping.
+func TestSummariesHideNoLostChange(t *testing.T) {
+	t.Parallel()
+	const key = "a b.*.é\u00a0"
+	for name, change := range map[string]func(context.Context, *nats.Client) error{
+		"delete": func(ctx context.Context, c *nats.Client) error {
+			_, err := c.Delete(ctx, key)
+			return err
+		},
+		"batch": func(ctx context.Context, c *nats.Client) error {
+			_, err := c.Batch(ctx, []nats.Operation{{Key: "x"}, {Key: key, Delete: true}, {Key: "y"}})
+			return err
+		},
+		"purge": func(ctx context.Context, c *nats.Client) error {
+			_, err := c.PurgeAll(ctx, ">")
+			return err
+		},
+		"expiry": func(ctx context.Context, c *nats.Client) error { return c.Renew(ctx, key, time.Second) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+			link := faultnet.NewLossyLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), hasEvents)
+			client := clustertest.NewClient(t, "nats://"+link.Addr(), func(o *nats.ClientOptions) { o.Verify = time.Second })
+			if _, err := client.Put(wait.Bounded(t), key, nil, nats.TTL(time.Hour)); err != nil {
+				t.Fatal(err)
+			}
+			m, err := client.Mirror(wait.Bounded(t), fanout.SubjectForm(key))
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(m.Close)
+			revision := clustertest.Put(t, n, "other", "v")
+			wait.Eventually(t, "the mirror has verified its key", func() bool {
+				return m.State().Revision() >= revision && m.State().Entry(key) != nil
+			})
+			if err := change(wait.Bounded(t), client); err != nil {
+				t.Fatal(err)
+			}
+			wait.Eventually(t, "the mirror finds the lost change", func() bool { return m.State().Entry(key) == nil })
 		})
 	}
 }
