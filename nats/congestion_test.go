@@ -284,3 +284,30 @@ func TestLateVerificationIsEnough(t *testing.T) {
 		t.Error("another resync is due")
 	}
 }
+
+// TestLateBeaconUnderLoadCausesNoPing: a client that expects load waits before it pings, but leaves a frozen server as early.
+func TestLateBeaconUnderLoadCausesNoPing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var idle, busy congestion
+		busy.expectBurst()
+		silent, never := time.Now(), time.Time{}
+		time.Sleep(time.Millisecond)
+		if timeout, due := idle.pingDue(silent, never); !due || timeout != minPingTimeout {
+			t.Errorf("without load, pingDue = %v, %v; want an immediate ping with %v", timeout, due, minPingTimeout)
+		}
+		time.Sleep(4 * time.Second)
+		if _, due := busy.pingDue(silent, never); due {
+			t.Error("under load, a ping is due after 4 s, want none yet")
+		}
+		time.Sleep(2 * time.Second)
+		timeout, due := busy.pingDue(silent, never)
+		if total := time.Since(silent) + timeout; !due || total < burstPingTimeout || total > burstPingTimeout*5/4 {
+			t.Errorf("after 6 s, due = %v and the client gives up after %v in all; want a ping, and %v plus jitter", due, total, burstPingTimeout)
+		}
+		pinged := time.Now()
+		time.Sleep(probeInterval + time.Millisecond)
+		if timeout, due := busy.pingDue(silent, pinged); !due || timeout < burstPingTimeout {
+			t.Errorf("for the second ping, pingDue = %v, %v; want the full %v", timeout, due, burstPingTimeout)
+		}
+	})
+}

@@ -236,9 +236,8 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 		} else {
 			l.c.leavePartition()
 		}
-		slack := l.c.congestion.slack()
-		if time.Since(l.silentAt()) > slack && time.Since(probed) > probeInterval+slack {
-			l.c.suspectServer(l.c.congestion.pingTimeout(ctx))
+		if timeout, due := l.c.congestion.pingDue(l.silentAt(), probed); due {
+			l.c.suspectServer(timeout)
 			probed = time.Now()
 		}
 	}
@@ -271,7 +270,7 @@ func (l *leaderMonitor) checkWatches(ctx context.Context) {
 			}
 		}
 		checkAt(l.slowDeadline())                   // when watchConnection returns to ordinary beacons
-		checkAt(silent.Add(l.c.congestion.slack())) // when watchConnection pings
+		checkAt(silent.Add(l.c.congestion.slack())) // when watchConnection may ping
 		l.c.eachWatch(func(w *Watch) {
 			verifyAt, staleAt := w.check()
 			checkAt(verifyAt)
