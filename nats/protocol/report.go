@@ -172,8 +172,10 @@ type Digest struct {
 // DigestOf returns the digest of a mirror's state.
 func DigestOf(s *fanout.State) Digest {
 	d := Digest{Keys: s.Len()}
+	text := make([]byte, 0, usualWriteBytes)
 	for e := range s.All() {
-		d.Sum += WriteChecksum(e)
+		text = appendWrite(text[:0], e)
+		d.Sum += crc32.ChecksumIEEE(text)
 	}
 	return d
 }
@@ -183,10 +185,17 @@ func (d Digest) String() string { return fmt.Sprintf("%d-%08x", d.Keys, d.Sum) }
 
 // WriteChecksum returns the CRC-32 of a put's key, revision and time, spelled as in the HTTP API and separated by spaces.
 func WriteChecksum(e *fanout.Event) uint32 {
-	text := append(make([]byte, 0, 128), fanout.SubjectForm(e.Key)...)
+	return crc32.ChecksumIEEE(appendWrite(make([]byte, 0, usualWriteBytes), e))
+}
+
+const usualWriteBytes = 128
+
+// appendWrite appends the text that [WriteChecksum] covers.
+func appendWrite(text []byte, e *fanout.Event) []byte {
+	text = append(text, fanout.SubjectForm(e.Key)...)
 	text = append(strconv.AppendUint(append(text, ' '), e.Revision, 10), ' ')
 	if !e.Time.IsZero() {
 		text = e.Time.UTC().AppendFormat(text, time.RFC3339Nano)
 	}
-	return crc32.ChecksumIEEE(text)
+	return text
 }
