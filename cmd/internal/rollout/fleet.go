@@ -233,7 +233,10 @@ func (f *fleet) rejectedChange(c *consumer) uint64 {
 		}
 		last = max(last, h.newest, h.deleted)
 	}
-	return cmp.Or(last, c.Revision)
+	if last == 0 || last > c.revision { // a key has come and gone since the report
+		return c.Revision
+	}
+	return last
 }
 
 // findDeletions completes what rejectedChange needs. If the store cannot tell, the reported revision is shown.

@@ -74,6 +74,7 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 	put := Put(t, n, "cfg.a", "1") // the same value
 	deleted, err := n.Delete(wait.Bounded(t), "shrunk.a")
 	must(t, err)
+	bad := Put(t, n, "busy.a", "1")
 	later := Put(t, n, "other", "1") // the position that clients up to release 0.6 report
 	values := strings.NewReplacer(
 		"$NOW", fmt.Sprintf(`"cfg.>":%q`, Digest(t, n, "cfg.>")),
@@ -105,6 +106,10 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 		{ // it started after the deletion, so it knows only of the last put
 			"f7", fmt.Sprintf(`{"state":"failing","revision":%d,"digests":{"shrunk.>":%q},"reason":"bad"}`, kept, Digest(t, n, "shrunk.>")),
 			Verdict{"", "failing", fmt.Sprintf("revision %d rejected: bad", deleted)},
+		},
+		{ // a key comes and goes after its report
+			"f8", fmt.Sprintf(`{"state":"failing","revision":%d,"digests":{"busy.>":%q},"reason":"bad"}`, bad, Digest(t, n, "busy.>")),
+			Verdict{"", "failing", fmt.Sprintf("revision %d rejected: bad", bad)},
 		},
 		{"m1", "ok", Verdict{"", "malformed", notJSON}},
 		{"m2", "null", Verdict{"", "malformed", notJSON}},
@@ -153,6 +158,9 @@ func Load(t *testing.T, n *node.Node) []Verdict {
 		}
 		all = append(all, c.Verdict)
 	}
+	Put(t, n, "busy.b", "1")
+	_, err = n.Delete(wait.Bounded(t), "busy.b")
+	must(t, err)
 	return all
 }
 

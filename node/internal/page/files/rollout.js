@@ -143,7 +143,7 @@ function place(key, name, prefix) {
 const hostOf = c => c.group + " " + (c.report.name ?? "");
 
 // judge returns the status of a consumer, and a detail.
-function judge({ report: r, trusted, expired }, patterns) {
+function judge({ report: r, revision, trusted, expired }, patterns) {
   if (r.invalid) return ["malformed", r.invalid];
   if (expired || r.exited && r.state === "ok") return ["gone", "has stopped reporting"];
   if (r.digests.some(([pattern]) => patterns.get(pattern).error?.status === 400)) return ["malformed", invalidDigest];
@@ -161,9 +161,9 @@ function judge({ report: r, trusted, expired }, patterns) {
   if (r.state === "ok") return ["current", ""];
   if (!r.digests.length) return ["failing", "unhealthy: " + r.reason];
   // Clients up to release 0.6 report the position of their watch, which any write advances, and later ones miss a
-  // deletion from before their start.
+  // deletion from before their start. A change after the report is a key that has come and gone.
   const change = Math.max(...r.digests.map(([pattern]) => patterns.get(pattern).lastChange));
-  return ["failing", `revision ${Number.isFinite(change) ? change : r.revision} rejected: ${r.reason}`];
+  return ["failing", `revision ${change <= revision ? change : r.revision} rejected: ${r.reason}`];
 }
 
 // readFleet reads the reports and then their keys. before is its previous result, if there is one.
