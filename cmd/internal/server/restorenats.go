@@ -75,7 +75,7 @@ func (f *restoreFlags) chooseCluster(ctx context.Context, name string, stderr io
 	return cli.OK, false
 }
 
-// checkOrigin returns an error if the backup was taken from another cluster than the session's.
+// checkOrigin returns an error unless the backup is known to be from the session's cluster.
 func (f *restoreFlags) checkOrigin(ctx context.Context) error {
 	file, err := openBackup(f.File)
 	if err != nil {
@@ -87,7 +87,7 @@ func (f *restoreFlags) checkOrigin(ctx context.Context) error {
 		return notRestorable(f.File, err)
 	}
 	target, err := f.sessionCluster(ctx)
-	if clusterid.Differ(backup.Cluster.ID, target) {
+	if err == nil && !clusterid.Same(backup.Cluster.ID, target) {
 		return fmt.Errorf("no node at %s accepts the request, and %s is not a backup of the cluster at %s; pass --http off to restore into that cluster anyway",
 			f.HTTP, f.File, f.session.URL)
 	}
