@@ -69,15 +69,19 @@ func (t *tree) signal(s syscall.Signal) {
 func (t *tree) stop(s syscall.Signal) {
 	t.refresh()
 	t.Stopping = s
+	var steps []int
 	for id, g := range t.Groups {
 		// timeout leaves its script's group unasked, so the script will not forward anything. A shell even postpones its
 		// trap until timeout has exited. timeout passes the signal on to its own group.
 		g.Asked = g.isTimeout && !g.supervised && id != t.Command
 		if g.Asked {
-			syscall.Kill(id, s)
+			steps = append(steps, id)
 		}
 	}
 	t.relay(false)
+	for _, id := range steps { // after their script, which would otherwise continue with its next step
+		syscall.Kill(id, s)
+	}
 }
 
 // relay passes the request to stop to the groups that nobody else will pass it to, as of the last refresh. After the
