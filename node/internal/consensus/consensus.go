@@ -144,7 +144,7 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	// half a second. See [pace] for how the timeouts change.
 	conf.HeartbeatTimeout = c.ElectionTimeout
 	conf.ElectionTimeout = c.ElectionTimeout
-	conf.LeaderLeaseTimeout = c.ElectionTimeout * 9 / 10 // several heartbeats, see [leaderPace]
+	conf.LeaderLeaseTimeout = leaseOf(c.ElectionTimeout)
 	conf.MaxAppendEntries = raftstore.MaxAppendEntries
 	conf.CommitTimeout *= 4 // [commitNotices] announce commits; this only covers lost notices and retries
 	conf.BatchApplyCh = true

@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -11,6 +12,9 @@ import (
 // lateVoter is what a leader logs about a voter that has not responded within the lease.
 const lateVoter = "failed to contact"
 
+// leaseOf returns the leader's lease, which covers several heartbeats; see [leaderPace].
+func leaseOf(electionTimeout time.Duration) time.Duration { return electionTimeout * 9 / 10 }
+
 // leaseGrace keeps an overloaded leader from blaming its followers for its own backlog.
 //
 // One beacon or event for thousands of clients fills Go's run queue. Responses to heartbeats then wait at its end, whereas
@@ -19,10 +23,9 @@ const lateVoter = "failed to contact"
 // lease; see [Participant.Prove].
 type leaseGrace struct {
 	hclog.Logger
+	p          *Participant
+	started    func() *raft.Raft // returns nil until Raft has been created
 	overloaded func() bool
-	hasQuorum  func(without raft.ServerID) bool // whether enough other voters have responded recently
-	majority   func(has func(raft.ServerID) bool) bool
-	responses  *Heartbeats
 	limit      time.Duration
 
 	// Used only by Raft's main goroutine.
@@ -30,18 +33,11 @@ type leaseGrace struct {
 	down   map[raft.ServerID]time.Time // when Raft last found that a voter had been silent for three leases
 }
 
-// withLeaseGrace returns the logger for Raft's configuration. started returns nil until Raft has been created.
+// withLeaseGrace returns the logger for Raft's configuration.
 func (p *Participant) withLeaseGrace(logger hclog.Logger, started func() *raft.Raft) *leaseGrace {
-	hasQuorum := func(without raft.ServerID) bool {
-		r := started()
-		return r != nil && p.majority(func(id raft.ServerID) bool {
-			k, ok := p.Heartbeats.Of(id, r.CurrentTerm())
-			return id != without && ok && time.Since(k.Heard) <= p.options.ElectionTimeout/2 // well within the lease
-		})
-	}
 	return &leaseGrace{
-		Logger: logger, overloaded: isOverloaded, hasQuorum: hasQuorum, majority: p.majority,
-		responses: p.Heartbeats, limit: 2 * p.options.ElectionTimeout, down: make(map[raft.ServerID]time.Time),
+		Logger: logger, p: p, started: started, overloaded: isOverloaded,
+		limit: 2 * p.options.ElectionTimeout, down: make(map[raft.ServerID]time.Time),
 	}
 }
 
@@ -58,28 +54,54 @@ func lateVoterIn(msg string, args []any) (id raft.ServerID, ok bool) {
 // Debug implements [hclog.Logger]. Raft logs a late voter at this level after three leases without a response.
 func (g *leaseGrace) Debug(msg string, args ...any) {
 	g.Logger.Debug(msg, args...)
-	if id, ok := lateVoterIn(msg, args); ok {
-		g.down[id] = time.Now()
+	if late, ok := lateVoterIn(msg, args); ok {
+		g.down[late] = time.Now()
+		g.pauseAfter(late)
 	}
 }
 
 // Warn implements [hclog.Logger].
 func (g *leaseGrace) Warn(msg string, args ...any) {
 	g.Logger.Warn(msg, args...)
-	late, ok := lateVoterIn(msg, args)
-	if !ok || time.Since(g.gaveUp) < g.limit { // otherwise a partitioned leader would pause once for each voter
+	if late, ok := lateVoterIn(msg, args); ok {
+		g.pauseAfter(late)
+	}
+}
+
+// pauseAfter waits for the other voters if that can save the lease. Raft examines the voters in the order of its
+// configuration, so it is too late for those that it has already counted as missing.
+func (g *leaseGrace) pauseAfter(late raft.ServerID) {
+	if g.started() == nil || time.Since(g.gaveUp) < g.limit || g.hasQuorum(late) { // a partitioned leader pauses only once
 		return
 	}
-	// Raft has already counted the late voter as missing. If too many others are down, a pause only delays the election.
-	mayRespond := func(id raft.ServerID) bool { return id != late && time.Since(g.down[id]) > g.limit }
-	if !g.hasQuorum(late) && g.majority(mayRespond) && g.overloaded() {
+	servers := g.p.Configuration()
+	position := func(id raft.ServerID) int {
+		return slices.IndexFunc(servers, func(s raft.Server) bool { return s.ID == id })
+	}
+	mayCount := func(id raft.ServerID) bool {
+		if position(id) > position(late) {
+			return time.Since(g.down[id]) > g.limit
+		}
+		return id != late && g.heardWithin(id, leaseOf(g.p.options.ElectionTimeout))
+	}
+	if g.p.majority(mayCount) && g.overloaded() {
 		g.awaitQuorum(late)
 	}
 }
 
+// hasQuorum reports whether enough other voters have responded, well within the lease.
+func (g *leaseGrace) hasQuorum(without raft.ServerID) bool {
+	return g.p.majority(func(id raft.ServerID) bool { return id != without && g.heardWithin(id, g.p.options.ElectionTimeout/2) })
+}
+
+func (g *leaseGrace) heardWithin(id raft.ServerID, d time.Duration) bool {
+	k, ok := g.p.Heartbeats.Of(id, g.started().CurrentTerm())
+	return ok && time.Since(k.Heard) <= d
+}
+
 func (g *leaseGrace) awaitQuorum(without raft.ServerID) {
 	limit := time.After(g.limit)
-	for next := g.responses.Next(); !g.hasQuorum(without); next = g.responses.Next() {
+	for next := g.p.Heartbeats.Next(); !g.hasQuorum(without); next = g.p.Heartbeats.Next() {
 		select {
 		case <-next:
 		case <-limit:

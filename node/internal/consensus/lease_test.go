@@ -53,20 +53,24 @@ func TestOverloadedLeaderKeepsItsLease(t *testing.T) {
 		name       string
 		overloaded bool
 		delay      time.Duration
-		voterDown  bool
+		down       raft.ServerAddress // a voter
 		stepsDown  bool
 	}{
-		{"overloaded", true, 2 * timeout, false, false},
-		{"idle", false, 2 * timeout, false, true},
-		{"overloaded and partitioned", true, 10 * timeout, false, true},
-		{"overloaded, with a voter down", true, 2 * timeout, true, true},
+		{"overloaded", true, 2 * timeout, "", false},
+		{"idle", false, 2 * timeout, "", true},
+		{"overloaded and partitioned", true, 10 * timeout, "", true},
+		{"overloaded, with the first voter down", true, 2 * timeout, "n2", false},
+		{"overloaded and partitioned, with the first voter down", true, 10 * timeout, "n2", true},
+		{"overloaded, with the last voter down", true, 2 * timeout, "n3", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := &Participant{options: Options{ID: "n1", ElectionTimeout: timeout}, Heartbeats: NewHeartbeats()}
 				var started atomic.Pointer[raft.Raft]
 				grace := p.withLeaseGrace(RaftLogger(slog.New(slog.DiscardHandler)), started.Load)
-				grace.overloaded = func() bool { return c.overloaded }
+				grace.overloaded = func() bool { // with n3 down, only once Raft has counted n2 as missing
+					return c.overloaded && (c.down != "n3" || !grace.heardWithin("n2", leaseOf(timeout)))
+				}
 				responses := &delayedResponses{acks: p.Heartbeats}
 				_, responses.InmemTransport = raft.NewInmemTransport("n1")
 				for _, id := range []raft.ServerAddress{"n2", "n3"} {
@@ -80,9 +84,11 @@ func TestOverloadedLeaderKeepsItsLease(t *testing.T) {
 				time.Sleep(timeout)
 
 				observed := 3*timeout + timeout/10 // a lease and one pause, however many voters are late
-				if c.voterDown {
-					responses.Disconnect("n3")
+				if c.down != "" {
+					responses.Disconnect(c.down)
 					time.Sleep(4 * timeout)
+				}
+				if c.down == "n3" {
 					observed = timeout + timeout/10 // no pause
 				}
 				responses.holdFor(c.delay)
@@ -101,7 +107,7 @@ func startVoter(t *testing.T, transport raft.Transport, timeout time.Duration, l
 	t.Helper()
 	conf := raft.DefaultConfig()
 	conf.LocalID, conf.Logger = raft.ServerID(transport.LocalAddr()), logger
-	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = timeout, timeout, timeout*9/10
+	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = timeout, timeout, leaseOf(timeout)
 	store, snapshots := raft.NewInmemStore(), raft.NewInmemSnapshotStore()
 	voters := raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}, {ID: "n2", Address: "n2"}, {ID: "n3", Address: "n3"}}}
 	if err := raft.BootstrapCluster(conf, store, store, snapshots, transport, voters); err != nil {
