@@ -224,6 +224,7 @@ func (m *Mirror) Changes(ctx context.Context) iter.Seq[[]*Event] {
 // mirrorFollower collects the latest change to each key for one loop over [Mirror.Changes].
 type mirrorFollower struct {
 	changed chan struct{} // one slot: there are changes
+	stale   chan struct{} // one slot: the feed has called Stale with a reason
 
 	mu      sync.Mutex
 	changes map[string]*Event
@@ -231,7 +232,7 @@ type mirrorFollower struct {
 
 // follow returns the current state, and a follower for the changes after it.
 func (m *Mirror) follow() (*mirrorFollower, *State) {
-	f := &mirrorFollower{changed: make(chan struct{}, 1), changes: make(map[string]*Event)}
+	f := &mirrorFollower{changed: make(chan struct{}, 1), stale: make(chan struct{}, 1), changes: make(map[string]*Event)}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.followers != nil {
@@ -434,7 +435,8 @@ func (w *MirrorWriter) publish(s *State, source *Mirror) {
 }
 
 // Relay shows the states of source, and whether they are stale, so that a feed can move from one mirror to the next. Readers
-// get the differences to the keys that they have. Relay passes each state to check first.
+// get the differences to the keys that they have. Relay passes each state to check first, and again when
+// source becomes stale.
 //
 // It returns the error of check, the cause of ctx, or why source has closed, and leaves the mirror stale for that reason. From
 // then on, the feed may update the keys only by calling Relay again. It does not close source.
@@ -465,6 +467,7 @@ func (w *MirrorWriter) Relay(ctx context.Context, source *Mirror, check func(*St
 		}
 		select {
 		case <-moved:
+		case <-f.stale:
 		case <-source.ended:
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -482,11 +485,17 @@ func (w *MirrorWriter) OnStale(check func() error) { w.mirror.doubt.Store(&check
 
 // Stale records why changes may be missing, or nil if the mirror is up to date.
 func (w *MirrorWriter) Stale(why error) {
+	m := w.mirror
 	if why == nil {
-		w.mirror.stale.Store(nil)
+		m.stale.Store(nil)
 		return
 	}
-	w.mirror.stale.Store(&why)
+	m.stale.Store(&why)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for f := range m.followers {
+		timing.Wake(f.stale)
+	}
 }
 
 // difference returns the changes that turn one state into another. Deletes get the given revision.

@@ -25,6 +25,7 @@ const (
 
 	rejectedPause = 2 * time.Second // after the start, if a node rejects the client or has the wrong keys
 	checkInterval = time.Second     // for conditions of which a mirror does not notify
+	idleInterval  = time.Minute     // the same while the mirror is current, and its source has no news
 
 	// The time on a server with the wrong keys doubles from firstStay to maxStay.
 	firstStay = 2 * time.Second
@@ -102,6 +103,7 @@ type Mirror struct {
 	ready       chan struct{}             // closed once unconfirmed is set
 	fallback    *Snapshot                 // the first keys, if they are not the source's
 	unconfirmed *fanout.State             // the mirror's copy of them
+	news        chan struct{}             // one slot: the source has a new state, or has become stale
 	wg          sync.WaitGroup
 
 	// mu decides whether the source's keys or the fallback come first. It is held during calls of Check and Fallback.
@@ -116,7 +118,10 @@ func (s Source) Mirror(ctx context.Context) (*Mirror, *Snapshot, error) {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return nil, nil, context.Cause(ctx)
 	}
-	m := &Mirror{Changed: make(chan struct{}, 1), Done: make(chan struct{}), source: s, ready: make(chan struct{}), why: ErrNoNode, last: s.Saved}
+	m := &Mirror{
+		Changed: make(chan struct{}, 1), Done: make(chan struct{}),
+		source: s, ready: make(chan struct{}), news: make(chan struct{}, 1), why: ErrNoNode, last: s.Saved,
+	}
 	fallback := s.Fallback
 	m.source.Saved, m.source.Fallback = nil, nil // so that old keys can be freed
 	var err error
@@ -281,6 +286,7 @@ func (m *Mirror) relay(ctx context.Context, w *fanout.MirrorWriter, live *fanout
 	for {
 		shown := false
 		err := w.Relay(ctx, live, func(s *fanout.State) error {
+			defer timing.Wake(m.news)
 			next := m.snapshot(s)
 			err := m.admit(ctx, live, next, shown, identified && next.Cluster == "")
 			if shown = err == nil; shown {
@@ -370,6 +376,12 @@ func (m *Mirror) monitor(ctx context.Context, keys *Snapshot, stale error) {
 		interval := checkInterval
 		if !keys.Confirmed {
 			interval = RetryPause
+		} else if stale == nil {
+			select {
+			case <-m.news:
+			case <-time.After(idleInterval):
+			case <-ctx.Done():
+			}
 		}
 		if !timing.Sleep(ctx, interval) {
 			return

@@ -188,3 +188,43 @@ func TestKeysThatArriveAfterACancelAreDropped(t *testing.T) {
 		}
 	})
 }
+
+// TestCurrentMirrorSleeps: a mirror without news is rarely checked, but it logs an outage and its end within a second.
+func TestCurrentMirrorSleeps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var checks atomic.Int64
+		stale, logged := make(chan error), make(chan string, 2)
+		s := withFile(func(ctx context.Context) (*fanout.Mirror, error) {
+			return fanout.NewMirror(ctx, func(ctx context.Context, w *fanout.MirrorWriter) error {
+				w.OnStale(func() error {
+					checks.Add(1)
+					return nil
+				})
+				w.Commit(10)
+				for why := range stale {
+					w.Stale(why)
+				}
+				return fanout.ErrClosed
+			})
+		})
+		s.Saved, s.Log = nil, func(_ slog.Level, text string) { logged <- text }
+		start(t, s)
+		defer close(stale)
+		time.Sleep(2 * checkInterval)
+		before := checks.Load()
+		time.Sleep(idleInterval / 2)
+		if n := checks.Load() - before; n > 0 {
+			t.Errorf("the idle mirror was checked %d times, want 0", n)
+		}
+		for _, step := range []struct {
+			why  error
+			want string
+		}{{errors.New("no leader"), "may be out of date: no leader"}, {nil, "up to date again, at revision 10"}} {
+			stale <- step.why
+			began := time.Now()
+			if got := <-logged; got != step.want || time.Since(began) > checkInterval {
+				t.Errorf("the mirror logged %q after %v, want %q within %v", got, time.Since(began), step.want, checkInterval)
+			}
+		}
+	})
+}
