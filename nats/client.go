@@ -92,6 +92,7 @@ type Client struct {
 	mu      sync.Mutex
 	closed  bool
 	watches map[*Watch]struct{}
+	listed  []*Watch // the same watches, for eachWatch; never modified, and nil after a change
 }
 
 // ErrClientClosed is returned for requests after [Client.Close], and by watches and requests that Close has
@@ -216,7 +217,7 @@ func (c *Client) add(w *Watch) error {
 	if c.closed {
 		return ErrClientClosed
 	}
-	c.watches[w] = struct{}{}
+	c.watches[w], c.listed = struct{}{}, nil
 	return nil
 }
 
@@ -224,12 +225,16 @@ func (c *Client) remove(w *Watch) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.watches, w)
+	c.listed = nil
 }
 
 // eachWatch calls do for every watch, without holding a lock.
 func (c *Client) eachWatch(do func(*Watch)) {
 	c.mu.Lock()
-	all := slices.AppendSeq(make([]*Watch, 0, len(c.watches)), maps.Keys(c.watches))
+	if c.listed == nil {
+		c.listed = slices.AppendSeq(make([]*Watch, 0, len(c.watches)), maps.Keys(c.watches))
+	}
+	all := c.listed
 	c.mu.Unlock()
 	for _, w := range all {
 		do(w)

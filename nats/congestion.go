@@ -43,10 +43,13 @@ func (c *congestion) observe(delay time.Duration) {
 	}
 }
 
-// observeBeacon records the time since the previous beacon. A punctual beacon shows that the queues have drained, so
-// a request that is lost with a node soon after an overload is retried as quickly as usual.
-func (c *congestion) observeBeacon(gap time.Duration) {
-	if (gap - protocol.BeaconPeriod).Abs() < protocol.BeaconPeriod/10 {
+// observeBeacon records how much longer a beacon took to arrive than the previous one. Replies wait in the same queues. A
+// punctual beacon shows that those have drained, so a request that is lost with a node soon after an overload is retried as
+// quickly as usual.
+func (c *congestion) observeBeacon(delay time.Duration) {
+	if delay > burstDelay {
+		c.observe(delay)
+	} else if delay.Abs() < protocol.BeaconPeriod/10 {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.delay /= 2

@@ -141,8 +141,8 @@ func TestTimeoutsFollowCongestion(t *testing.T) {
 		time.Sleep(31 * time.Second)
 		check("half a minute later", 2*time.Second, 2*time.Second)
 		c.congestion.observe(time.Hour)
-		for _, gap := range []time.Duration{3 * time.Second, time.Millisecond, time.Second} {
-			c.congestion.observeBeacon(gap)
+		for _, delay := range []time.Duration{2 * time.Second, -time.Second, 0} {
+			c.congestion.observeBeacon(delay)
 		}
 		check("after one punctual beacon", 15*time.Second, 8*time.Second)
 	})

@@ -21,7 +21,7 @@ const (
 func (l *leaderMonitor) checkFrozen() {
 	now, resumed := process.tick()
 	due := l.checkDue.Load()
-	defer l.checkDue.CompareAndSwap(due, new(now.Add(frozenAfter+l.c.congestion.slack()))) // last, for mirrorFeed.thawed
+	defer l.checkDue.CompareAndSwap(due, new(now.Add(frozenAfter))) // last, for mirrorFeed.thawed
 	if due != nil && resumed.After(*due) {
 		l.thaws.Add(1)
 		l.c.eachWatch(func(w *Watch) {
@@ -51,4 +51,10 @@ func (c *pauseClock) tick() (now, resumed time.Time) {
 	}
 	c.last = now
 	return now, c.resumed
+}
+
+// pausedSince reports whether such a gap has ended after t.
+func (c *pauseClock) pausedSince(t time.Time) bool {
+	_, resumed := c.tick()
+	return resumed.After(t)
 }

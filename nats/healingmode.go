@@ -91,10 +91,17 @@ func (h *healingMode) limitKeys() {
 func (h *healingMode) dropped() { h.w.scheduleResync() }
 
 func (h *healingMode) suspect(reason resyncReason) {
-	if reason.loss {
-		h.w.stats.Losses++
+	w := h.w
+	switch {
+	case reason.upTo > 0 && w.resync.pending():
+		w.resync.mayLack = max(w.resync.mayLack, reason.upTo)
+	case reason.upTo > 0 && w.keys.floor >= reason.upTo:
+	default:
+		if reason.loss {
+			w.stats.Losses++
+		}
+		w.scheduleResync()
 	}
-	h.w.scheduleResync()
 }
 
 func (h *healingMode) resubscribed() {}
@@ -179,9 +186,10 @@ func (h *healingMode) settle(t resyncTask, revision uint64, healed int) {
 		spread := min(w.client.congestion.slack(), w.client.o.Verify) // others may still be starting
 		w.resync.verifyAt = time.Now().Add(verifySoon + w.client.monitor.extraLag() + timing.Between(0, protocol.BeaconPeriod/4+spread))
 	}
-	if !w.keys.settle(revision) {
+	if !w.keys.settle(revision) || revision < w.resync.mayLack {
 		w.scheduleResync()
 	}
+	w.resync.mayLack = 0
 	if w.phase == unsettled {
 		w.phase = settled
 	}

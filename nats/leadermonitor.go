@@ -25,6 +25,9 @@ const (
 
 	minCheckInterval = protocol.BeaconPeriod / 4 // between two checks without a beacon
 	probeInterval    = 5 * time.Second           // between two pings while beacons are missing
+
+	// maxQueuedBeacons covers the six minutes after which a NATS server disconnects a suspended process.
+	maxQueuedBeacons = 512
 )
 
 // leaderMonitor receives the leader's beacons and observes the connection for all of a client's watches. It notifies
@@ -33,26 +36,30 @@ const (
 // Each beacon triggers all checks, and a timer fires only if a beacon or a reply is late, so an idle client wakes up
 // once per second. If the leader offers slow beacons, the monitor changes to those; see chooseBeacons.
 type leaderMonitor struct {
-	c             *Client
-	beaconArrived chan struct{}             // one slot
-	checkConn     chan struct{}             // one slot: check the connection
-	term          atomic.Uint64             // of the last beacon
-	checkDue      atomic.Pointer[time.Time] // a later check shows that the process was frozen
-	thaws         atomic.Uint64             // how often one has
-	started       bool                      // guarded by Client.mu
-	sub           *nats.Subscription        // to ordinary beacons; nil while slow ones suffice
-	slowSub       *nats.Subscription        // to slow beacons; nil unless the leader offers them
-	slowPeriod    atomic.Int64              // of the last beacon, as a duration; 0 if there is none that this client would use
-	receiving     sync.Mutex                // held while a beacon is processed, because each subscription has its own goroutine
-	reconnects    uint64                    // the connection's reconnect count before sub was created
-	connError     error                     // the connection's last error before sub was created
-	cancel        context.CancelFunc
-	wg            sync.WaitGroup
+	c          *Client
+	beacons    chan *nats.Msg            // of both subscriptions, in the order of arrival
+	checkConn  chan struct{}             // one slot: check the connection
+	term       atomic.Uint64             // of the last beacon
+	termBegan  atomic.Pointer[time.Time] // at the latest; stored before term
+	checkDue   atomic.Pointer[time.Time] // a later check shows that the process was frozen
+	thaws      atomic.Uint64             // how often one has
+	started    bool                      // guarded by Client.mu
+	sub        *nats.Subscription        // to ordinary beacons; nil while slow ones suffice
+	slowSub    *nats.Subscription        // to slow beacons; nil unless the leader offers them
+	slowPeriod atomic.Int64              // of the last beacon, as a duration; 0 if there is none that this client would use
+	reconnects uint64                    // the connection's reconnect count before sub was created
+	connError  error                     // the connection's last error before sub was created
+	cancel     context.CancelFunc
+	wg         sync.WaitGroup
+
+	checking sync.Mutex  // held during checkWatches
+	timer    *time.Timer // calls checkWatches, even while receiveBeacons waits for a logger; nil unless that runs
 
 	mu            sync.Mutex
 	recovered     chan struct{}   // see recovery; nil if nobody waits for it
 	lastBeaconAt  time.Time       // when the last valid beacon arrived, or when sub was created
 	reconnectedAt time.Time       // the client may have missed a beacon just before
+	catchingUp    bool            // every watch was told of that reconnect, and no beacon has arrived since
 	slowUntil     time.Time       // slow beacons suffice until then
 	handingOver   bool            // a slow beacon has ended the offer, and no ordinary one has arrived since
 	lastBeacon    protocol.Beacon // last valid beacon
@@ -62,7 +69,7 @@ type leaderMonitor struct {
 }
 
 func newLeaderMonitor(c *Client) *leaderMonitor {
-	return &leaderMonitor{c: c, beaconArrived: make(chan struct{}, 1), checkConn: make(chan struct{}, 1), cancel: func() {}}
+	return &leaderMonitor{c: c, checkConn: make(chan struct{}, 1), cancel: func() {}}
 }
 
 // start subscribes and starts the goroutines, unless they run already.
@@ -77,7 +84,7 @@ func (l *leaderMonitor) start() error {
 	ctx, cancel := context.WithCancel(context.Background())
 	l.cancel = cancel
 	l.wg.Go(func() { l.watchConnection(ctx) })
-	l.wg.Go(func() { l.checkWatches(ctx) })
+	l.wg.Go(func() { l.receiveBeacons(ctx) })
 	l.wg.Go(func() { l.c.resyncer.run(ctx) })
 	l.started = true
 	return nil
@@ -85,7 +92,8 @@ func (l *leaderMonitor) start() error {
 
 func (l *leaderMonitor) subscribe() (err error) {
 	l.reconnects, l.connError, l.lastBeaconAt = l.c.o.Conn.Stats().Reconnects, l.c.o.Conn.LastError(), time.Now()
-	l.sub, err = l.c.o.Conn.Subscribe(l.c.o.Subjects.Beacon(), l.receiveBeacon)
+	l.beacons = make(chan *nats.Msg, maxQueuedBeacons)
+	l.sub, err = l.c.o.Conn.ChanSubscribe(l.c.o.Subjects.Beacon(), l.beacons)
 	return err
 }
 
@@ -96,38 +104,65 @@ func (l *leaderMonitor) stop() {
 	l.slowSub.Unsubscribe()
 }
 
-func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
-	defer timing.Wake(l.beaconArrived)
-	b, err := protocol.DecodeBeacon(m)
-	if err != nil {
-		l.c.logMalformed(err)
-		return
+// receiveBeacons processes beacons and checks the watches, until ctx ends.
+func (l *leaderMonitor) receiveBeacons(ctx context.Context) {
+	l.checkFrozen() // sets the first deadline
+	l.checking.Lock()
+	l.timer = time.AfterFunc(maxSilence, l.checkWatches)
+	l.checking.Unlock()
+	for {
+		select {
+		case m := <-l.beacons:
+			l.receiveBeacon(m)
+			if len(l.beacons) == 0 {
+				l.checkWatches()
+			}
+		case <-ctx.Done():
+			l.checking.Lock()
+			defer l.checking.Unlock()
+			l.timer.Stop()
+			l.timer = nil
+			return
+		}
 	}
-	l.receiving.Lock()
-	defer l.receiving.Unlock()
+}
+
+func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
+	b, ok := scanBeacon(m.Data, &l.lastBeacon) // lastBeacon and lastBeaconAt change only on this goroutine
+	if !ok {
+		var err error
+		if b, err = protocol.DecodeBeacon(m); err != nil {
+			l.c.logMalformed(err)
+			return
+		}
+	}
 	defer l.notePeriod(b, m.Subject == l.c.o.Subjects.SlowBeacon())
 	if b.Period > 0 && sameBeacon(b, l.lastBeacon) {
 		return // it came on both subjects
 	}
-	before := l.lastBeacon.Cluster // lastBeacon and lastBeaconAt change only while receiving is held
+	before := l.lastBeacon
 	_, heard := l.state()
 	term, previous, now := l.term.Load(), l.lastBeaconAt, time.Now()
 	reason, replaced := l.observe(b, now)
 	if _, hears := l.state(); hears && (!heard || l.term.Load() != term) {
 		l.announceRecovery()
-	} else {
-		l.c.congestion.observeBeacon(now.Sub(previous))
+	}
+	accepted := l.lastBeaconAt.Equal(now)
+	if accepted && !replaced && b.Term == before.Term && reason.cause == "" && b.Age > before.Age {
+		if delay := termStart(b, now).Sub(termStart(before, previous)); delay <= burstDelay || !process.pausedSince(previous) {
+			l.c.congestion.observeBeacon(delay)
+		}
 	}
 	switch {
 	case replaced:
-		if b.Cluster != before {
+		if b.Cluster != before.Cluster {
 			l.c.o.Logger.Warn("the nodes now belong to another cluster", "cluster", b.Cluster)
 		}
-		l.c.eachWatch(func(w *Watch) { w.storeReplaced(before, b.Cluster) })
+		l.c.eachWatch(func(w *Watch) { w.storeReplaced(before.Cluster, b.Cluster) })
 	case reason.cause != "":
 		l.c.eachWatch(func(w *Watch) { w.resyncFor(reason) })
 	}
-	if accepted := l.lastBeaconAt.Equal(now); accepted && b.Changed != nil {
+	if accepted && b.Changed != nil {
 		l.c.eachWatch(func(w *Watch) { w.observeSummary(b) })
 	}
 }
@@ -150,12 +185,15 @@ func (l *leaderMonitor) observe(b protocol.Beacon, now time.Time) (d resyncReaso
 			l.mayHaveGap = true
 			return resyncReason{}, false
 		}
-		l.lastBeacon, l.lastBeaconAt, l.silent, l.mayHaveGap, l.published = b, now, false, false, b.Published
-		l.term.Store(b.Term)
+		l.lastBeacon, l.lastBeaconAt, l.published = b, now, b.Published
+		l.silent, l.mayHaveGap, l.catchingUp = false, false, false
+		l.noteTerm(b, now)
 		return resyncReason{}, true
 	}
 	l.lastBeacon, l.lastBeaconAt = b, now
-	l.term.Store(b.Term)
+	if l.termBegan.Load() == nil || b.Term != before.Term {
+		l.noteTerm(b, now)
+	}
 	l.published = max(l.published, b.Published)
 	switch {
 	case before.Cluster == "" && b.Reset != nil: // before this beacon or before the watches
@@ -181,8 +219,30 @@ func (l *leaderMonitor) observe(b protocol.Beacon, now time.Time) (d resyncReaso
 	if l.silent && l.mayHaveGap && d.cause == "" {
 		d = resyncReason{cause: "beacons have resumed"}
 	}
-	l.silent, l.mayHaveGap = false, false
+	// The reconnect explains the gap, and has already caused a resync. If that reply comes from this leader's term, and
+	// nothing was reset since, it can lack only events that were sent before this beacon.
+	noReset := b.Resets == 0 || b.Term == before.Term && b.Resets == before.Resets
+	if l.catchingUp && noReset && termStart(b, now).Before(l.reconnectedAt) {
+		d.upTo = max(b.Sent, b.Published)
+	}
+	l.silent, l.mayHaveGap, l.catchingUp = false, false, false
 	return d, false
+}
+
+// termStart returns the latest time at which the sender of a beacon can have started to publish.
+func termStart(b protocol.Beacon, arrived time.Time) time.Time {
+	return arrived.Add(-time.Duration(b.Age) * time.Millisecond)
+}
+
+func (l *leaderMonitor) noteTerm(b protocol.Beacon, arrived time.Time) {
+	l.termBegan.Store(new(termStart(b, arrived)))
+	l.term.Store(b.Term)
+}
+
+// leaderChanged reports whether the leader of a term has been replaced since the given time. A client that has just
+// reconnected learns late of a leader that was already there.
+func (l *leaderMonitor) leaderChanged(term uint64, since time.Time) bool {
+	return term > 0 && l.term.Load() > term && !l.termBegan.Load().Before(since)
 }
 
 // watchConnection detects a replaced, closed or dead connection, until ctx ends.
@@ -215,7 +275,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 			connections = n
 			l.distrustSlow()
 			l.mu.Lock()
-			l.reconnectedAt = time.Now()
+			l.reconnectedAt, l.catchingUp = time.Now(), false
 			l.mu.Unlock()
 			l.announceRecovery()
 			l.c.resyncer.split.Store(together) // permissions and nodes may have changed
@@ -223,6 +283,9 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 				w.setRevoked("")
 				w.resyncFor(resyncReason{cause: "the connection was lost", loss: true})
 			})
+			l.mu.Lock()
+			l.catchingUp = l.reconnectedAt.After(l.lastBeaconAt)
+			l.mu.Unlock()
 			revoked.subjects, revoked.bundles = nil, false // nats.go has renewed all subscriptions
 		} else {
 			revoked.check(ctx, l.c)
@@ -243,45 +306,39 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 	}
 }
 
-// checkWatches checks the watches after each beacon and at their deadlines, until ctx ends. It also detects missing
-// beacons, so it must not call the connection, whose lock nats.go holds while it writes a large message.
-func (l *leaderMonitor) checkWatches(ctx context.Context) {
-	timer := time.NewTimer(maxSilence)
-	defer timer.Stop()
-	l.checkFrozen() // sets the first deadline
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-l.beaconArrived:
-		case <-timer.C:
-		}
-		l.checkFrozen()
-		silent := l.silentAt()
-		now := time.Now()
-		// Deadlines that have passed need no more checks, which would only add to the load that made them pass.
-		next := now.Add(protocol.BeaconPeriod)
-		if silent.After(now) {
-			next = now.Add(min(silent.Sub(now), maxSilence)) // the other checks do not wait for a slow beacon
-		}
-		checkAt := func(at time.Time) {
-			if at.After(now) && at.Before(next) {
-				next = at
-			}
-		}
-		checkAt(l.slowDeadline())                   // when watchConnection returns to ordinary beacons
-		checkAt(silent.Add(l.c.congestion.slack())) // when watchConnection may ping
-		l.c.eachWatch(func(w *Watch) {
-			verifyAt, staleAt := w.check()
-			checkAt(verifyAt)
-			checkAt(staleAt)
-		})
-		if !now.Before(silent) {
-			l.reportSilence("no beacons from the leader", false)
-		}
-		timing.Wake(l.checkConn)
-		timer.Reset(max(time.Until(next), minCheckInterval))
+// checkWatches checks the watches after each beacon and at their deadlines, until the monitor is stopped. It also detects
+// missing beacons, so it must not call the connection, whose lock nats.go holds while it writes a large message.
+func (l *leaderMonitor) checkWatches() {
+	l.checking.Lock()
+	defer l.checking.Unlock()
+	if l.timer == nil {
+		return
 	}
+	l.checkFrozen()
+	silent := l.silentAt()
+	now := time.Now()
+	// Deadlines that have passed need no more checks, which would only add to the load that made them pass.
+	next := now.Add(protocol.BeaconPeriod)
+	if silent.After(now) {
+		next = now.Add(min(silent.Sub(now), maxSilence)) // the other checks do not wait for a slow beacon
+	}
+	checkAt := func(at time.Time) {
+		if at.After(now) && at.Before(next) {
+			next = at
+		}
+	}
+	checkAt(l.slowDeadline())                   // when watchConnection returns to ordinary beacons
+	checkAt(silent.Add(l.c.congestion.slack())) // when watchConnection may ping
+	l.c.eachWatch(func(w *Watch) {
+		verifyAt, staleAt := w.check()
+		checkAt(verifyAt)
+		checkAt(staleAt)
+	})
+	if !now.Before(silent) {
+		l.reportSilence("no beacons from the leader", false)
+	}
+	timing.Wake(l.checkConn)
+	l.timer.Reset(max(time.Until(next), minCheckInterval))
 }
 
 // recovery returns a channel that is closed at the next reconnect, or when beacons start, resume or come from a new

@@ -2,17 +2,29 @@ package nats
 
 import (
 	"context"
+	"encoding/json"
+	"log/slog"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
+
+func beaconMessage(t *testing.T, b protocol.Beacon) *nats.Msg {
+	t.Helper()
+	data, err := json.Marshal(b)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &nats.Msg{Subject: "_watch.beacon", Data: data}
+}
 
 // TestLeaderMonitor checks which beacons are a reason to resync.
 func TestLeaderMonitor(t *testing.T) {
@@ -121,11 +133,11 @@ func TestSilenceIsNoticedInTime(t *testing.T) {
 		defer cancel()
 		m := w.client.monitor
 		beat := func(n uint64) {
-			m.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: n, After: n - 1}, time.Now())
-			timing.Wake(m.beaconArrived)
+			m.beacons <- beaconMessage(t, protocol.Beacon{Cluster: "c", Term: 1, Seq: n, After: n - 1})
 		}
+		m.beacons = make(chan *nats.Msg, 1)
 		beat(1)
-		m.wg.Go(func() { m.checkWatches(ctx) })
+		m.wg.Go(func() { m.receiveBeacons(ctx) })
 		verify := func(at time.Time) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
@@ -150,6 +162,153 @@ func TestSilenceIsNoticedInTime(t *testing.T) {
 		cancel()
 		m.wg.Wait()
 	})
+}
+
+// blockedWriter blocks until it is closed.
+type blockedWriter chan struct{}
+
+func (w blockedWriter) Write(p []byte) (int, error) {
+	<-w
+	return len(p), nil
+}
+
+// TestBlockedLoggerDoesNotHideSilence: while the monitor cannot process beacons, the watches become stale.
+func TestBlockedLoggerDoesNotHideSilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, log := newTestWatch(t, 1), make(blockedWriter)
+		defer close(log)
+		w.client.watches[w] = struct{}{}
+		w.client.o.Logger = slog.New(slog.NewTextHandler(log, nil))
+		m := w.client.monitor
+		m.beacons = make(chan *nats.Msg, 1)
+		m.beacons <- &nats.Msg{Data: []byte("malformed, and therefore logged")}
+		go m.receiveBeacons(t.Context())
+		time.Sleep(2 * protocol.BeaconPeriod)
+		if got := w.taken(); !slices.Equal(got, []string{"stale"}) {
+			t.Errorf("the consumer received %q, want stale", got)
+		}
+	})
+}
+
+// TestBeaconsOfBothSubjectsStayInOrder: a backlog of beacons, as on a busy host, does not look like a second leader.
+func TestBeaconsOfBothSubjectsStayInOrder(t *testing.T) {
+	t.Parallel()
+	l := startFakeLeader(t, 0)
+	l.watch()
+	l.until(Synced)
+	m := l.c.monitor
+	send := func(subjects ...string) {
+		l.seq++
+		b := beaconMessage(t, protocol.Beacon{Cluster: "c", Term: 1, Seq: l.seq, After: l.seq - 1, Period: 30_000})
+		for _, subject := range subjects {
+			if err := l.Client.Publish(subject, b.Data); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	subscriptions := l.c.o.Conn.NumSubscriptions()
+	send("_watch.beacon")
+	wait.Eventually(t, "the client subscribes to slow beacons", func() bool { return l.c.o.Conn.NumSubscriptions() > subscriptions })
+	natstest.Flush(t, l.ctx, l.c.o.Conn)
+	l.c.mu.Lock() // holds up the monitor
+	for range 100 {
+		send("_watch.beacon")
+	}
+	send("_watch.slow", "_watch.beacon")
+	natstest.Flush(t, l.ctx, l.Client)
+	natstest.Flush(t, l.ctx, l.c.o.Conn)
+	l.c.mu.Unlock()
+	wait.Eventually(t, "the client uses slow beacons", m.slowSuffices)
+	m.mu.Lock()
+	ignored := m.mayHaveGap
+	m.mu.Unlock()
+	if losses := l.w.Stats().Losses; ignored || losses > 0 {
+		t.Errorf("a beacon was ignored: %v, and the watch counted %d losses; want neither", ignored, losses)
+	}
+}
+
+// TestOneResyncPerReconnect: the first beacon on a new connection shows a gap. That needs a second resync only if the reply
+// to the first one may lack something.
+func TestOneResyncPerReconnect(t *testing.T) {
+	const revision = 100 // of the reply
+	for _, c := range []struct {
+		name   string
+		change func(*protocol.Beacon)
+		again  bool
+	}{
+		{"the same leader", func(b *protocol.Beacon) { b.Term = 1 }, false},
+		{"a leader from before the reconnect", func(*protocol.Beacon) {}, false},
+		{"a leader from after the reconnect", func(b *protocol.Beacon) { b.Age = 500 }, true},
+		{"an event after the reply", func(b *protocol.Beacon) { b.Sent++ }, true},
+		{"a reset by the new leader", func(b *protocol.Beacon) { b.Resets = 1 }, true},
+		{"a reset by the same leader", func(b *protocol.Beacon) { b.Term, b.Resets = 1, 1 }, true},
+	} {
+		for kind, newMode := range map[string]func(*Watch) watchMode{"watch": newHealingMode, "mirror": newMirrorMode} {
+			for _, replyFirst := range []bool{true, false} {
+				w := newTestWatch(t, 100)
+				w.mode = newMode(w)
+				m, now := w.client.monitor, time.Now()
+				m.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, now.Add(-2*time.Second))
+				m.reconnectedAt, m.catchingUp = now.Add(-time.Second), true
+				task, _ := w.due()
+				reply := func() {
+					w.beginReply(task, revision, "c", "c")
+					w.finishResync(task, revision, 0)
+				}
+				if replyFirst {
+					reply()
+				}
+				b := protocol.Beacon{Cluster: "c", Term: 2, Age: 1500, Seq: 3, After: 2, Published: revision, Sent: revision}
+				c.change(&b)
+				reason, _ := m.observe(b, now)
+				w.resyncFor(reason)
+				if !replyFirst {
+					reply()
+				}
+				if again := w.resync.pending(); again != c.again {
+					t.Errorf("%s, with a %s, reply before beacon %v: a second resync is due: %v, want %v", c.name, kind, replyFirst, again, c.again)
+				}
+			}
+		}
+	}
+}
+
+// TestKnownLeaderCausesNoRetry: a request is resent for a new leader, but not for one that was elected before it was sent.
+func TestKnownLeaderCausesNoRetry(t *testing.T) {
+	m, now := newLeaderMonitor(new(Client)), time.Now()
+	m.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, now.Add(-time.Minute))
+	m.observe(protocol.Beacon{Cluster: "c", Term: 2, Seq: 2, After: 1, Age: 1000}, now)
+	for ago, want := range map[time.Duration]bool{1500 * time.Millisecond: true, 500 * time.Millisecond: false} {
+		if got := m.leaderChanged(1, now.Add(-ago)); got != want {
+			t.Errorf("for a leader of 1s and a request sent %v ago, leaderChanged() = %v, want %v", ago, got, want)
+		}
+	}
+}
+
+// TestLateBeaconDelaysRetries: a beacon that was held up on its way is a sign of congestion. One that was sent late or by
+// a new leader is not, and neither is one that has waited for a frozen process.
+func TestLateBeaconDelaysRetries(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		term, age uint64
+		gap, want time.Duration
+	}{
+		{"held up", 1, 1000, 3 * time.Second, 8 * time.Second},
+		{"sent late", 1, 3000, 3 * time.Second, maxAttemptTimeout},
+		{"from a new leader", 2, 1, 3 * time.Second, maxAttemptTimeout},
+		{"read after a freeze", 1, 1000, time.Minute, maxAttemptTimeout},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			client := newTestWatch(t, 1).client
+			client.monitor.receiveBeacon(beaconMessage(t, protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}))
+			process = pauseClock{last: time.Now()}
+			time.Sleep(c.gap)
+			client.monitor.receiveBeacon(beaconMessage(t, protocol.Beacon{Cluster: "c", Term: c.term, Seq: 2, After: 1, Age: c.age}))
+			if got := (&attempts{client: client, background: true, timeout: time.Second}).nextTimeout(); got != c.want {
+				t.Errorf("after a beacon that was %s, a report is resent after %v, want %v", c.name, got, c.want)
+			}
+		})
+	}
 }
 
 // TestThawedWatchResyncs: the beacons of a process that has not been running may be old, although none is missing.
@@ -202,6 +361,8 @@ func TestOverloadIsNotAFreeze(t *testing.T) {
 		if got := late.thaws.Load(); got != 0 {
 			t.Fatalf("a late client counted %d freezes while the process was running, want 0", got)
 		}
+		late.c.congestion.observe(time.Hour) // as after an earlier freeze, which must not hide this one
+		late.checkFrozen()
 		time.Sleep(frozenAfter + time.Millisecond)
 		for i, m := range []*leaderMonitor{punctual, late, punctual} {
 			m.checkFrozen()

@@ -63,6 +63,7 @@ type attempts struct {
 	// Read before the current attempt is sent, so that await notices a change that follows immediately.
 	connection uint64 // see [Client.connection]
 	term       uint64 // of the leader; 0 if unknown
+	sentAt     time.Time
 }
 
 // call retries a request until it gets a reply, and returns the reply or the [*Error] that it contains. A write must
@@ -253,7 +254,7 @@ func (c *Client) cannotSend(ctx context.Context) error {
 
 // send sends one attempt, unless ctx has ended.
 func (a *attempts) send(ctx context.Context, o *pendingReply, m *nats.Msg) error {
-	a.connection, a.term = a.client.connection(), a.client.monitor.term.Load()
+	a.sentAt, a.connection, a.term = time.Now(), a.client.connection(), a.client.monitor.term.Load()
 	a.sending.Store(true)
 	if ctx.Err() != nil {
 		return notSent(context.Cause(ctx))
@@ -298,7 +299,7 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 			tick.Reset(0)
 		case <-tick.C:
 			// Just after a node dies, other NATS servers may still route requests to it.
-			if c.connection() != a.connection || a.term > 0 && c.monitor.term.Load() > a.term {
+			if c.connection() != a.connection || c.monitor.leaderChanged(a.term, a.sentAt) {
 				return nil, nats.ErrDisconnected
 			}
 			if err := a.explainNoReply(nil); err != nil {
@@ -362,7 +363,7 @@ func (a *attempts) nextTimeout() time.Duration {
 		limit = first
 	}
 	if a.background {
-		limit = maxSlack
+		first, limit = max(first, a.client.congestion.slack()), maxSlack
 	}
 	a.timeout = min(max(2*a.timeout, first), limit)
 	return a.timeout

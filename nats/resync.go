@@ -27,10 +27,11 @@ var (
 // resyncReason is a reason to request the changes that a watch may have missed.
 type resyncReason struct {
 	cause      string
-	loss       bool  // changes were probably lost, so a raw watch reports a loss
-	lostRange  Range // revisions of the lost changes, if known
-	canWait    bool  // probably nothing was lost, so the next verification is soon enough
-	mayPredate bool  // the loss may be older than the watch, which then knows all of lostRange
+	loss       bool   // changes were probably lost, so a raw watch reports a loss
+	lostRange  Range  // revisions of the lost changes, if known
+	canWait    bool   // probably nothing was lost, so the next verification is soon enough
+	mayPredate bool   // the loss may be older than the watch, which then knows all of lostRange
+	upTo       uint64 // if not 0, no resync is needed if the one for the last reconnect reaches this revision
 }
 
 // scheduleResync queues a resync. The caller must hold w.mu.

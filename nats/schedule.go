@@ -8,6 +8,7 @@ type schedule struct {
 	kind     resyncKind // of the next resync
 	wanted   uint64     // number of reasons to resync so far
 	done     uint64     // value of wanted that the last resync has satisfied
+	mayLack  uint64     // the next reply needs another resync if its revision is lower; see resyncReason.upTo
 	verifyAt time.Time  // when to verify; zero for never
 	urgency  urgency    // of that verification
 	queued   bool       // the [resyncer] has the watch in its queue, or is resyncing it

@@ -27,7 +27,7 @@ func (l *leaderMonitor) chooseBeacons() {
 func (l *leaderMonitor) setSubscribed(sub **nats.Subscription, subject string, wanted bool) {
 	switch {
 	case wanted && *sub == nil:
-		*sub, _ = l.c.o.Conn.Subscribe(subject, l.receiveBeacon)
+		*sub, _ = l.c.o.Conn.ChanSubscribe(subject, l.beacons)
 	case !wanted && *sub != nil:
 		(*sub).Unsubscribe() // fails only if the connection is closed
 		*sub = nil
@@ -35,7 +35,7 @@ func (l *leaderMonitor) setSubscribed(sub **nats.Subscription, subject string, w
 }
 
 // notePeriod records the period that a beacon offers, unless the beacon was ignored. slow is true if it came on the slow
-// subject. The caller holds l.receiving.
+// subject.
 func (l *leaderMonitor) notePeriod(b protocol.Beacon, slow bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -54,8 +54,8 @@ type Beacon struct {
 	// the leader does not know all changes.
 	Changed *Summary `json:"changed,omitempty"`
 
-	// Sent and Routes are only for nodes; see BeaconTracker in package publisher. The leader publishes every event
-	// above Sent, possibly for the second time, after it has learned of the routes in Routes.
+	// Sent and Routes limit what a subscriber may have missed; see BeaconTracker in package publisher. The leader publishes
+	// every event above Sent, possibly for the second time, after it has learned of the routes in Routes.
 	Sent uint64 `json:"sent"`
 	// Routes maps the ID of a node to the number of its route to the leader's NATS server, as the node
 	// reported it last in [Ack.Routes].
