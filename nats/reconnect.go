@@ -13,8 +13,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-
-	"github.com/watchcast/watchcast/internal/timing"
 )
 
 const (
@@ -99,12 +97,9 @@ func (c *Client) suspectServer(timeout time.Duration) {
 }
 
 const (
-	// The time between two copies of the server pool doubles within these limits while no new server appears.
-	rememberInterval    = time.Second
-	maxRememberInterval = 8 * time.Second
-
-	forgetAfter = time.Minute // a server that is not advertised for this long, in a working cluster, has been removed
-	maxServers  = 64          // restoring addresses never grows the pool beyond this
+	rememberInterval = time.Second // minimum time between two copies of the server pool
+	forgetAfter      = time.Minute // a server that is not advertised for this long, in a working cluster, has been removed
+	maxServers       = 64          // restoring addresses never grows the pool beyond this
 )
 
 // knownServers remembers the addresses in the connection's server pool, so that the client can leave a partitioned server.
@@ -115,8 +110,6 @@ const (
 type knownServers struct {
 	mu     sync.Mutex
 	copied time.Time
-	next   time.Time // earliest time of the next copy
-	pause  timing.Backoff
 	byHost map[string]knownServer
 }
 
@@ -129,7 +122,7 @@ type knownServer struct {
 func (k *knownServers) remember(now time.Time, pool func() []nats.Server) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if now.Before(k.next) {
+	if now.Sub(k.copied) < rememberInterval {
 		return
 	}
 	servers := pool()
@@ -139,12 +132,9 @@ func (k *knownServers) remember(now time.Time, pool func() []nats.Server) {
 	// The pool may have shrunk a moment ago, so an address ages only up to the previous copy.
 	maps.DeleteFunc(k.byHost, func(_ string, s knownServer) bool { return k.copied.Sub(s.seen) > forgetAfter })
 	for _, s := range servers {
-		if _, known := k.byHost[s.URL.Host]; !known {
-			k.pause.Reset() // the cluster may still be forming
-		}
 		k.byHost[s.URL.Host] = knownServer{s.URL, now}
 	}
-	k.copied, k.next = now, now.Add(k.pause.Next(rememberInterval, maxRememberInterval))
+	k.copied = now
 }
 
 // beyondPartition returns the remembered servers that are missing from pool, provided that they could form a quorum: there

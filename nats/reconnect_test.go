@@ -275,23 +275,3 @@ func TestWrongClusterBackoff(t *testing.T) {
 		t.Error("the client leaves a node that has its keys, or keeps its backoff")
 	}
 }
-
-// TestStablePoolIsCopiedRarely checks that an idle client copies its servers less and less often, until a new one appears.
-func TestStablePoolIsCopiedRarely(t *testing.T) {
-	t.Parallel()
-	var k knownServers
-	var copies []int
-	start, hosts := time.Now(), "a b"
-	for second := range 27 {
-		if second == 20 {
-			hosts += " c"
-		}
-		k.remember(start.Add(time.Duration(second)*time.Second), func() []nats.Server {
-			copies = append(copies, second)
-			return poolOf(hosts)
-		})
-	}
-	if want := []int{0, 1, 3, 7, 15, 23, 24, 26}; !slices.Equal(copies, want) {
-		t.Errorf("the pool was copied at the seconds %v, want %v", copies, want)
-	}
-}
