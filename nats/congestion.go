@@ -94,12 +94,12 @@ func (c *congestion) pingTimeout(ctx context.Context) time.Duration {
 // pingDue reports whether to ping a server whose beacons have been missing since silent, and with which timeout. pinged is the
 // time of the last such ping.
 //
-// Under load, a beacon is late for a whole fleet, whose pings would delay the next one. The first ping therefore waits for up
-// to a third of its timeout, and gets only the rest, so that a frozen server is left no later.
+// Under load, a beacon is late for a whole fleet, whose pings would delay the next one. The first ping therefore waits for the
+// slack or a third of its timeout, and gets only the rest, so that a frozen server is left little later.
 func (c *congestion) pingDue(silent, pinged time.Time) (timeout time.Duration, due bool) {
 	slack := c.slack()
-	waited := time.Since(silent) - slack
-	if waited <= 0 || time.Since(pinged) <= probeInterval+slack {
+	waited := time.Since(silent)
+	if waited <= slack || time.Since(pinged) <= probeInterval+slack {
 		return 0, false
 	}
 	timeout = c.pingTimeout(context.Background())

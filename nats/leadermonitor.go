@@ -84,7 +84,7 @@ func (l *leaderMonitor) start() error {
 	ctx, cancel := context.WithCancel(context.Background())
 	l.cancel = cancel
 	l.wg.Go(func() { l.watchConnection(ctx) })
-	l.wg.Go(func() { l.receiveBeacons(ctx) })
+	go l.receiveBeacons(ctx) // stop does not wait for it, because it logs, and the logger's handler may close the client
 	l.wg.Go(func() { l.c.resyncer.run(ctx) })
 	l.started = true
 	return nil
@@ -149,7 +149,8 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 	}
 	accepted := l.lastBeaconAt.Equal(now)
 	if accepted && !replaced && b.Term == before.Term && reason.cause == "" && b.Age > before.Age {
-		if delay := termStart(b, now).Sub(termStart(before, previous)); delay <= burstDelay || !process.pausedSince(previous) {
+		// Only a delay that has made the watches stale counts, because a longer timeout also keeps the client on a frozen server.
+		if delay := termStart(b, now).Sub(termStart(before, previous)); delay <= burstDelay || !heard && !process.pausedSince(previous) {
 			l.c.congestion.observeBeacon(delay)
 		}
 	}

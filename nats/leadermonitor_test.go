@@ -211,10 +211,9 @@ func TestBeaconsOfBothSubjectsStayInOrder(t *testing.T) {
 	wait.Eventually(t, "the client subscribes to slow beacons", func() bool { return l.c.o.Conn.NumSubscriptions() > subscriptions })
 	natstest.Flush(t, l.ctx, l.c.o.Conn)
 	l.c.mu.Lock() // holds up the monitor
-	for range 100 {
-		send("_watch.beacon")
+	for range 200 {
+		send("_watch.slow", "_watch.beacon")
 	}
-	send("_watch.slow", "_watch.beacon")
 	natstest.Flush(t, l.ctx, l.Client)
 	natstest.Flush(t, l.ctx, l.c.o.Conn)
 	l.c.mu.Unlock()
@@ -273,15 +272,56 @@ func TestOneResyncPerReconnect(t *testing.T) {
 	}
 }
 
+// TestBeaconMissedWhileReconnectingIsNoSecondLoss is the first case of TestOneResyncPerReconnect on a real connection.
+func TestBeaconMissedWhileReconnectingIsNoSecondLoss(t *testing.T) {
+	t.Parallel()
+	l := startFakeLeader(t, 0)
+	l.write(Operation{Key: "k"})
+	l.watch()
+	l.until(Synced)
+	m := l.c.monitor
+	send := func(seq uint64) {
+		b := protocol.Beacon{Cluster: "c", Term: 1, Seq: seq, After: seq - 1, Age: uint64(time.Hour.Milliseconds()), Sent: 1}
+		if err := l.Client.PublishMsg(beaconMessage(t, b)); err != nil {
+			t.Fatal(err)
+		}
+		wait.Eventually(t, "the beacon arrives", func() bool {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			return m.lastBeacon.Seq == seq
+		})
+	}
+	send(l.seq + 1)
+	if err := l.c.o.Conn.ForceReconnect(); err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "the monitor has reported the reconnect", func() bool {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.catchingUp
+	})
+	natstest.Flush(t, l.ctx, l.c.o.Conn)
+	send(l.seq + 3)
+	send(l.seq + 4) // the previous one has been processed
+	if losses := l.w.Stats().Losses; losses != 1 {
+		t.Errorf("the watch counted %d losses, want 1", losses)
+	}
+}
+
 // TestKnownLeaderCausesNoRetry: a request is resent for a new leader, but not for one that was elected before it was sent.
 func TestKnownLeaderCausesNoRetry(t *testing.T) {
-	m, now := newLeaderMonitor(new(Client)), time.Now()
-	m.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, now.Add(-time.Minute))
-	m.observe(protocol.Beacon{Cluster: "c", Term: 2, Seq: 2, After: 1, Age: 1000}, now)
-	for ago, want := range map[time.Duration]bool{1500 * time.Millisecond: true, 500 * time.Millisecond: false} {
-		if got := m.leaderChanged(1, now.Add(-ago)); got != want {
-			t.Errorf("for a leader of 1s and a request sent %v ago, leaderChanged() = %v, want %v", ago, got, want)
-		}
+	for ago, want := range map[time.Duration]error{1500 * time.Millisecond: nats.ErrDisconnected, 500 * time.Millisecond: context.DeadlineExceeded} {
+		synctest.Test(t, func(t *testing.T) {
+			c, now := newTestWatch(t, 1).client, time.Now()
+			c.o.Conn = new(nats.Conn)
+			c.monitor.observe(protocol.Beacon{Cluster: "c", Term: 2, Seq: 2, After: 1, Age: 1000}, now)
+			a := &attempts{client: c, timeout: time.Minute, connection: c.connection(), term: 1, sentAt: now.Add(-ago)}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			if _, err := a.await(ctx, &pendingReply{mux: &c.replies}, nil); err != want {
+				t.Errorf("with a leader of 1s and a request sent %v ago, await() = %v, want %v", ago, err, want)
+			}
+		})
 	}
 }
 
@@ -294,6 +334,7 @@ func TestLateBeaconDelaysRetries(t *testing.T) {
 		gap, want time.Duration
 	}{
 		{"held up", 1, 1000, 3 * time.Second, 8 * time.Second},
+		{"held up only briefly", 1, 1000, 1700 * time.Millisecond, maxAttemptTimeout},
 		{"sent late", 1, 3000, 3 * time.Second, maxAttemptTimeout},
 		{"from a new leader", 2, 1, 3 * time.Second, maxAttemptTimeout},
 		{"read after a freeze", 1, 1000, time.Minute, maxAttemptTimeout},
@@ -303,6 +344,9 @@ func TestLateBeaconDelaysRetries(t *testing.T) {
 			client.monitor.receiveBeacon(beaconMessage(t, protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}))
 			process = pauseClock{last: time.Now()}
 			time.Sleep(c.gap)
+			if c.gap > maxSilence {
+				client.monitor.reportSilence("no beacons", false)
+			}
 			client.monitor.receiveBeacon(beaconMessage(t, protocol.Beacon{Cluster: "c", Term: c.term, Seq: 2, After: 1, Age: c.age}))
 			if got := (&attempts{client: client, background: true, timeout: time.Second}).nextTimeout(); got != c.want {
 				t.Errorf("after a beacon that was %s, a report is resent after %v, want %v", c.name, got, c.want)

@@ -382,6 +382,7 @@ func (m *Mirror) monitor(ctx context.Context, keys *Snapshot, stale error) {
 			case <-time.After(idleInterval):
 			case <-ctx.Done():
 			}
+			interval /= 2 // a brief outage is not worth a warning
 		}
 		if !timing.Sleep(ctx, interval) {
 			return
