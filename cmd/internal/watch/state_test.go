@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -28,9 +29,10 @@ func TestState(t *testing.T) {
 	clitest.Put(t, n, "app.size", "1")
 	clitest.Put(t, n, "other", "x")
 	s := startSubscriber(t, "-s", n.NATSURL(), "--state", "app.*", "app.color")
+	got := []string{s.line(), s.line()} // in either order, because a late event can precede the list
 	for _, want := range []string{`put     app\.color  rev \d+  blue$`, `put     app\.size   ?rev \d+  1$`} {
-		if got := s.line(); !regexp.MustCompile(want).MatchString(got) {
-			t.Errorf("printed %q, want %q", got, want)
+		if !slices.ContainsFunc(got, regexp.MustCompile(want).MatchString) {
+			t.Errorf("printed %q, want a line that matches %q", got, want)
 		}
 	}
 	s.awaitStderr("subscriber: at revision ")
