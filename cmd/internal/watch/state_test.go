@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"io"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,14 +24,19 @@ import (
 // and then the changes.
 func TestState(t *testing.T) {
 	n := clitest.StartNode(t)
+	ctx, conn, published := natstest.Context(t), natstest.Dial(t, n.NATSURL()), make(chan *natsgo.Msg, 2)
+	if _, err := conn.ChanSubscribe("watch.other", published); err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, ctx, conn)
 	clitest.Put(t, n, "app.color", "blue")
 	clitest.Put(t, n, "app.size", "1")
 	clitest.Put(t, n, "other", "x")
+	natstest.Receive(t, ctx, "the last event", published) // a late one would be printed ahead of the list
 	s := startSubscriber(t, "-s", n.NATSURL(), "--state", "app.*", "app.color")
-	got := []string{s.line(), s.line()} // in either order, because a late event can precede the list
 	for _, want := range []string{`put     app\.color  rev \d+  blue$`, `put     app\.size   ?rev \d+  1$`} {
-		if !slices.ContainsFunc(got, regexp.MustCompile(want).MatchString) {
-			t.Errorf("printed %q, want a line that matches %q", got, want)
+		if got := s.line(); !regexp.MustCompile(want).MatchString(got) {
+			t.Errorf("printed %q, want %q", got, want)
 		}
 	}
 	s.awaitStderr("subscriber: at revision ")
