@@ -107,20 +107,35 @@ func TestCommandEndsWithItsWatch(t *testing.T) {
 // TestWatchAsFirstProcess: as PID 1 in a container, the watch reaps the processes that its commands leave
 // behind, whenever they exit.
 func TestWatchAsFirstProcess(t *testing.T) {
-	url, dir := startNode(t), t.TempDir()
-	watch := watchRuns(t, url, dir, `sleep 1000 & echo left > out`, func(cmd *exec.Cmd) {
-		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}
-		if os.Geteuid() != 0 {
-			cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
+	watch := watchRuns(t, startNode(t), t.TempDir(), `sleep 1000 &`, asFirstProcess)
+	killOrphan(t, watch.Process.Pid)
+	wait.Eventually(t, "the orphaned process is reaped", func() bool { return len(running(t, parent, watch.Process.Pid, true)) == 0 })
+}
+
+// asFirstProcess makes a command PID 1 of a new namespace.
+func asFirstProcess(cmd *exec.Cmd) {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}
+	if os.Geteuid() != 0 {
+		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
+	}
+}
+
+// killOrphan waits until a process has adopted a sleep command, and kills that command. A shell's background process
+// is named sh until it calls exec, which can be after its parent has exited.
+func killOrphan(t *testing.T, adopter int) {
+	t.Helper()
+	orphan := 0
+	wait.Eventually(t, "PID 1 adopts the orphaned process", func() bool {
+		for _, child := range running(t, parent, adopter, false) {
+			if name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", child)); string(name) == "sleep\n" {
+				orphan = child
+			}
 		}
+		return orphan != 0
 	})
-	children := func() []int { return running(t, parent, watch.Process.Pid, true) }
-	wait.Eventually(t, "the command exits", func() bool { return wrote(dir, "out", "left")() && len(children()) == 1 })
-	left := children()[0]
-	if err := syscall.Kill(left, syscall.SIGTERM); err != nil {
+	if err := syscall.Kill(orphan, syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the orphaned process is reaped", func() bool { return len(children()) == 0 })
 }
 
 // TestWatchSurvivesClosedOutput: when nothing reads its output any longer, the watch and its commands keep

@@ -204,22 +204,10 @@ func TestRunAsFirstProcess(t *testing.T) {
 	url := startNode(t)
 	p := startRun(t, url, `
 		trap 'exit 5' TERM
-		(sleep 1000 & echo left > out)
-		while :; do sleep 0.01; done`, func(cmd *exec.Cmd) {
-		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}
-		if os.Geteuid() != 0 {
-			cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
-		}
-	})
-	p.wrote("left")
-	children := func() []int { return running(t, parent, p.Process.Pid, true) }
-	wait.Eventually(t, "run adopts the orphaned process", func() bool { return len(children()) == 2 })
-	for _, child := range children() {
-		if name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", child)); err == nil && string(name) == "sleep\n" {
-			syscall.Kill(child, syscall.SIGTERM)
-		}
-	}
-	wait.Eventually(t, "run reaps the orphaned process", func() bool { return len(children()) == 1 })
+		(sleep 1000 &)
+		while :; do sleep 0.01; done`, asFirstProcess)
+	killOrphan(t, p.Process.Pid)
+	wait.Eventually(t, "run reaps the orphaned process", func() bool { return len(running(t, parent, p.Process.Pid, true)) == 1 })
 	p.send(syscall.SIGTERM)
 	p.exits(5)
 }
