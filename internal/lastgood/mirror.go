@@ -104,7 +104,6 @@ type Mirror struct {
 	fallback    *Snapshot                 // the first keys, if they are not the source's
 	unconfirmed *fanout.State             // the mirror's copy of them
 	news        chan struct{}             // one slot: the source has a new state, or has become stale
-	wg          sync.WaitGroup
 
 	// mu decides whether the source's keys or the fallback come first. It is held during calls of Check and Fallback.
 	mu   sync.Mutex
@@ -146,14 +145,14 @@ func (s Source) Mirror(ctx context.Context) (*Mirror, *Snapshot, error) {
 	first, stale := m.Keys(), m.Stale()
 	close(m.ready)
 	running, stop := context.WithCancel(context.Background())
-	m.wg.Go(func() { m.monitor(running, first, stale) })
-	m.wg.Go(func() {
+	go m.monitor(running, first, stale) // Close does not wait for it, because the logger may block, or close the mirror
+	go func() {
 		defer close(m.Done)
 		defer stop()
 		for range m.Changes(running) {
 			timing.Wake(m.Changed)
 		}
-	})
+	}()
 	return m, first, nil
 }
 
@@ -172,10 +171,10 @@ func (m *Mirror) snapshot(s *fanout.State) *Snapshot {
 	return &Snapshot{State: s, Cluster: s.ClusterID(), Confirmed: true}
 }
 
-// Close stops the mirror and its goroutines. It is idempotent.
+// Close stops the mirror. It does not wait for a message that is being logged. It is idempotent.
 func (m *Mirror) Close() {
 	m.Mirror.Close()
-	m.wg.Wait()
+	<-m.Done
 }
 
 // start shows the fallback if the source's keys are late. It calls stop if ctx ends or Wait expires without any keys.

@@ -217,14 +217,42 @@ func TestCurrentMirrorSleeps(t *testing.T) {
 			t.Errorf("the idle mirror was checked %d times, want 0", n)
 		}
 		for _, step := range []struct {
-			why  error
-			want string
-		}{{errors.New("no leader"), "may be out of date: no leader"}, {nil, "up to date again, at revision 10"}} {
+			why    error
+			want   string
+			within time.Duration
+		}{
+			{errors.New("no leader"), "may be out of date: no leader", checkInterval / 2},
+			{nil, "up to date again, at revision 10", checkInterval},
+		} {
 			stale <- step.why
 			began := time.Now()
-			if got := <-logged; got != step.want || time.Since(began) > checkInterval {
-				t.Errorf("the mirror logged %q after %v, want %q within %v", got, time.Since(began), step.want, checkInterval)
+			if got := <-logged; got != step.want || time.Since(began) > step.within {
+				t.Errorf("the mirror logged %q after %v, want %q within %v", got, time.Since(began), step.want, step.within)
 			}
+		}
+	})
+}
+
+// TestCloseDoesNotWaitForTheLogger: a process can shut down during an outage, although its warning is blocked.
+func TestCloseDoesNotWaitForTheLogger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := withFile(fakeNode{cluster: "c", revision: 11, fresh: make(chan struct{})}.open)
+		logging, unblock := make(chan struct{}), make(chan struct{})
+		defer close(unblock)
+		s.Log = func(slog.Level, string) {
+			close(logging)
+			<-unblock
+		}
+		m := start(t, s)
+		<-logging
+		var closed atomic.Bool
+		go func() {
+			m.Close()
+			closed.Store(true)
+		}()
+		synctest.Wait()
+		if !closed.Load() {
+			t.Error("Close waits for the logger")
 		}
 	})
 }
