@@ -25,7 +25,7 @@ func (l *leaderMonitor) checkFrozen() {
 	if due != nil && resumed.After(*due) {
 		l.thaws.Add(1)
 		l.c.eachWatch(func(w *Watch) {
-			w.resyncFor(resyncReason{cause: frozenCause})
+			w.resyncWithoutLog(resyncReason{cause: frozenCause})
 			w.leaderSilent(frozenCause)
 		})
 	}

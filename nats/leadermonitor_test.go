@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -172,6 +173,14 @@ func (w blockedWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// writerFunc is called for each write.
+type writerFunc func()
+
+func (f writerFunc) Write(p []byte) (int, error) {
+	f()
+	return len(p), nil
+}
+
 // TestBlockedLoggerDoesNotHideSilence: while the monitor cannot process beacons, the watches become stale.
 func TestBlockedLoggerDoesNotHideSilence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -188,6 +197,41 @@ func TestBlockedLoggerDoesNotHideSilence(t *testing.T) {
 			t.Errorf("the consumer received %q, want stale", got)
 		}
 	})
+}
+
+// TestBlockedLoggerDoesNotHideAFreeze: the watches of a suspended process become stale, even if debug messages block.
+func TestBlockedLoggerDoesNotHideAFreeze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, log := newTestWatch(t, 1), make(blockedWriter)
+		defer close(log)
+		w.client.watches[w] = struct{}{}
+		w.client.o.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+		m := w.client.monitor
+		m.checkFrozen()
+		time.Sleep(frozenAfter + time.Millisecond)
+		go m.checkFrozen()
+		synctest.Wait()
+		if got := w.taken(); !slices.Equal(got, []string{"stale"}) {
+			t.Errorf("the consumer received %q, want stale", got)
+		}
+	})
+}
+
+// TestLoggerMayCloseTheClient: Close does not wait for the goroutine that logs about a beacon.
+func TestLoggerMayCloseTheClient(t *testing.T) {
+	t.Parallel()
+	l := startFakeLeader(t, 0)
+	var closed atomic.Bool
+	l.c.o.Logger = slog.New(slog.NewTextHandler(writerFunc(func() {
+		l.c.Close()
+		closed.Store(true)
+	}), nil))
+	l.watch()
+	l.until(Synced)
+	if err := l.Client.Publish("_watch.beacon", []byte("malformed, and therefore logged")); err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "Close returns to the logger", closed.Load)
 }
 
 // TestBeaconsOfBothSubjectsStayInOrder: a backlog of beacons, as on a busy host, does not look like a second leader.

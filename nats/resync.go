@@ -67,6 +67,11 @@ func (w *Watch) listAgain(full bool) {
 func (w *Watch) resyncFor(reason resyncReason) {
 	// Log before w.mu is locked: the logger's handler may be slow, or call the watch.
 	w.client.o.Logger.Debug("watch has to resync", "pattern", w.pattern, "cause", reason.cause)
+	w.resyncWithoutLog(reason)
+}
+
+// resyncWithoutLog is resyncFor for a caller that must not wait for the logger. It locks w.mu.
+func (w *Watch) resyncWithoutLog(reason resyncReason) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.silence = ""
