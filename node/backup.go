@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -131,6 +132,9 @@ type DirBackup struct {
 // BackupDir does not change the directory. It reads a copy of the log and the snapshots, which it creates in
 // scratch ([os.TempDir] if that is empty) and then removes. The error wraps [ErrDataDir] if a node is using
 // the directory or if there is none, or [ErrCorrupt], or it is the cause of ctx.
+//
+// From a corrupt directory, BackupDir writes the last consistent state, if there is one. It then returns both
+// its description, with a revision above 0, and [ErrCorrupt]. Such a backup may lack acknowledged writes.
 func BackupDir(ctx context.Context, dir, scratch string, out io.Writer) (info DirBackup, err error) {
 	d, err := datadir.OpenStopped(dir)
 	if err != nil {
@@ -152,20 +156,34 @@ func BackupDir(ctx context.Context, dir, scratch string, out io.Writer) (info Di
 			return info, fmt.Errorf("node: copy %s: %w", part, err)
 		}
 	}
+	for _, record := range []string{d.Published(), d.Identity()} { // they reveal a truncated log
+		if data, err := os.ReadFile(record); err == nil {
+			if err := os.WriteFile(filepath.Join(work, filepath.Base(record)), data, 0o600); err != nil {
+				return info, fmt.Errorf("node: copy %s: %w", record, err)
+			}
+		}
+	}
+	var damage error
 	b, term, err := stateIn(ctx, datadir.OpenCopy(work))
+	if errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNewer) {
+		damage = &copyError{err, work, dir}
+		b, term, err = raftstore.Salvage(ctx, datadir.OpenCopy(work))
+	}
 	if err != nil {
 		return info, &copyError{err, work, dir}
 	}
-	info = DirBackup{b.Info(), term}
-	if info.Cluster.ID == "" {
-		return info, fmt.Errorf("%w %s: it has no state; has its node ever been a member of a cluster?", errs.ErrDataDir, dir)
+	if b.Info().Cluster.ID == "" {
+		return info, cmp.Or(damage, fmt.Errorf("%w %s: it has no state; has its node ever been a member of a cluster?", errs.ErrDataDir, dir))
 	}
 	_, err = b.WriteTo(lifecycle.Writer(ctx, out))
-	return info, err
+	return DirBackup{b.Info(), term}, cmp.Or(err, damage)
 }
 
 // stateIn returns the state from the log and snapshots in dir, and the term of the last entry.
 func stateIn(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64, err error) {
+	if err := dir.CheckBegun(datadir.NewIdentityFile(datadir.Identity{})); err != nil { // snapshots without a log
+		return nil, 0, err
+	}
 	s, err := raftstore.Open(dir, hclog.NewNullLogger(), func(error) {}) // nothing is written
 	if err != nil {
 		return nil, 0, err

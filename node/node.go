@@ -158,7 +158,7 @@ func (n *Node) untilClose(ctx context.Context) (context.Context, func()) {
 // correct the cause, and call [Start] again.
 func (n *Node) Failed() <-chan struct{} { return n.life.Failed() }
 
-// Err returns the error that shut the node down, or nil. It wraps [ErrStorage], [ErrOtherCluster],
+// Err returns the error that shut the node down, or nil. It wraps [ErrStorage], [ErrCorrupt], [ErrOtherCluster],
 // [ErrSameID], [ErrBroker] or [ErrNewer], and its one-line message gives the remedy.
 func (n *Node) Err() error { return n.life.Err() }
 

@@ -119,7 +119,7 @@ func (n *Node) openData() error {
 	if err != nil {
 		return err
 	}
-	n.dir = dir
+	n.dir, dir.Standalone = dir, n.config.Raft == ""
 	n.life.OnClose("data directory", dir.Close)
 	if n.members.Identity, err = datadir.OpenIdentityFile(dir.Identity(), n.config.ID); err != nil {
 		return err
@@ -139,7 +139,7 @@ func (n *Node) openStores() (err error) {
 	if err := n.dir.CheckBegun(n.members.Identity); err != nil {
 		return err
 	}
-	store, err := raftstore.Open(n.dir, consensus.RaftLogger(n.config.Logger), func(err error) { n.life.Fail(n.dir.WriteFailed(err)) })
+	store, err := raftstore.Open(n.dir, consensus.RaftLogger(n.config.Logger), n.life.Fail)
 	if err != nil {
 		return err
 	}
@@ -166,9 +166,9 @@ func (n *Node) openStores() (err error) {
 	})
 	n.life.OnClose("raft", n.consensus.Stop)
 	n.members.Dir, n.members.Consensus, n.members.Peers = n.dir, n.consensus, n.newPeerClient()
-	// raftstore cannot distinguish a corrupt tail of the log from an entry torn by a crash, and drops both. On
-	// a single node the record proves corruption, because no other node can have published more than this log
-	// held.
+	// The record of an older release has no mark, so raftstore takes a corrupt tail of the log for a torn write. On a
+	// single node the published revision proves corruption, because no other node can have published more than this
+	// log held.
 	known, _ := n.publishing.Record.Get()
 	if last := n.consensus.Store.Last; n.config.Raft == "" && known.Revision > last {
 		return fmt.Errorf("%w: the Raft log in %s ends at %d, but changes up to %d were published; delete %s to continue without them, or start with a new directory and restore a backup (watchcast restore)",
@@ -233,6 +233,11 @@ func (n *Node) startConsensus(ctx context.Context) error {
 		}
 		return err
 	}
+	n.publishing.Record.TrackLog(func() datadir.LogMark {
+		mark := n.consensus.Store.Mark()
+		mark.Directory = n.members.Identity.Get().Directory
+		return mark
+	})
 	n.consensus.Auth.SetMembers(n.configuration, func() bool { return n.Leader() != "" })
 	n.consensus.Auth.SetFindOther(n.members.FindOther)
 	n.life.OnClose("raft", n.consensus.Shutdown)

@@ -249,6 +249,7 @@ func TestLogEndsBelowRecord(t *testing.T) {
 		t.Fatal(err)
 	}
 	record["revision"] = uint64(1 << 40)
+	delete(record, "crc") // as older releases write it
 	if data, err = json.Marshal(record); err != nil {
 		t.Fatal(err)
 	}

@@ -41,6 +41,7 @@ type machine struct {
 
 	learned    bool  // the host has learned the ID of the cluster
 	incomplete error // why the state is missing a command; nil if it is complete
+	failed     error // why nothing more is applied
 }
 
 var _ raft.BatchingFSM = (*machine)(nil)
@@ -51,11 +52,18 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	if err := m.store.AwaitStored(last); err != nil {
 		return m.notStored(logs, err)
 	}
-	m.notices.commit(last)
-	logs, err := m.store.Lean.Whole(logs)
-	if err != nil {
-		panic(err) // as Raft does if it cannot read an entry that it has to apply
+	if m.failed != nil {
+		return m.notStored(logs, m.failed)
 	}
+	m.notices.commit(last)
+	whole, err := m.store.Lean.Whole(logs)
+	if err != nil {
+		if m.host.Over() == nil { // a corrupt entry has already stopped the node
+			panic(err) // as Raft does if it cannot read an entry that it has to apply
+		}
+		return m.notStored(logs, err)
+	}
+	logs = whole
 	for _, l := range logs {
 		if l.Type == raft.LogConfiguration { // a follower's only notification of a change
 			timing.Wake(m.membersChanged)
@@ -72,10 +80,10 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	return results
 }
 
-// notStored returns the results for commands that this node failed to store as the leader. The next leader decides
-// whether they are committed. This node has failed and applies nothing further.
+// notStored returns the results for commands that this node failed to store as the leader, or to read back. The next
+// leader decides whether they are committed. This node has failed and applies nothing further.
 func (m *machine) notStored(logs []*raft.Log, err error) []any {
-	m.incomplete = err
+	m.incomplete, m.failed = err, err
 	results := make([]any, len(logs))
 	for i := range results {
 		results[i] = fsm.Result{Err: fmt.Errorf("%w: %w", errs.ErrUnknownOutcome, err)}

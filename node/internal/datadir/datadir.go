@@ -27,15 +27,16 @@ import (
 //	LOCK           held by the process that uses it
 //	raft/          log segments, and Raft's term and vote
 //	snapshots/     snapshots of the state machine
-//	announced      revision up to which events were published
+//	announced      revision up to which events were published, and how far the log was synced
 //	joining        exists while the node joins a cluster
 //	restore-*.part a backup that is being received
 //	identity       the node and cluster that the directory belongs to
 //	routes         where the NATS servers of the other members listen
 type Dir struct {
-	Path   string
-	lock   *flock.Flock
-	copied bool // see [OpenCopy]
+	Path       string
+	Standalone bool // its node has no Raft address, which changes the advice in errors
+	lock       *flock.Flock
+	copied     bool // see [OpenCopy]
 }
 
 // Open creates the directory at path if it does not exist, locks it, and checks that it is writable.
@@ -43,7 +44,7 @@ func Open(path string) (*Dir, error) {
 	fail := func(what string, err error) (*Dir, error) {
 		return nil, fmt.Errorf("%w %s: %s: %w", errs.ErrDataDir, path, what, err)
 	}
-	if err := os.MkdirAll(path, 0o750); err != nil {
+	if err := createDir(path); err != nil {
 		return fail("cannot be created; use a path that this user may write to", err)
 	}
 	d := &Dir{Path: path, lock: flock.New(filepath.Join(path, "LOCK"))}
@@ -54,7 +55,7 @@ func Open(path string) (*Dir, error) {
 	case !locked:
 		return nil, fmt.Errorf("%w %s: another process is using it; stop that process, or use a separate directory for this node", errs.ErrDataDir, path)
 	}
-	if err := errors.Join(os.MkdirAll(d.Raft(), 0o750), d.dropSpools()); err != nil {
+	if err := errors.Join(createDir(d.Raft()), d.dropSpools()); err != nil {
 		d.Close()
 		return fail("not writable; check its owner and permissions", err)
 	}
@@ -66,10 +67,27 @@ func Open(path string) (*Dir, error) {
 	return d, nil
 }
 
+// createDir creates a directory and its parents, so that they survive a power failure.
+func createDir(path string) error {
+	var parents []string
+	for p := filepath.Clean(path); filepath.Dir(p) != p; p = filepath.Dir(p) {
+		if _, err := os.Stat(p); err == nil {
+			break
+		}
+		parents = append(parents, filepath.Dir(p))
+	}
+	err := os.MkdirAll(path, 0o750)
+	for _, parent := range parents {
+		_ = SyncDir(parent) // it may not be readable
+	}
+	return err
+}
+
 // OpenStopped locks the directory of a node that is not running. It does not change the directory.
 func OpenStopped(path string) (*Dir, error) {
 	d := &Dir{Path: path, lock: flock.New(filepath.Join(path, "LOCK"), flock.SetFlag(os.O_RDONLY))}
-	if _, err := os.Stat(d.Raft()); err != nil {
+	snapshots, _ := os.ReadDir(d.Snapshots())
+	if _, err := os.Stat(d.Raft()); err != nil && len(snapshots) == 0 {
 		return nil, fmt.Errorf("%w %s: not the data directory of a node: %w", errs.ErrDataDir, path, err)
 	}
 	locked, err := d.lock.TryRLock()
@@ -114,7 +132,8 @@ func (d *Dir) CheckBegun(i *IdentityFile) error {
 	if _, err := os.Stat(filepath.Join(d.Raft(), metadb.FileName)); !errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return fmt.Errorf("%w: the Raft log in %s is missing; if it is on a disk that is not mounted, mount that; if it is lost, keep the other files; %s", errs.ErrCorrupt, d.Raft(), replaceAdvice)
+	return fmt.Errorf("%w: the Raft log in %s is missing; if it is on a disk that is not mounted, mount that; if it is lost, keep the other files; %s: %s does not exist",
+		errs.ErrCorrupt, d.Raft(), d.replaceAdvice(), metadb.FileName)
 }
 
 // Check returns why the node cannot use the directory at path, or nil. The directory need not exist. Check changes

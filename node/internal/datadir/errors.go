@@ -23,9 +23,9 @@ func (d *Dir) Unreadable(what string, err error) error {
 		return fmt.Errorf("%w %s: %s cannot be opened; %s: %w", errs.ErrDataDir, d.Path, what, Remedy(err), err)
 	}
 	if d.copied {
-		return fmt.Errorf("%w: %s cannot be read; use another node's directory, or the latest backup: %w", errs.ErrCorrupt, what, err)
+		return fmt.Errorf("%w: %s cannot be read; %s: %w", errs.ErrCorrupt, what, d.replaceAdvice(), err)
 	}
-	return fmt.Errorf("%w: %s cannot be read; nothing was changed; keep %s; %s: %w", errs.ErrCorrupt, what, d.Path, replaceAdvice, err)
+	return fmt.Errorf("%w: %s cannot be read; nothing was changed; keep %s; %s: %w", errs.ErrCorrupt, what, d.Path, d.replaceAdvice(), err)
 }
 
 // WriteFailed returns the error for a failed write, with advice for the operator. d is nil for an in-memory node.
@@ -39,7 +39,16 @@ func (d *Dir) WriteFailed(err error) error {
 // replaceAdvice tells an operator how to replace an unusable data directory. It does not suggest deleting the
 // directory, which may hold the only copy of the data. Nor does it suggest restoring an older copy, which would vote
 // without remembering what it acknowledged.
-const replaceAdvice = "if the cluster has other members, remove this one (watchcast remove) and start it with a new directory and --join; otherwise start it with a new directory and restore a backup (watchcast restore); watchcast backup --data may still be able to create one from this directory"
+func (d *Dir) replaceAdvice() string {
+	if d.copied {
+		return "use another node's directory, or the latest backup"
+	}
+	if d.Standalone {
+		return "save what is left (watchcast backup --data), start the node with a new directory, and restore that or a newer backup (watchcast restore)"
+	}
+	return "if the other members have a quorum, remove this one (watchcast remove) and start it with a new directory and --join; " +
+		"otherwise save what is left on each (watchcast backup --data), start a new cluster, and restore the newest backup (watchcast restore)"
+}
 
 // Remedy returns advice for the operator about a file system error.
 func Remedy(err error) string {

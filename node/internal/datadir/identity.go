@@ -1,7 +1,6 @@
 package datadir
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -76,7 +75,7 @@ func readIdentity(path, node string) (f identityContent, err error) {
 	if err := checkRecord(path, data); err != nil {
 		return f, err
 	}
-	if err := json.Unmarshal(data, &f); err != nil || f.Node == "" || f.Directory == "" {
+	if _, err := decodeRecord(data, &f); err != nil || f.Node == "" || f.Directory == "" {
 		return f, fmt.Errorf("%w: %s does not identify which node this directory belongs to; if it belongs to %s, delete this one file: the node restores it from its Raft log", errs.ErrCorrupt, path, node)
 	}
 	if f.Node != node {
@@ -160,7 +159,7 @@ func (i *IdentityFile) change(change func(*identityContent)) error {
 	next := i.now // i.now changes only under changing
 	change(&next)
 	if i.path != "" {
-		data, err := json.Marshal(next)
+		data, err := encodeRecord(next)
 		if err != nil {
 			return err
 		}

@@ -1,7 +1,6 @@
 package datadir
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -21,11 +20,17 @@ type Published struct {
 	now Position
 
 	fileMu  sync.Mutex // held while the file is written
-	written Position
+	written publishedContent
+	mark    func() LogMark // nil until Raft runs
 }
 
-// Position is a revision up to which events have reached all nodes, according to the leader of a term. It is also the
-// JSON content of the record.
+// publishedContent is the file's JSON content.
+type publishedContent struct {
+	Position
+	Log LogMark `json:"log,omitzero"`
+}
+
+// Position is a revision up to which events have reached all nodes, according to the leader of a term.
 type Position struct {
 	Cluster  string `json:"cluster"`
 	Term     uint64 `json:"term"`
@@ -59,6 +64,13 @@ func (p *Published) Get() (Position, bool) {
 	return p.now, p.now != Position{}
 }
 
+// TrackLog makes each Save also store the current mark.
+func (p *Published) TrackLog(mark func() LogMark) {
+	p.fileMu.Lock()
+	defer p.fileMu.Unlock()
+	p.mark = mark
+}
+
 // Load reads the record at path. Callers treat an unreadable record like a missing one: the file is not synced after
 // each write, so it may contain anything after a power failure.
 func (p *Published) Load(path string) error {
@@ -72,11 +84,15 @@ func (p *Published) Load(path string) error {
 	if err := checkRecord(path, data); err != nil {
 		return err
 	}
-	var n Position
-	if err := json.Unmarshal(data, &n); err != nil {
+	var n publishedContent
+	verified, err := decodeRecord(data, &n)
+	if err != nil {
 		return fmt.Errorf("%s is not a valid record: %w", path, jsonerr.Plain(err))
 	}
-	p.now, p.written = n, n
+	if !verified {
+		n.Log = LogMark{}
+	}
+	p.now, p.written = n.Position, n
 	return nil
 }
 
@@ -91,9 +107,16 @@ func (p *Published) Save(path string, sync bool) error {
 func (p *Published) write(path string, sync bool) error {
 	p.fileMu.Lock()
 	defer p.fileMu.Unlock()
-	n, _ := p.Get()
-	if n == p.written {
-		if !sync || n == (Position{}) {
+	n := p.written
+	n.Position, _ = p.Get()
+	if p.mark != nil {
+		n.Log = p.mark()
+	}
+	if n.Position == p.written.Position {
+		if n != p.written && p.replace(path, n, sync) == nil { // on a full disk, the older mark will do
+			return nil
+		}
+		if !sync || p.written == (publishedContent{}) {
 			return nil
 		}
 		// Unlike a rewrite, a sync needs no free space. However, an operator may have removed the file.
@@ -101,7 +124,11 @@ func (p *Published) write(path string, sync bool) error {
 			return err
 		}
 	}
-	data, err := json.Marshal(n)
+	return p.replace(path, n, sync)
+}
+
+func (p *Published) replace(path string, n publishedContent, sync bool) error {
+	data, err := encodeRecord(n)
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"os"
 	"path/filepath"
 
@@ -26,6 +27,45 @@ func checkRecord(path string, data []byte) error {
 	return newer(filepath.Dir(path), &fsm.NewerError{
 		What: "file " + filepath.Base(path), Has: fmt.Sprint("format ", r.Format), Knows: fmt.Sprint("format ", recordFormat),
 	})
+}
+
+const checksumField = "crc"
+
+var errChecksum = errors.New("its checksum does not match")
+
+// encodeRecord returns a record as a JSON object with a checksum. Older releases ignore the checksum, and drop it when they
+// rewrite the record.
+func encodeRecord(record any) ([]byte, error) {
+	data, err := json.Marshal(record)
+	if err != nil {
+		return nil, err
+	}
+	_, sum, err := checksums(data)
+	return fmt.Appendf(data[:len(data)-1], ",%q:%s}", checksumField, sum), err
+}
+
+// decodeRecord decodes a record, and verifies its checksum if it has one.
+func decodeRecord(data []byte, record any) (verified bool, err error) {
+	if err := json.Unmarshal(data, record); err != nil {
+		return false, err
+	}
+	stored, actual, err := checksums(data)
+	if err == nil && stored != "" && stored != actual {
+		err = errChecksum
+	}
+	return stored != "" && err == nil, err
+}
+
+// checksums returns the checksum in a JSON object, if any, and that of its other fields.
+func checksums(data []byte) (stored, actual string, err error) {
+	var fields map[string]json.RawMessage
+	if err := json.Unmarshal(data, &fields); err != nil {
+		return "", "", err
+	}
+	stored = string(fields[checksumField])
+	delete(fields, checksumField)
+	data, err = json.Marshal(fields) // sorted, and without spaces
+	return stored, fmt.Sprint(crc32.ChecksumIEEE(data)), err
 }
 
 const admitted = "taken in\n" // content of the join file once the node is a member

@@ -93,7 +93,9 @@ func (c *CoveredLog) DeleteRange(from, to uint64) error {
 		return err
 	}
 	var end raft.Log
-	if err := c.LogStore.GetLog(last, &end); err != nil {
+	if err := c.LogStore.GetLog(last, &end); errors.Is(err, raft.ErrLogNotFound) { // see [checkedLog]
+		end = raft.Log{Index: last, Term: c.snapshots.newest().Term}
+	} else if err != nil {
 		return err
 	}
 	if err := c.LogStore.DeleteRange(from, to); err != nil {

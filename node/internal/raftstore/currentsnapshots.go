@@ -1,8 +1,10 @@
 package raftstore
 
 import (
+	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 )
@@ -22,6 +24,8 @@ type currentSnapshots struct {
 	*knownSnapshots
 	keep  int                                      // number of listed snapshots to keep
 	write func(what string, do func() error) error // calls do, and stops the node if that fails
+
+	unsynced atomic.Bool // a listed snapshot may not survive a power failure
 
 	mu         sync.Mutex
 	received   *raft.SnapshotMeta // last fully received snapshot, until it is restored
@@ -58,6 +62,16 @@ func (s *currentSnapshots) newest() raft.SnapshotMeta {
 		return *list[0]
 	}
 	return raft.SnapshotMeta{}
+}
+
+// covers reports whether an intact snapshot includes an entry. It reads the snapshot.
+func (s *currentSnapshots) covers(index uint64) bool {
+	for _, m := range s.all() {
+		if CheckSnapshot(s, m.ID) == nil { // the node starts from this one
+			return m.Index >= index
+		}
+	}
+	return false
 }
 
 // restoring is called when Raft starts to restore a snapshot. The caller calls restored once the state machine has the
@@ -194,9 +208,13 @@ func (s *listedSink) Close() error {
 	}
 	s.ended = true
 	if err := s.SnapshotSink.Close(); err != nil {
-		if _, in, more := s.snapshots.contents.Open(s.meta.ID); more == nil {
-			in.Close() // read-only, so an error does not matter
-			s.snapshots.add(&s.meta)
+		if !errors.Is(err, errUnsynced) {
+			return err
+		}
+		s.snapshots.unsynced.Store(true)
+		s.snapshots.add(&s.meta)
+		if !s.own { // Raft does not load it, so the node must not continue with a state that a restart would discard
+			return s.snapshots.write("store a restored or received snapshot, which may take effect at the next start", func() error { return err })
 		}
 		return err
 	}

@@ -29,7 +29,7 @@ type failStop struct {
 	lastTook atomic.Int64                 // duration of the last completed write
 
 	mu         sync.Mutex
-	err        error // the first write error
+	err        error // the first failed write or corrupt entry
 	segmentErr error // why the next segment could not be created
 }
 
@@ -52,9 +52,7 @@ func (s *failStop) noSegment(err error) {
 
 // write calls do, unless an earlier write has failed. what describes the write in the error.
 func (s *failStop) write(what string, do func() error) error {
-	s.mu.Lock()
-	err := s.err
-	s.mu.Unlock()
+	err := s.stopped()
 	if err != nil {
 		return err
 	}
@@ -68,7 +66,15 @@ func (s *failStop) write(what string, do func() error) error {
 	if errors.Is(err, wal.ErrSealed) && s.segmentErr != nil {
 		err = s.segmentErr
 	}
+	s.mu.Unlock()
 	err = fmt.Errorf("%s: %w", what, err)
+	s.stop(err)
+	return err
+}
+
+// stop rejects all further writes, and reports the first reason.
+func (s *failStop) stop(err error) {
+	s.mu.Lock()
 	first := s.err == nil
 	if first {
 		s.err = err
@@ -77,7 +83,13 @@ func (s *failStop) write(what string, do func() error) error {
 	if first {
 		s.fail(err)
 	}
-	return err
+}
+
+// stopped returns why writes are rejected, or nil.
+func (s *failStop) stopped() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.err
 }
 
 // pendingWrite is a write in progress that Raft is waiting for.

@@ -1,8 +1,10 @@
 package raftstore
 
 import (
+	"errors"
 	"fmt"
 	"iter"
+	"math"
 	"sync"
 	"time"
 
@@ -56,7 +58,12 @@ func (g *LeanLog) GetLog(index uint64, l *raft.Log) error {
 		*l = e.header
 		return nil
 	}
-	if err := g.monotonicLog.GetLog(index, l); err != nil {
+	if err := g.monotonicLog.GetLog(index, l); errors.Is(err, ErrCorruptEntry) {
+		// The node is stopping and stores nothing more, but Raft would panic on an error while it applies entries. No
+		// other entry has this term, so Whole rejects the placeholder, and it is never sent or applied.
+		*l = raft.Log{Index: index, Term: math.MaxUint64, Type: raft.LogCommand}
+		return nil
+	} else if err != nil {
 		return err
 	}
 	if e, ok := strip(l); ok {
@@ -143,6 +150,7 @@ func (g *LeanLog) Whole(entries []*raft.Log) ([]*raft.Log, error) {
 		}
 		all[i] = new(raft.Log)
 		if err := g.monotonicLog.GetLog(l.Index, all[i]); err != nil {
+			g.forget(l.Index, l.Index) // Raft must find that it is gone, to send a snapshot instead
 			return nil, fmt.Errorf("node: read entry %d of the Raft log: %w", l.Index, err)
 		}
 		if all[i].Term != l.Term {

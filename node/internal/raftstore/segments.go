@@ -4,8 +4,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
+	"io/fs"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -24,50 +27,76 @@ type segments struct {
 	*segment.Filer // lists and deletes files
 	dir            string
 	files          *segmentFiles
+	scans          map[uint64]*scan // by segment ID, while the log is being opened
+	newest         atomic.Pointer[tailSegment]
 }
 
 func newSegments(dir string, files *segmentFiles) *segments {
-	return &segments{segment.NewFiler(dir, files), dir, files}
+	return &segments{Filer: segment.NewFiler(dir, files), dir: dir, files: files}
 }
 
 // Create implements [types.SegmentFiler].
 func (s *segments) Create(info types.SegmentInfo) (types.SegmentWriter, error) {
-	return s.tail(func(f *segment.Filer) (types.SegmentWriter, error) { return f.Create(info) })
+	return s.tail((*segment.Filer).Create, info, &scan{})
 }
 
 // RecoverTail implements [types.SegmentFiler].
 func (s *segments) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, error) {
-	return s.tail(func(f *segment.Filer) (types.SegmentWriter, error) { return f.RecoverTail(info) })
+	found, ok := s.scans[info.ID]
+	if !ok {
+		return nil, fs.ErrNotExist // mendList has just listed it, and raft-wal creates it
+	}
+	w, err := s.tail((*segment.Filer).RecoverTail, info, found)
+	if err == nil && found.end > 0 && w.LastIndex() != found.last() {
+		return nil, errors.Join(fmt.Errorf("segment %s changed while it was read", segment.FileName(info)), w.Close())
+	}
+	return w, err
 }
 
-func (s *segments) tail(open func(*segment.Filer) (types.SegmentWriter, error)) (types.SegmentWriter, error) {
+func (s *segments) tail(
+	open func(*segment.Filer, types.SegmentInfo) (types.SegmentWriter, error), info types.SegmentInfo, found *scan,
+) (types.SegmentWriter, error) {
 	files := *s.files
-	w, err := open(segment.NewFiler(s.dir, &files))
+	files.intact = found.end
+	w, err := open(segment.NewFiler(s.dir, &files), info)
 	if err != nil {
 		return nil, err
 	}
-	return &tailSegment{Writer: w.(*segment.Writer), entries: pieceReader{file: files.opened}}, nil
+	tail := &tailSegment{
+		Writer:  w.(*segment.Writer),
+		info:    info,
+		entries: pieceReader{file: files.opened, name: segment.FileName(info)},
+		sums:    found.sums,
+	}
+	s.newest.Store(tail)
+	return tail, nil
 }
 
 // Open implements [types.SegmentFiler].
 func (s *segments) Open(info types.SegmentInfo) (types.SegmentReader, error) {
-	files := *s.files
-	r, err := segment.NewFiler(s.dir, &files).Open(info) // checks the header
-	if err != nil {
-		return nil, err
-	}
-	return &sealedSegment{
-		SegmentReader: r,
-		info:          info,
-		entries:       pieceReader{file: files.opened},
-		offsets:       sync.OnceValues(func() ([]byte, error) { return readIndex(files.opened, info) }),
-	}, nil
+	return openSealed(s.files, s.dir, info, s.scans[info.ID])
 }
 
 // tailSegment is the segment that raft-wal writes to. When it is full, it stays in use for reading.
 type tailSegment struct {
 	*segment.Writer
+	info    types.SegmentInfo
 	entries pieceReader
+
+	mu   sync.Mutex
+	sums []uint32 // as in [scan]; only appended to
+}
+
+// Append implements [types.SegmentWriter]. It is not called again after an error; see [failStop].
+func (s *tailSegment) Append(entries []types.LogEntry) error {
+	sums := s.sums // there is only one writer
+	for _, e := range entries {
+		sums = append(sums, crc32.Checksum(e.Data, castagnoli))
+	}
+	s.mu.Lock()
+	s.sums = sums
+	s.mu.Unlock()
+	return s.Writer.Append(entries)
 }
 
 // GetLog implements [types.SegmentReader].
@@ -77,43 +106,36 @@ func (s *tailSegment) GetLog(index uint64) (*types.PooledBuffer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.entries.entry(int64(at), index, last)
+	s.mu.Lock()
+	sum := s.sums[index-s.info.BaseIndex]
+	s.mu.Unlock()
+	return s.entries.entry(int64(at), sum, index, last)
 }
 
-// sealedSegment is a segment that was already sealed when the log was opened, because it was full or truncated. Its
-// entries are followed by an index with a four-byte offset for each.
+// sealedSegment is a segment that was already sealed when the log was opened, because it was full or truncated.
 type sealedSegment struct {
-	types.SegmentReader
+	io.Closer
 	info    types.SegmentInfo
-	offsets func() ([]byte, error) // the index, which is read once
+	found   *scan
 	entries pieceReader
 }
 
-const offsetBytes = 4
-
-// GetLog implements [types.SegmentReader].
-func (s *sealedSegment) GetLog(index uint64) (*types.PooledBuffer, error) {
-	if index < s.info.MinIndex || index > s.info.MaxIndex {
-		return nil, types.ErrNotFound
-	}
-	offsets, err := s.offsets()
+func openSealed(files types.VFS, dir string, info types.SegmentInfo, found *scan) (types.SegmentReader, error) {
+	name := segment.FileName(info)
+	file, err := files.OpenReader(dir, name)
 	if err != nil {
 		return nil, err
 	}
-	at := binary.LittleEndian.Uint32(offsets[offsetBytes*(index-s.info.BaseIndex):])
-	return s.entries.entry(int64(at), index, s.info.MaxIndex)
+	return &sealedSegment{file, info, found, pieceReader{file: file, name: name}}, nil
 }
 
-func readIndex(file types.ReadableFile, s types.SegmentInfo) ([]byte, error) {
-	entries := s.MaxIndex + 1 - s.BaseIndex
-	if entries > s.IndexStart/frameBytes { // the index comes after all entries
-		return nil, fmt.Errorf("%w: segment %s cannot have %d entries", types.ErrCorrupt, segment.FileName(s), entries)
+// GetLog implements [types.SegmentReader].
+func (s *sealedSegment) GetLog(index uint64) (*types.PooledBuffer, error) {
+	if index < s.info.MinIndex || index > s.info.MaxIndex || !s.found.has(index) {
+		return nil, types.ErrNotFound
 	}
-	index := make([]byte, offsetBytes*entries)
-	if _, err := file.ReadAt(index, int64(s.IndexStart)); err != nil {
-		return nil, fmt.Errorf("the index of segment %s: %w", segment.FileName(s), err)
-	}
-	return index, nil
+	i := index - s.info.BaseIndex
+	return s.entries.entry(int64(s.found.offsets[i]), s.found.sums[i], index, s.info.MaxIndex)
 }
 
 // segmentFiles opens segment files for raft-wal, and remembers the last one so that [segments] can also read it.
@@ -122,6 +144,7 @@ type segmentFiles struct {
 	logger hclog.Logger
 	failed func(error) // called if a segment cannot be created; see [metadata]
 	opened types.ReadableFile
+	intact int64 // how much of an existing file raft-wal gets to see
 }
 
 // If clients briefly use up all file descriptors, the log waits up to openFileTimeout for one to create its next
@@ -134,12 +157,16 @@ const (
 
 // Create implements [types.VFS].
 func (f *segmentFiles) Create(dir, name string, size uint64) (types.WritableFile, error) {
-	file, err := f.VFS.Create(dir, name, size)
-	deadline := time.Now().Add(openFileTimeout)
-	for datadir.IsTooManyFiles(err) && time.Now().Before(deadline) {
-		f.logger.Error("too many open files; the Raft log is waiting to create its next segment; "+datadir.Remedy(err), "error", err)
-		time.Sleep(openFilePause)
+	var file types.WritableFile
+	err := f.retry(func() (err error) {
 		file, err = f.VFS.Create(dir, name, size)
+		return err
+	})
+	// raft-wal syncs the name with the first entry. By then it may have stored a term, or deleted all other segments.
+	if err == nil {
+		if err = f.retry(func() error { return datadir.SyncDir(dir) }); err != nil {
+			err = errors.Join(err, file.Close())
+		}
 	}
 	if err != nil {
 		f.failed(fmt.Errorf("create its next segment, %s of %d bytes: %w", name, size, err))
@@ -148,11 +175,14 @@ func (f *segmentFiles) Create(dir, name string, size uint64) (types.WritableFile
 	return file, err
 }
 
-// OpenReader implements [types.VFS].
-func (f *segmentFiles) OpenReader(dir, name string) (types.ReadableFile, error) {
-	file, err := f.VFS.OpenReader(dir, name)
-	f.opened = file
-	return file, err
+// retry calls open until a file descriptor is available.
+func (f *segmentFiles) retry(open func() error) error {
+	err := open()
+	for deadline := time.Now().Add(openFileTimeout); datadir.IsTooManyFiles(err) && time.Now().Before(deadline); err = open() {
+		f.logger.Error("too many open files; the Raft log is waiting to create its next segment; "+datadir.Remedy(err), "error", err)
+		time.Sleep(openFilePause)
+	}
+	return err
 }
 
 // OpenWriter implements [types.VFS]. raft-wal calls it to open its newest segment. It syncs the file, because the last
@@ -166,14 +196,14 @@ func (f *segmentFiles) OpenWriter(dir, name string) (types.WritableFile, error) 
 		return nil, errors.Join(err, file.Close())
 	}
 	f.opened = file
-	return &recoveredFile{WritableFile: file, pieces: pieceReader{file: file}}, nil
+	return &recoveredFile{file, io.NewSectionReader(&pieceReader{file: file}, 0, f.intact)}, nil
 }
 
 // recoveredFile is the newest segment while the log is being opened. It reads ahead as raft-wal scans the entries
-// before its first write. After that, only [tailSegment] reads the file.
+// before its first write, and hides a torn write at the end. After that, only [tailSegment] reads the file.
 type recoveredFile struct {
 	types.WritableFile
-	pieces pieceReader
+	pieces io.ReaderAt
 }
 
 // ReadAt implements [io.ReaderAt].
@@ -183,6 +213,7 @@ func (f *recoveredFile) ReadAt(b []byte, at int64) (int, error) { return f.piece
 // different offsets evict each other's pieces, so that each read goes to the file, as in raft-wal.
 type pieceReader struct {
 	file types.ReadableFile
+	name string // of the file, for errors
 
 	mu      sync.Mutex         // held while the piece is in use
 	buffer  []byte             // allocated by the first read
@@ -195,18 +226,14 @@ type pieceReader struct {
 const (
 	pieceBytes = 64 << 10
 
-	// Each entry is stored in a frame: a type byte, three zero bytes, a four-byte length, and the content.
-	frameBytes = 8
-	frameEntry = 1
-
 	// maxEntryBytes caps the allocation if a length is corrupt. No release has written a larger entry: the largest is a
 	// batch with 64 MiB of values, plus its keys.
 	maxEntryBytes = 65 << 20
 )
 
-// entry returns the content of the entry whose frame starts at offset at. newest is the last fully written entry. Other
-// readers block until the caller closes the result.
-func (r *pieceReader) entry(at int64, index, newest uint64) (*types.PooledBuffer, error) {
+// entry returns the content of the entry whose frame starts at offset at, if it has the checksum sum. newest is the last
+// fully written entry. Other readers block until the caller closes the result.
+func (r *pieceReader) entry(at int64, sum uint32, index, newest uint64) (*types.PooledBuffer, error) {
 	r.mu.Lock()
 	if index > r.entries { // the piece may hold only part of it
 		r.piece, r.entries = nil, newest
@@ -215,7 +242,10 @@ func (r *pieceReader) entry(at int64, index, newest uint64) (*types.PooledBuffer
 	if index >= newest {
 		ahead = 2 * cachedBytes // the entries after it are incomplete
 	}
-	content, err := r.content(at, index, ahead)
+	content, err := r.content(at, sum, ahead)
+	if err != nil && !errors.Is(err, fs.ErrClosed) { // compaction can close a segment during a read
+		err = fmt.Errorf("%w %d in segment %s: %w", ErrCorruptEntry, index, r.name, err)
+	}
 	if err != nil || len(content) > pieceBytes {
 		r.mu.Unlock()
 		return &types.PooledBuffer{Bs: content}, err
@@ -228,23 +258,36 @@ func (r *pieceReader) entry(at int64, index, newest uint64) (*types.PooledBuffer
 }
 
 // content is entry for callers that hold the lock. An entry larger than a piece gets its own allocation.
-func (r *pieceReader) content(at int64, index uint64, ahead int) ([]byte, error) {
+func (r *pieceReader) content(at int64, sum uint32, ahead int) ([]byte, error) {
 	head, err := r.part(at, frameBytes, ahead)
 	if err != nil {
-		return nil, fmt.Errorf("the segment cannot be read at entry %d: %w", index, err)
+		return nil, err
 	}
 	size := binary.LittleEndian.Uint32(head[4:])
-	if head[0] != frameEntry || size > maxEntryBytes {
-		return nil, fmt.Errorf("%w: offset %d has no valid header of entry %d", types.ErrCorrupt, at, index)
+	if head[0] != segment.FrameEntry || size > maxEntryBytes {
+		return nil, errors.New("its header is invalid")
 	}
 	content, err := r.part(at+frameBytes, int(size), ahead)
-	if err != nil {
-		return nil, fmt.Errorf("the segment cannot be read within entry %d: %w", index, err)
+	if err == nil && crc32.Checksum(content, castagnoli) != sum {
+		return nil, errors.New("its checksum does not match")
 	}
-	return content, nil
+	return content, err
 }
 
-// part returns n bytes at an offset. If they are not cached, it reads at least ahead bytes. The caller holds r.mu.
+// checksum returns the checksum of n bytes at an offset. Like part, it does not lock.
+func (r *pieceReader) checksum(at, n int64) (sum uint32, err error) {
+	for end := at + n; at < end; at += pieceBytes {
+		b, err := r.part(at, int(min(end-at, pieceBytes)), pieceBytes)
+		if err != nil {
+			return 0, err
+		}
+		sum = crc32.Update(sum, castagnoli, b)
+	}
+	return sum, nil
+}
+
+// part returns n bytes at an offset. If they are not cached, it reads at least ahead bytes. The caller holds r.mu,
+// or is the only user of r.
 func (r *pieceReader) part(at int64, n, ahead int) ([]byte, error) {
 	if n > pieceBytes {
 		b := make([]byte, n)

@@ -18,6 +18,11 @@ func quiet(files types.VFS) *segmentFiles {
 	return &segmentFiles{VFS: files, logger: hclog.NewNullLogger(), failed: func(error) {}}
 }
 
+// openSegments opens a log that has neither snapshots nor a mark.
+func openSegments(dir string, files *segmentFiles, meta types.MetaStore, size int) (*wal.WAL, error) {
+	return openLog(newSegments(dir, files), meta, size, evidence{})
+}
+
 // TestLogIsReadInPieces: startup reads all entries in order. That must read each byte of the files only about once, in
 // both sealed segments and the newest one.
 func TestLogIsReadInPieces(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"io/fs"
 	"math"
@@ -38,6 +39,10 @@ const (
 
 	// StateFile is Raft's name for the file that holds a snapshot's state.
 	StateFile = "state.bin"
+
+	// membersPrefix starts the name of an empty file in a snapshot. The rest is a checksum of the membership, for which
+	// Raft's metadata has none. Snapshots of older releases lack the file.
+	membersPrefix = "members-"
 )
 
 // OpenSnapshots opens the snapshots in dir and removes any that a crash left incomplete. Raft's own store must not
@@ -80,7 +85,44 @@ func (s *fileSnapshots) Create(
 		left := slices.DeleteFunc(now, func(path string) bool { return slices.Contains(before, path) })
 		return nil, errors.Join(err, more, datadir.RemoveAll(left))
 	}
-	return &SnapshotSink{sink, filepath.Join(s.Dir, sink.ID()+UnfinishedSuffix)}, nil
+	created := &SnapshotSink{sink, filepath.Join(s.Dir, sink.ID()+UnfinishedSuffix)}
+	err = os.WriteFile(filepath.Join(created.dir, membersFile(members, membersIndex)), nil, 0o640)
+	if err == nil { // Raft syncs neither the names of its files, nor that of s.Dir
+		err = errors.Join(datadir.SyncDir(created.dir), datadir.SyncDir(filepath.Dir(s.Dir)))
+	}
+	if err != nil {
+		return nil, errors.Join(err, created.Cancel())
+	}
+	return created, nil
+}
+
+func membersFile(members raft.Configuration, index uint64) string {
+	text := fmt.Append(nil, index)
+	for _, s := range members.Servers {
+		text = fmt.Appendf(text, "\n%d %s %s", s.Suffrage, s.ID, s.Address)
+	}
+	return fmt.Sprintf("%s%08x", membersPrefix, crc32.Checksum(text, castagnoli))
+}
+
+// Open implements [raft.SnapshotStore]. Raft verifies the state, and Open the size and membership in the metadata.
+func (s *fileSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	sums, err := datadir.Named(filepath.Join(s.Dir, id), membersPrefix, "")
+	if err != nil {
+		return nil, nil, err
+	}
+	state, err := os.Stat(filepath.Join(s.Dir, id, StateFile))
+	if err != nil {
+		return nil, nil, err
+	}
+	m, in, err := s.FileSnapshotStore.Open(id)
+	if err != nil {
+		return nil, nil, err
+	}
+	if m.Size != state.Size() || len(sums) > 0 && filepath.Base(sums[0]) != membersFile(m.Configuration, m.ConfigurationIndex) {
+		in.Close() // read-only, so an error does not matter
+		return nil, nil, errors.New("its metadata has changed")
+	}
+	return m, in, nil
 }
 
 // remove removes a snapshot atomically: after a crash, it is either intact or ignored.
@@ -101,7 +143,8 @@ type SnapshotSink struct {
 	dir string // directory until the snapshot is complete
 }
 
-// Close implements [io.Closer]. If it returns nil, the snapshot is complete.
+// Close implements [io.Closer]. If it returns nil, the snapshot is complete. If the error wraps errUnsynced, it is also
+// complete, but may not survive a power failure.
 func (s *SnapshotSink) Close() error {
 	end, left := s.end(s.SnapshotSink.Close)
 	return errors.Join(end, left)
@@ -128,7 +171,7 @@ func (s *SnapshotSink) end(finish func() error) (end, left error) {
 		return nil, nil
 	}
 	if _, err := os.Stat(strings.TrimSuffix(s.dir, UnfinishedSuffix)); !errors.Is(err, fs.ErrNotExist) {
-		return end, nil // the directory has its final name, so the snapshot was complete before the error
+		return fmt.Errorf("%w: %w", errUnsynced, end), nil // the directory has its final name
 	}
 	if state != nil {
 		left = state.Truncate(0)

@@ -35,13 +35,18 @@ var ErrStartStopped = errors.New("node: startup was interrupted")
 
 // GetLog implements [raft.LogStore].
 func (l *loading) GetLog(index uint64, entry *raft.Log) error {
-	if !l.started.Load() {
-		l.entry.Store(index)
-		if l.ctx.Err() != nil {
-			return ErrStartStopped
-		}
+	if l.started.Load() {
+		return l.CoveredLog.GetLog(index, entry)
 	}
-	return l.CoveredLog.GetLog(index, entry)
+	l.entry.Store(index)
+	if l.ctx.Err() != nil {
+		return ErrStartStopped
+	}
+	err := l.CoveredLog.GetLog(index, entry)
+	if errors.Is(err, ErrCorruptEntry) {
+		return errors.New(err.Error()) // [LeanLog] must not hide it, because the start can still fail
+	}
+	return err
 }
 
 // Snapshot wraps the reader of a snapshot of size bytes, to track its progress.
@@ -196,6 +201,7 @@ func checkFormat(dir *datadir.Dir, snapshots raft.SnapshotStore, newest *raft.Sn
 }
 
 // State rebuilds a stopped node's state from the snapshots and log in dir. It also returns the term of the last entry.
+// A corrupt entry does not stop a running node here, whose memory may hold the last copy.
 func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64, err error) {
 	last, err := s.Log.LastIndex()
 	if err != nil {
@@ -219,13 +225,24 @@ func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, ter
 			return nil, 0, context.Cause(ctx)
 		}
 		var l raft.Log
-		if err := guard("log entry", func() error { return s.Log.GetLog(index, &l) }); err != nil {
+		if err := guard("log entry", func() error { return s.disk.GetLog(index, &l) }); err != nil {
 			return nil, 0, dir.Unreadable(fmt.Sprintf("entry %d of the Raft log", index), err)
 		}
 		if cause := NewerCommand([]any{machine.Apply(&l)}); cause != nil {
 			return nil, 0, dir.Newer(cause)
 		}
 		term = l.Term
+		if l.Type == raft.LogConfiguration {
+			base.Configuration = raft.DecodeConfiguration(l.Data)
+		}
+	}
+	// The record of an older release has no mark. But a sole member cannot have published more than its log held.
+	var record datadir.Published
+	if len(base.Configuration.Servers) == 1 && dir.LogMark() == (datadir.LogMark{}) && record.Load(dir.Published()) == nil {
+		cluster, _ := machine.Cluster()
+		if known, _ := record.Get(); known.Cluster == cluster.ID && known.Revision > max(last, base.Index) {
+			return nil, 0, dir.Unreadable("the Raft log", fmt.Errorf("it ends at %d, but changes up to %d were published", last, known.Revision))
+		}
 	}
 	return machine.Backup(), term, nil
 }

@@ -1,6 +1,7 @@
 // Package raftstore stores what Raft needs after a restart: the log, the term, the votes and the
 // snapshots. It keeps them in memory, or on a disk that may fill up, fail or corrupt them. After the
-// first failed write, nothing more is written. A corrupt snapshot never replaces anything.
+// first failed write, nothing more is written. A corrupt snapshot never replaces anything, and
+// a corrupt log entry is never returned; ADR 1 explains how corruption is detected.
 //
 // [Store.Start] passes the three stores to Raft. Package consensus decides when a snapshot is
 // taken.
@@ -8,8 +9,9 @@
 // The log and the snapshots are stacks of layers with one job each, listed here from Raft down:
 //
 //	log:       LeanLog (large entries without their content), loading (startup progress),
-//	           CoveredLog (snapshots that end before the end of the log), logCache, writeBehind
-//	           (a leader stores entries in parallel with its followers), failStop, raft-wal
+//	           CoveredLog (snapshots that end before the end of the log), logCache, checkedLog
+//	           (corrupt entries), writeBehind (a leader stores entries in parallel with its
+//	           followers), failStop, raft-wal
 //	snapshots: startSnapshots (those that a node may start from), currentSnapshots (after a node has
 //	           restored a backup alone), knownSnapshots (corrupt ones), fileSnapshots or memSnapshots
 package raftstore
@@ -18,11 +20,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
+	walfs "github.com/hashicorp/raft-wal/fs"
 
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
@@ -38,10 +43,12 @@ type Store struct {
 	snapshots *currentSnapshots
 	loading   *loading     // the layer between Log and Lean
 	disk      *writeBehind // nil if the node stores everything in memory
+	segments  *segments    // below disk
+	metadata  *metadata    // below disk
 }
 
-// Open opens the store in dir, or in memory if dir is nil. If a write fails, failed is called once with the error, and
-// nothing more is written. failed must not block.
+// Open opens the store in dir, or in memory if dir is nil. If a write fails or a needed entry turns out to be corrupt,
+// failed is called once with an error for the operator, and nothing more is written. failed must not block.
 func Open(dir *datadir.Dir, logger hclog.Logger, failed func(error)) (*Store, error) {
 	s := &Store{}
 	if dir == nil {
@@ -57,13 +64,19 @@ func Open(dir *datadir.Dir, logger hclog.Logger, failed func(error)) (*Store, er
 }
 
 func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(error)) error {
-	store := newWriteBehind(&failStop{fail: failed})
-	log, err := OpenLog(dir.Raft(), logger.Named("wal"), store.noSegment)
-	if err != nil {
+	unreadable := func(err error) error {
+		if errors.Is(err, errUnsynced) {
+			return fmt.Errorf("%w %s: %s, then restart the node: %w", errs.ErrDataDir, dir.Path, datadir.Remedy(err), err)
+		}
 		return dir.Unreadable("the Raft log in "+dir.Raft(), err)
 	}
-	store.WAL = log
-	s.stable, s.disk = store, store
+	store := newWriteBehind(&failStop{fail: func(err error) {
+		if errors.Is(err, ErrCorruptEntry) {
+			failed(unreadable(err))
+		} else {
+			failed(dir.WriteFailed(err))
+		}
+	}})
 	files, err := OpenSnapshots(dir, logger)
 	if err != nil {
 		if cause := datadir.Probe(dir.Snapshots()); cause != nil {
@@ -82,24 +95,61 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 		}
 		return store.failStop.write(what, do)
 	})
-	s.Log = &CoveredLog{LogStore: newLogCache(store), snapshots: s.snapshots}
+	newest := s.snapshots.newest()
+	if newest.Index > 0 {
+		if err := checkFormat(dir, files, &newest); err != nil {
+			return err
+		}
+		if err := datadir.SyncDir(files.Dir); err != nil { // its last sync may have failed, and it may now replace entries
+			return unreadable(fmt.Errorf("%w: %w", errUnsynced, err))
+		}
+	}
+
+	logger, mark := logger.Named("wal"), dir.LogMark()
+	s.segments = newSegments(dir.Raft(), &segmentFiles{VFS: walfs.New(), logger: logger, failed: store.noSegment})
+	s.metadata = &metadata{failed: store.noSegment}
+	log, err := openLog(s.segments, s.metadata, wal.DefaultSegmentSize, evidence{mark, s.snapshots.covers})
+	if err != nil {
+		return unreadable(err)
+	}
+	store.WAL = log
+	s.stable, s.disk = store, store
+	s.Log = &CoveredLog{LogStore: newLogCache(&checkedLog{writeBehind: store, snapshots: s.snapshots, logger: logger}), snapshots: s.snapshots}
 	if s.Last, err = log.LastIndex(); err != nil {
-		return dir.Unreadable("the Raft log in "+dir.Raft(), err)
+		return unreadable(err)
+	}
+	if s.Last == 0 && s.lacksSnapshot(mark) { // with entries, the gap before them shows it
+		return dir.Unreadable("the snapshots in "+files.Dir, fmt.Errorf("the one at entry %d is missing", mark.Snapshot))
 	}
 	for _, m := range s.snapshots.all() {
 		s.Last = max(s.Last, m.Index)
 	}
-	newest := s.snapshots.newest()
-	if newest.Index == 0 {
-		return nil
-	}
-	if err := checkFormat(dir, files, &newest); err != nil {
-		return err
-	}
-	if err := dropReplacedLog(log, s.snapshots, &newest); err != nil {
-		return dir.Unreadable("the Raft log in "+dir.Raft(), err)
+	if newest.Index > 0 {
+		if err := dropReplacedLog(log, s.snapshots, &newest); err != nil {
+			return unreadable(err)
+		}
 	}
 	return nil
+}
+
+// lacksSnapshot reports whether the snapshot in a mark is gone, although nothing has replaced it.
+func (s *Store) lacksSnapshot(mark datadir.LogMark) bool {
+	marked := &raft.SnapshotMeta{Index: mark.Snapshot, Term: mark.SnapshotTerm}
+	return mark.Snapshot > 0 && mark.Transaction == s.metadata.synced.Load() &&
+		!slices.ContainsFunc(s.snapshots.all(), func(m *raft.SnapshotMeta) bool { return caughtUp(m.Index, m.Term, marked) })
+}
+
+// Mark returns what is on disk now, also after Close. It is zero for a store in memory.
+func (s *Store) Mark() datadir.LogMark {
+	if s.disk == nil {
+		return datadir.LogMark{}
+	}
+	tail := s.segments.newest.Load()
+	mark := datadir.LogMark{Transaction: s.metadata.synced.Load(), Segment: tail.info.ID, Last: tail.LastIndex()}
+	if newest := s.snapshots.newest(); mark.Last == 0 && !s.snapshots.unsynced.Load() {
+		mark.Snapshot, mark.SnapshotTerm = newest.Index, newest.Term
+	}
+	return mark
 }
 
 func (s *Store) Close() error {

@@ -260,11 +260,11 @@ func TestStartFailsWithoutRaftLog(t *testing.T) {
 			}
 			for range 2 {
 				_, err := node.Start(wait.Bounded(t), config)
-				errstest.OneLine(t, err, node.ErrCorrupt, raft, "is missing", "watchcast remove", "--join")
+				errstest.OneLine(t, err, node.ErrCorrupt, raft, "is missing", "watchcast backup --data", "new directory")
 			}
 			if name != "without one" {
-				if _, err := node.BackupDir(wait.Bounded(t), config.DataDir, t.TempDir(), io.Discard); err != nil {
-					t.Errorf("back up the remaining snapshot: %v", err)
+				if info, err := node.BackupDir(wait.Bounded(t), config.DataDir, t.TempDir(), io.Discard); !errors.Is(err, node.ErrCorrupt) || info.Revision == 0 {
+					t.Errorf("backup = %+v, %v; want the remaining snapshot, reported as incomplete", info, err)
 				}
 			}
 			if err := errors.Join(os.Remove(raft), os.Rename(elsewhere, raft)); err != nil { // the new directory is empty

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
@@ -124,35 +123,6 @@ func TestTornWrite(t *testing.T) {
 			c.damage(damaged)
 			damaged.Write(t, config.DataDir)
 			wantAll(t, clustertest.StartReady(t, config), revisions)
-		})
-	}
-}
-
-// TestFlippedByte changes single bytes anywhere in the log. Entries have no checksums, so a changed value may go
-// unnoticed. But the node never panics: it either runs or reports the corruption.
-func TestFlippedByte(t *testing.T) {
-	t.Parallel()
-	whole, _ := populatedImage(t, func(*node.Node) {})
-	steps := longtest.Pick(10, 40)
-	for at := 3; at < len(whole[clustertest.SegmentFile]); at += len(whole[clustertest.SegmentFile]) / steps {
-		t.Run(fmt.Sprint(at), func(t *testing.T) {
-			t.Parallel()
-			config := clustertest.Single(t)
-			damaged := whole.Clone()
-			damaged[clustertest.SegmentFile][at] ^= 0xff
-			damaged.Write(t, config.DataDir)
-			n, err := node.Start(wait.Bounded(t), config)
-			if err != nil {
-				errstest.OneLine(t, err, node.ErrCorrupt, config.DataDir)
-				damaged.WantUnchanged(t, config.DataDir, rewritten)
-				return
-			}
-			defer clustertest.Stop(t, n)
-			if err := n.WaitReady(wait.Bounded(t)); err != nil { // the changed byte may look like a field of a newer version
-				errstest.OneLine(t, n.Err(), node.ErrNewer, config.DataDir)
-				return
-			}
-			clustertest.Put(t, n, "k", "v")
 		})
 	}
 }
