@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"math/rand/v2"
 	"net/http"
 	"os"
@@ -34,6 +35,8 @@ If quorum is permanently lost, the surviving nodes cannot elect a leader. You ca
 
     {} backup --stale state.backup        from a running node
     {} backup --data DIR state.backup     from a stopped node; DIR is not modified
+
+If DIR is corrupt, the command saves its last consistent state as FILE.incomplete, and fails.
 
 --http can also be set with WATCHCAST_HTTP.
 
@@ -107,7 +110,7 @@ func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64,
 	}
 	starting.Stop()
 	term := resp.Header.Get("Watchcast-Term")
-	info.BackupInfo, size, err = f.write(func(out io.Writer) error {
+	info.BackupInfo, size, err = f.write(func(out *atomicfile.Pending) error {
 		n, err := io.Copy(out, stall.NewReader(resp.Body, stallTimeout, abort))
 		if err != nil {
 			return fmt.Errorf("the backup was interrupted after %d bytes: %w", n, err)
@@ -123,11 +126,29 @@ func (f *backupFlags) run(ctx context.Context) (info node.DirBackup, size int64,
 // fromDir takes the backup from a data directory. The temporary copy that this needs goes next to FILE, where
 // there must be room for the backup anyway.
 func (f *backupFlags) fromDir(ctx context.Context) (info node.DirBackup, size int64, err error) {
-	_, size, err = f.write(func(out io.Writer) (err error) {
-		info, err = node.BackupDir(ctx, f.Data, filepath.Dir(f.File), out)
+	_, size, err = f.write(func(part *atomicfile.Pending) (err error) {
+		info, err = node.BackupDir(ctx, f.Data, filepath.Dir(f.File), part)
+		if errors.Is(err, node.ErrCorrupt) && info.Revision > 0 {
+			return f.keepIncomplete(part, info, err)
+		}
 		return err
 	})
 	return info, size, causeOr(ctx, err)
+}
+
+// keepIncomplete saves what was left of a corrupt directory under a name that no script takes for a backup. It returns
+// the error to report.
+func (f *backupFlags) keepIncomplete(state io.ReaderAt, info node.DirBackup, damage error) error {
+	other := backupFlags{File: f.File + ".incomplete", Force: f.Force}
+	_, _, err := other.write(func(out *atomicfile.Pending) error {
+		_, err := io.Copy(out, io.NewSectionReader(state, 0, math.MaxInt64))
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("%w; the last consistent state was not saved: %w", damage, err)
+	}
+	return fmt.Errorf("%w; saved the last consistent state as %s (term %d, revision %d, %d keys); it may lack acknowledged writes",
+		damage, other.File, info.Term, info.Revision, info.Keys)
 }
 
 var errNoName = errors.New("the file name is empty; pass a path")
@@ -156,13 +177,13 @@ func (f *backupFlags) checkTarget() error {
 
 // write creates File from the backup that fill writes. The file is renamed into place only once it is complete,
 // synced and verified.
-func (f *backupFlags) write(fill func(io.Writer) error) (info fsm.BackupInfo, size int64, err error) {
+func (f *backupFlags) write(fill func(*atomicfile.Pending) error) (info fsm.BackupInfo, size int64, err error) {
 	dir := filepath.Dir(f.File)
 	part, err := atomicfile.Create(f.File, filepath.Join(dir, fmt.Sprintf(".%s.%d.part", filepath.Base(f.File), rand.Uint32())), 0o600)
 	if err != nil {
 		return info, 0, fmt.Errorf("cannot write to %s: %w", dir, err)
 	}
-	size, err = archive.Write(part, fill, func(in io.Reader) error {
+	size, err = archive.Write(part, func(io.Writer) error { return fill(part) }, func(in io.Reader) error {
 		if info, err = fsm.CheckBackup(in); err != nil {
 			return fmt.Errorf("the node sent an invalid backup: %w", err)
 		}
