@@ -86,7 +86,7 @@ fuzz: ## every fuzz target, for $(FUZZ) each
 
 DURATION := 10m
 
-torture: ## tests of killed nodes and broken networks with new seeds, for $(DURATION); then every pair of faults
+torture: ## tests of killed nodes and broken networks with new seeds, for $(DURATION); then every pair of faults, corrupt files and power cuts
 	tools/torture $(DURATION)
 
 # -count=1, because Go's cache of test results ignores changes to files outside a module, such as deploy/.
@@ -104,8 +104,9 @@ nats-server: # the version in go.mod; same flags as in build, so that most of it
 cli: build natscli nats-server ## the binaries, driven from outside with the real nats command
 	PROGRAMS=$(BIN) NATS_CLI=$(BIN)/nats go test -count=1 -tags cli -v ./e2e
 
-degraded: build natscli ## hung disks and broken links against every kind of consumer; needs root, strace, nft and ip
+degraded: build natscli ## hung disks and broken links against every kind of consumer, and power cuts; needs root, strace, nft, ip and loop devices
 	PROGRAMS=$(BIN) NATS_CLI=$(BIN)/nats go test -count=1 -tags degraded -parallel 3 -v ./e2e
+	go test -count=1 -tags degraded -run '^(TestPowerLoss|TestRestartAfterFailedSync)$$' ./cmd/test
 
 clients: build clients-lint ## the Python and JavaScript clients: linters, tests, and scenarios shared with the Go client
 	PROGRAMS=$(BIN) go test -count=1 -tags clients -parallel 6 ./clients/test
