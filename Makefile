@@ -120,9 +120,9 @@ clients-lint:
 	rm -rf $(BIN)/types && tsc -p clients/javascript --outDir $(BIN)/types && diff -ru clients/javascript/types $(BIN)/types
 
 # The released versions. This one must stay compatible with them: see e2e/released_test.go.
-RELEASED := 704ce69 979dd27 31491a2 f38ae014 4ea64c6c 3acfe4d3
+RELEASED := 704ce69 979dd27 31491a2 f38ae014 4ea64c6c 3acfe4d3 cf4bc221
 # The releases that have Python and JavaScript packages.
-PACKAGED := f38ae014 4ea64c6c 3acfe4d3
+PACKAGED := f38ae014 4ea64c6c 3acfe4d3 cf4bc221
 WAS      := $(BIN)/released
 MODULE   := github.com/watchcast/watchcast
 # Differences that apidiff reports by mistake: it regards an alias to a type of another package as a change.
@@ -172,7 +172,7 @@ clients-of-%: $(WAS)/%/names build
 CLIENT_TESTS = $(CLIENT_ENV) PROGRAMS=$(BIN) $(WAS)/$*/clients.test -test.parallel 6 -test.timeout 10m $(CLIENT_SKIP)
 # Without these hooks, uWSGI's workers can hang on a busy host. The tests of 0.4 and 0.5 do not pass that option.
 clients-of-f38ae014 clients-of-4ea64c6c: CLIENT_ENV := UWSGI_PY_CALL_UWSGI_FORK_HOOKS=1
-clients-of-3acfe4d3: FIXTURES := internal/lastgood/testdata
+clients-of-3acfe4d3 clients-of-cf4bc221: FIXTURES := internal/lastgood/testdata
 # These expect a start from a cache file that was saved for other servers, which is wrong. clients/test has corrected copies.
 clients-of-3acfe4d3: CLIENT_SKIP := -test.skip 'TestCacheInPreforkServers|TestCache/(behind_a_proxy|any_key_and_value|pattern_spellings)'
 

@@ -45,10 +45,11 @@ const (
 	v04
 	v05
 	v06
+	v07
 )
 
 // releases maps the commit of each release to its number.
-var releases = map[string]int{"704ce69": v01, "979dd27": v02, "31491a2": v03, "f38ae014": v04, "4ea64c6c": v05, "3acfe4d3": v06}
+var releases = map[string]int{"704ce69": v01, "979dd27": v02, "31491a2": v03, "f38ae014": v04, "4ea64c6c": v05, "3acfe4d3": v06, "cf4bc221": v07}
 
 // release returns the release under test.
 func release(t *testing.T) int {
