@@ -11,10 +11,10 @@ import (
 // [fanout.ErrBadKey], or [fanout.ErrBadOption].
 var (
 	// ErrNotFound means that the key does not exist. The error is a [*NotFoundError].
-	ErrNotFound = kverr.New("fsm: not found", kverr.ErrNotFound)
+	ErrNotFound = kverr.Alias("fsm: not found", kverr.ErrNotFound)
 	// ErrConflict means that the key does not have the revision that Command.IfRevision requires.
 	// The error is a [*ConflictError].
-	ErrConflict = kverr.New("fsm: conflict", kverr.ErrConflict)
+	ErrConflict = kverr.Alias("fsm: conflict", kverr.ErrConflict)
 	// ErrValueTooLarge rejects a value of more than Cluster.MaxValueBytes.
 	ErrValueTooLarge = kverr.New("fsm: value too large", kverr.ErrTooLarge)
 	// ErrBadBatch rejects a batch that is empty, is too large, repeats a key, or sets a field on the batch

@@ -8,7 +8,7 @@ import (
 )
 
 // ErrQuotaExceeded means that a write would grow the store beyond the limit of a [Quota].
-var ErrQuotaExceeded = kverr.New("fsm: the store is full", kverr.ErrQuotaExceeded)
+var ErrQuotaExceeded = kverr.Alias("fsm: the store is full", kverr.ErrQuotaExceeded)
 
 // Quota limits [FSM.Size]. The leader consults it before it proposes a command. The FSM itself never
 // rejects a command or a snapshot for its size, so replicas with different limits cannot diverge, and

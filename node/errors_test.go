@@ -68,3 +68,29 @@ func TestServiceErrorRemoved(t *testing.T) {
 		t.Errorf("%v; want code %d", err, nats.CodeUnavailable)
 	}
 }
+
+// TestErrorNamesMatchEitherSource: a check keeps working when code moves between a Node and its Client.
+func TestErrorNamesMatchEitherSource(t *testing.T) {
+	outcomes := [][2]error{
+		{fsm.ErrNotFound, nats.ErrNotFound},
+		{fsm.ErrConflict, nats.ErrConflict},
+		{ErrUnknownOutcome, nats.ErrUnknownOutcome},
+		{ErrQuotaExceeded, nats.ErrQuotaExceeded},
+	}
+	for i, outcome := range outcomes {
+		for _, err := range []error{outcome[0], outcome[1], serviceError(outcome[0])} {
+			for j, names := range outcomes {
+				for _, name := range names {
+					if got := errors.Is(err, name); got != (i == j) {
+						t.Errorf("errors.Is(%q, %q) = %v", err, name, got)
+					}
+				}
+			}
+		}
+	}
+	for _, err := range []error{ErrNoLeader, ErrBehind, nats.ErrUnavailable, serviceError(ErrNoLeader)} {
+		if errors.Is(err, ErrNotLeader) {
+			t.Errorf("%q matches ErrNotLeader; want the kinds of ErrUnavailable to stay distinct", err)
+		}
+	}
+}

@@ -6,14 +6,14 @@ import "errors"
 
 // Package nats documents what these errors mean for a caller.
 var (
-	ErrNotFound    = errors.New("watchcast: the key does not exist")
-	ErrConflict    = errors.New("watchcast: the key is not at the revision that the write requires")
+	ErrNotFound    = newOutcome("watchcast: the key does not exist")
+	ErrConflict    = newOutcome("watchcast: the key is not at the revision that the write requires")
 	ErrGone        = errors.New("watchcast: the changes since that revision are no longer known")
 	ErrTooLarge    = errors.New("watchcast: the key or value is too large")
 	ErrUnavailable = errors.New("watchcast: no leader responded")
-	ErrUnknown     = errors.New("watchcast: the write may or may not have taken effect")
+	ErrUnknown     = newOutcome("watchcast: the write may or may not have taken effect")
 
-	ErrQuotaExceeded = errors.New("watchcast: the store is full")
+	ErrQuotaExceeded = newOutcome("watchcast: the store is full")
 )
 
 // New returns an error with the given text that [errors.Is] matches with is.
@@ -26,3 +26,21 @@ type named struct {
 
 func (e *named) Error() string { return e.text }
 func (e *named) Unwrap() error { return e.is }
+
+// Alias returns another name for [ErrNotFound], [ErrConflict], [ErrUnknown] or [ErrQuotaExceeded], with its own text.
+// Unlike with [New], [errors.Is] matches in both directions, so a check keeps working when code moves from a node to a client.
+func Alias(text string, of error) error { return &alias{named{text, of}} }
+
+type alias struct{ named }
+
+// outcome is an error that matches its aliases.
+type outcome struct{ text string }
+
+func newOutcome(text string) error { return &outcome{text} }
+
+func (e *outcome) Error() string { return e.text }
+
+func (e *outcome) Is(target error) bool {
+	a, ok := target.(*alias)
+	return ok && a.is == error(e)
+}

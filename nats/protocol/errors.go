@@ -49,7 +49,7 @@ func (e *Error) Is(target error) bool {
 		return t.Code == e.Code
 	}
 	is := codes[e.Code].is
-	return is != nil && is == target
+	return is != nil && errors.Is(is, target)
 }
 
 // codes maps each code to its name and the sentinel error that it matches. Some codes are used only over HTTP.
