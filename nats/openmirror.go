@@ -53,7 +53,8 @@ type applier struct {
 	mirror   *lastgood.Mirror
 	behind   atomic.Pointer[error]  // why the application does not use the mirror's state; nil if it does
 	fromFile atomic.Pointer[string] // describes the cached keys while the application uses them
-	done     chan struct{}          // closed when apply has returned for the last time
+	result   atomic.Pointer[applyResult]
+	done     chan struct{} // closed when apply has returned for the last time
 
 	pattern  string
 	apply    func(*fanout.State) error // may be nil
@@ -67,6 +68,13 @@ type applier struct {
 	failure      error              // what apply returned for them
 	fileRejected bool               // apply has rejected the cached keys, which was logged
 	identified   bool               // the source names its cluster
+}
+
+// applyResult is what the application made of the last keys of the source that it was offered.
+type applyResult struct {
+	keys      *lastgood.Snapshot // nil before the first ones
+	rejection error
+	replaced  chan struct{} // closed when there is a later result
 }
 
 // OpenMirror returns a mirror of the keys in source that match pattern, and calls apply with each new state. To reject a
@@ -107,6 +115,7 @@ func (a *applier) open(ctx context.Context, source fanout.Source, o MirrorOption
 	if err := a.configure(ctx, source, o); err != nil {
 		return nil, err
 	}
+	a.result.Store(&applyResult{replaced: make(chan struct{})})
 	from, servers := a.sourceOf(ctx, source)
 	var saved *lastgood.Snapshot
 	if o.Cache != "" {
@@ -331,15 +340,17 @@ func (a *applier) offer(keys *lastgood.Snapshot) {
 	}
 	a.last, a.failure, a.identified = keys, err, a.identified || keys.Cluster != ""
 	a.reporter.Applied(a.pattern, keys.State, err)
+	result := &applyResult{keys: keys, replaced: make(chan struct{})}
 	if err == nil {
 		if keys.Cluster != "" || !a.identified { // otherwise they are the keys of two clusters; see Client.Mirror
 			a.file.Save(keys.State, keys.Cluster)
 		}
 		a.fromFile.Store(nil)
 		a.behind.Store(nil)
-	} else if !a.lenient {
-		a.behind.Store(new(a.rejection()))
+	} else if result.rejection = a.rejection(); !a.lenient {
+		a.behind.Store(&result.rejection)
 	}
+	close(a.result.Swap(result).replaced)
 }
 
 // warnIfEmptied only warns, because deleting the last key is also how an operator returns to the defaults.
@@ -387,6 +398,42 @@ func (m ReportingMirror) Stale() error { // a pointer receiver would remove the 
 		err = fmt.Errorf("%s: %w", *cached, cmp.Or(err, errors.New("the stored keys have not been applied yet")))
 	}
 	return err
+}
+
+// WaitApplied blocks until apply has returned for a state that includes a revision, such as that of your own write.
+// [fanout.Mirror.Wait] can return before apply is called.
+//
+// If apply has rejected that state, which may include later writes, the error wraps the rejection. Otherwise it is the cause
+// of ctx, or [fanout.Mirror.Err]. apply must not call WaitApplied, because it would wait for itself.
+func (m *ReportingMirror) WaitApplied(ctx context.Context, revision uint64) error {
+	a := m.applier
+	if err := m.Wait(ctx, revision); err != nil || a == nil {
+		return err
+	}
+	for {
+		r := a.result.Load()
+		if r.covers(revision, a.mirror.Keys()) {
+			return r.rejection
+		}
+		select {
+		case <-r.replaced:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-a.done:
+			if a.result.Load() == r {
+				return m.Err()
+			}
+		}
+	}
+}
+
+// covers reports whether the result holds for a revision that the mirror's current keys include. apply is not called for
+// writes to other keys, so a result from before the revision holds if nothing has changed since.
+func (r *applyResult) covers(revision uint64, current *lastgood.Snapshot) bool {
+	if r.keys == nil {
+		return false
+	}
+	return r.keys.Cluster == current.Cluster && r.keys.Revision() >= revision || sameKeys(r.keys.State, current.State)
 }
 
 // Close stops the mirror, waits for apply to return, saves the last accepted state, and deletes the report. It is idempotent,

@@ -98,6 +98,12 @@ func (s *Settings[T]) Changes(ctx context.Context) iter.Seq[T] {
 	}
 }
 
+// WaitApplied blocks until [Settings.Get] reflects a revision, such as that of your own write, or returns why the keys were
+// rejected; see [ReportingMirror.WaitApplied]. It does not wait for loops over [Settings.Changes]. validate must not call it.
+func (s *Settings[T]) WaitApplied(ctx context.Context, revision uint64) error {
+	return s.mirror.WaitApplied(ctx, revision)
+}
+
 // Stale returns nil if the value is up to date. Otherwise it returns why it may not be: no node responds, the value comes from
 // the cache file, the stored keys were rejected, or the settings are closed.
 func (s *Settings[T]) Stale() error { return s.mirror.Stale() }

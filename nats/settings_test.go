@@ -414,3 +414,52 @@ func TestPrefixAsPatternIsPointedOut(t *testing.T) {
 		f.wantLogged("\n", 1)
 	})
 }
+
+// TestWaitApplied: the wait covers the application's function, and returns its verdict.
+func TestWaitApplied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, tooFew, calls := newSettingsFixture(t), errors.New("too few workers"), 0
+		s, err := OpenSettings(t.Context(), f.bus, "app", appSettings{Workers: 4}, func(s appSettings) error {
+			if s.Workers < 1 {
+				return tooFew
+			}
+			time.Sleep(time.Second)
+			calls++
+			return nil
+		}, f.o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		var revision uint64
+		for _, step := range []struct {
+			key, value string
+			timeout    time.Duration
+			workers    int
+			want       error
+		}{
+			{"app.workers", "5", time.Minute, 5, nil},
+			{"other", "1", time.Minute, 5, nil},
+			{"app.workers", "0", time.Minute, 5, tooFew},
+			{"other", "2", time.Minute, 5, tooFew},
+			{"app.workers", "6", time.Second / 2, 5, context.DeadlineExceeded},
+			{"other", "3", time.Minute, 6, nil},
+		} {
+			if revision, err = f.bus.Put(step.key, []byte(step.value)); err != nil {
+				t.Fatal(err)
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), step.timeout)
+			if err := s.WaitApplied(ctx, revision); !errors.Is(err, step.want) || s.Get().Workers != step.workers {
+				t.Errorf("after %s=%s: %d workers, %v; want %d, %v", step.key, step.value, s.Get().Workers, err, step.workers, step.want)
+			}
+			cancel()
+		}
+		s.Close()
+		if calls != 3 {
+			t.Errorf("%d states were accepted; want 3, and none for writes to other keys", calls)
+		}
+		if err := s.WaitApplied(t.Context(), revision+1); !errors.Is(err, fanout.ErrClosed) {
+			t.Errorf("after Close: %v; want ErrClosed", err)
+		}
+	})
+}
