@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -86,13 +87,13 @@ func (n *Node) followHealth(ctx context.Context) {
 		now, term, before := time.Now(), n.consensus.Raft.CurrentTerm(), n.verdict()
 		facts := n.healthFacts(term)
 		v := monitor.Judge(now, facts, n.health.survey.Peers())
+		if v.Stale != before.Stale || v.Stale && v.Problem != before.Problem {
+			n.registry.SetStale(staleError(v)) // before the verdict is visible; see awaitCatchUp
+		}
 		n.health.verdict.Store(&v)
 		n.health.survey.Poll(ctx, n.members.ClusterID(), n.surveyed(), v.Troubled)
 		if facts.Active {
 			n.logHealth(before, v)
-		}
-		if v.Stale != before.Stale || v.Stale && v.Problem != before.Problem {
-			n.registry.SetStale(staleError(v))
 		}
 		if v.Resign {
 			n.resign(term)
@@ -251,7 +252,7 @@ func (n *Node) natsProblem() string {
 		return *why
 	}
 	if natslink.Of(n.broker.Service).Silence() > health.Tolerance(n.config.ElectionTimeout)/2 {
-		return "the NATS server at " + n.NATSURL() + " does not respond; check that server, and this node's link to it"
+		return "the NATS server at " + cmp.Or(n.NATSURL(), n.ID()) + " does not respond; check that server, and this node's link to it"
 	}
 	return ""
 }

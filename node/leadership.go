@@ -150,6 +150,7 @@ func (t *leaderTerm) run(ctx context.Context) error {
 		return err
 	}
 	n.reads.recovery.end() // everything is applied
+	n.reads.recovery.caughtUp.Store(true)
 	select {
 	case <-n.reads.recovery.serving: // wait until this node also serves stale reads, because it may be the only node
 	case <-ctx.Done():

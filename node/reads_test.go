@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
+	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
 // TestReadGate: a proof of leadership is valid for the reads that arrived before it started. Any number of
@@ -159,7 +160,7 @@ func TestReadDuringRestore(t *testing.T) {
 func TestNoReadsBeforeFirstApply(t *testing.T) {
 	t.Parallel()
 	n := lead(t, singleInMemory(t))
-	empty := &Node{consensus: n.consensus, machine: fsm.New(fsm.Options{})}
+	empty := &Node{members: new(membership.Members), consensus: n.consensus, machine: fsm.New(fsm.Options{})}
 	empty.reads.recovery.over = make(chan struct{})
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()

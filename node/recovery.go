@@ -2,10 +2,13 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
@@ -19,6 +22,8 @@ import (
 type recovery struct {
 	over chan struct{} // closed when recovery has ended
 	once sync.Once
+
+	caughtUp atomic.Bool // the node has also applied what it missed while it was down; see [Node.awaitCatchUp]
 
 	serving chan struct{} // closed when this node starts to serve stale reads over NATS
 }
@@ -55,8 +60,7 @@ func (n *Node) hasRecovered() bool {
 	if _, bootstrapped := n.machine.Cluster(); !bootstrapped {
 		return false // no state yet: the cluster is about to be bootstrapped, or the disk may not be mounted
 	}
-	r := n.consensus.Raft
-	target := min(n.consensus.Store.Last, r.LastIndex())
+	target := min(n.consensus.Store.Last, n.consensus.Raft.LastIndex())
 	if n.consensus.Joining || n.members.Accepted() { // a joining node also needs what was committed when the leader first contacted it
 		commit := n.consensus.FirstCommit()
 		if commit == 0 {
@@ -64,10 +68,15 @@ func (n *Node) hasRecovered() bool {
 		}
 		target = max(target, commit)
 	}
-	if r.AppliedIndex() < target {
+	return n.hasApplied(target)
+}
+
+// hasApplied reports whether the state machine has applied every command up to a log index.
+func (n *Node) hasApplied(index uint64) bool {
+	if n.consensus.Raft.AppliedIndex() < index {
 		return false
 	}
-	command, err := n.consensus.Store.LastCommand(target) // Raft may have queued it without the state machine having applied it
+	command, err := n.consensus.Store.LastCommand(index) // Raft may have queued it without the state machine having applied it
 	return err == nil && n.machine.Revision() >= command
 }
 
@@ -81,6 +90,9 @@ func (n *Node) recovering() error {
 	if n.hasRecovered() { // it ended after the last poll
 		n.reads.recovery.end()
 		return nil
+	}
+	if n.members.Removed.Load() {
+		return fmt.Errorf("%w: %w", errs.ErrBehind, errs.ErrRemoved)
 	}
 	if _, bootstrapped := n.machine.Cluster(); !bootstrapped && n.consensus.Store.Last == 0 {
 		return fmt.Errorf("%w: it has not applied anything yet, so there is nothing to back up or to read", errs.ErrBehind)
@@ -100,8 +112,8 @@ func (n *Node) awaitRecovery(ctx context.Context, timeout time.Duration) error {
 	for led := time.Now(); ; {
 		err := n.recovering()
 		switch {
-		case err == nil:
-			return nil
+		case err == nil, errors.Is(err, errs.ErrRemoved):
+			return err
 		case ctx.Err() != nil:
 			return fmt.Errorf("%w: %w", err, context.Cause(ctx))
 		case n.Leader() != "":
@@ -113,6 +125,40 @@ func (n *Node) awaitRecovery(ctx context.Context, timeout time.Duration) error {
 		case <-n.reads.recovery.over:
 		case <-time.After(consensus.LeaderPoll):
 		case <-ctx.Done():
+		}
+	}
+}
+
+// catchingUp is like recovering, but also requires what was committed when a leader first contacted this node.
+func (n *Node) catchingUp() error {
+	if err := n.recovering(); err != nil || n.reads.recovery.caughtUp.Load() {
+		return err
+	}
+	switch commit := n.consensus.FirstCommit(); {
+	case commit == 0:
+		return fmt.Errorf("%w: no leader has contacted it since it started", errs.ErrBehind)
+	case !n.hasApplied(commit):
+		return fmt.Errorf("%w: it is catching up, at revision %d of %d", errs.ErrBehind, n.Revision(), commit)
+	}
+	n.reads.recovery.caughtUp.Store(true)
+	return nil
+}
+
+// awaitCatchUp waits until the node has applied the writes that it missed while it was down. If it cannot get them, because
+// it has no leader or its disk hangs, its recovered state will do, once its watchers report that they are stale.
+func (n *Node) awaitCatchUp(ctx context.Context) error {
+	for {
+		switch behind, v := n.catchingUp(), n.verdict(); {
+		case n.life.Closing():
+			return errWatchClosed
+		case n.members.Removed.Load():
+			return errs.ErrRemoved
+		case behind == nil, v.Stale && (v.Disk || n.Leader() == "") && n.hasServedReads():
+			return nil
+		case n.Err() != nil:
+			return n.Err()
+		case !timing.Sleep(ctx, consensus.LeaderPoll):
+			return fmt.Errorf("%w: %w", behind, context.Cause(ctx))
 		}
 	}
 }

@@ -31,25 +31,20 @@ func (n *Node) WatchKey(ctx context.Context, key string, opts ...fanout.WatchOpt
 // Mirror implements [fanout.Source]. The mirror follows the state of this node, and is stale while the node has no
 // leader or lags behind it.
 //
-// On a node that has just started, Mirror waits until the node has replayed its log, which needs a leader. The context
-// limits only that wait; if it ends first, the error also wraps [ErrBehind].
+// On a node that has just started, Mirror waits until the node has replayed its log and applied the writes that it has
+// missed, which needs a leader. If only the latter are missing and there is no leader, the mirror starts out stale. The
+// context limits only that wait; if it ends first, the error also wraps [ErrBehind]. A removed node returns [ErrRemoved].
 func (n *Node) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
-	for {
-		m, err := fanout.MirrorOf(ctx, n.Watch, pattern)
-		switch {
-		case err == nil || ctx == nil:
-			return m, err
-		case ctx.Err() != nil:
-			if behind := n.recovering(); behind != nil && !n.life.Closing() {
-				err = fmt.Errorf("%w: %w", behind, context.Cause(ctx))
-			}
-			return nil, err
-		case !errors.Is(err, errs.ErrBehind): // otherwise Watch has given up after a few seconds without a leader
-			return nil, err
-		case n.Err() != nil:
-			return nil, n.Err()
-		}
+	if ctx == nil {
+		return nil, errNoContext
 	}
+	if err := fanout.CheckPattern(pattern); err != nil {
+		return nil, err
+	}
+	if err := n.awaitCatchUp(ctx); err != nil {
+		return nil, err
+	}
+	return fanout.MirrorOf(ctx, n.Watch, pattern)
 }
 
 // watch registers a watcher. One that starts with the current state waits for recovery first.

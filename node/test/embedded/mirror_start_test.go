@@ -1,0 +1,83 @@
+package embedded_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// wantMirror opens a mirror, and checks its first value of the key flag.
+func wantMirror(t *testing.T, source fanout.Source, want string) *fanout.Mirror {
+	t.Helper()
+	m, err := source.Mirror(wait.Bounded(t), "flag")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(m.Close)
+	if got, _ := m.Get("flag"); string(got) != want {
+		t.Errorf("the mirror starts with %q; want %q", got, want)
+	}
+	return m
+}
+
+// stoppedFollower returns a cluster's leader and followers. The first has stopped with flag=old, and has no log to replay.
+func stoppedFollower(t *testing.T) (leader, stopped, other *node.Node) {
+	t.Helper()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.NoWaitForRecord))
+	if _, err := others[0].Get(wait.Bounded(t), "flag", node.Stale(clustertest.Put(t, leader, "flag", "old"))); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.TakeSnapshot(t, others[0])
+	clustertest.Stop(t, others[0])
+	return leader, others[0], others[1]
+}
+
+// TestMirrorStartsCurrentAfterRestart: a mirror includes the writes that its node missed while it was down.
+func TestMirrorStartsCurrentAfterRestart(t *testing.T) {
+	t.Parallel()
+	leader, stopped, _ := stoppedFollower(t)
+	clustertest.PutLarge(t, leader)
+	clustertest.Put(t, leader, "flag", "new")
+	wantMirror(t, clustertest.Restart(t, stopped), "new")
+}
+
+// TestMirrorStartsStaleWithoutLeader: a node that cannot catch up still provides its state, but not as current.
+func TestMirrorStartsStaleWithoutLeader(t *testing.T) {
+	t.Parallel()
+	leader, stopped, other := stoppedFollower(t)
+	clustertest.Shutdown(t, leader)
+	clustertest.Shutdown(t, other)
+	n := clustertest.Restart(t, stopped, func(c *node.Config) { c.ElectionTimeout = 250 * time.Millisecond })
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := n.Get(expired, "flag", node.Stale(0)); err != nil {
+		t.Errorf("a stale read had to wait: %v", err)
+	}
+	if err := wantMirror(t, n, "old").Stale(); !errors.Is(err, node.ErrBehind) {
+		t.Errorf("Stale = %v; want ErrBehind", err)
+	}
+}
+
+// TestMirrorOnRemovedNode: the error names the removal, also after a restart.
+func TestMirrorOnRemovedNode(t *testing.T) {
+	t.Parallel()
+	_, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	n := others[0]
+	if err := n.Leave(wait.Bounded(t)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := n.Mirror(wait.Bounded(t), ">"); !errors.Is(err, node.ErrRemoved) {
+		t.Errorf("Mirror = %v; want ErrRemoved", err)
+	}
+	clustertest.Stop(t, n)
+	n = clustertest.Restart(t, n, func(c *node.Config) { c.ElectionTimeout = 250 * time.Millisecond })
+	if _, err := n.Mirror(wait.Bounded(t), ">"); !errors.Is(err, node.ErrRemoved) {
+		t.Errorf("Mirror after a restart = %v; want ErrRemoved", err)
+	}
+}
