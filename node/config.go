@@ -36,7 +36,7 @@ const (
 	DefaultBackupEvery     = time.Hour
 	DefaultBackupKeep      = 72
 
-	// Off disables a listener, as the value of its address.
+	// Off disables the listener of Config.NATS or Config.HTTP.
 	Off = "off"
 )
 
@@ -64,7 +64,8 @@ type Config struct {
 	// InMemory keeps all data in memory. It conflicts with DataDir.
 	InMemory bool
 
-	// NATS is the address on which the embedded NATS server listens for clients. Default "127.0.0.1:4222".
+	// NATS is the address on which the embedded NATS server listens for clients. With [Off], only
+	// [Node.Client] can connect; a cluster still needs Routes. Default "127.0.0.1:4222".
 	NATS string
 	// NATSURL is the URL of an external NATS server, or a comma-separated list for a cluster, to use instead
 	// of the embedded server. The URLs may contain credentials. It conflicts with NATS, NATSConfig, Routes
@@ -491,12 +492,16 @@ func (c *Config) raftElsewhere() string {
 
 // brokerOptions returns the options for package broker.
 func (c *Config) brokerOptions(log *slog.Logger, failed func(error)) broker.Options {
+	listen := c.NATS
+	if listen == Off {
+		listen = ""
+	}
 	return broker.Options{
 		ID:       c.ID,
 		Subjects: c.Subjects,
 		Silence:  2 * c.ElectionTimeout,
 		Embedded: broker.Embedded{
-			Listen:          c.NATS,
+			Listen:          listen,
 			Routes:          c.Routes,
 			RoutesAdvertise: cmp.Or(c.tuning.RoutesAdvertise, dialableRoutes(c.Routes)),
 			JoinRoutes:      c.JoinRoutes,

@@ -182,6 +182,9 @@ func (c *Config) checkBroker(found *problems) {
 		var err error
 		c.clients, err = broker.ReadConfig(c.NATSConfig, c.Subjects)
 		found.note(err)
+		if c.NATS == Off && c.clients.Websocket() != "" {
+			found.add("%s has a websocket, but %s is disabled; set an address, or remove the websocket", errs.Field("NATSConfig"), errs.Field("NATS"))
+		}
 		if c.clients.SecuresRoutes() && c.Routes == "" {
 			found.add("%s sets cluster.tls, which needs %s, the address on which this node's NATS server listens for routes", errs.Field("NATSConfig"), errs.Field("Routes"))
 		}
@@ -200,7 +203,7 @@ type address struct {
 // listens returns the addresses on which the node will listen.
 func (c *Config) listens() (all []address) {
 	for _, a := range []address{{"NATS", c.NATS}, {"NATSConfig", c.clients.Websocket()}, {"Routes", c.Routes}, {"Raft", c.Raft}, {"HTTP", c.HTTP}} {
-		if a.value != "" && (a.field != "HTTP" || a.value != Off) {
+		if a.value != "" && (a.value != Off || a.field != "HTTP" && a.field != "NATS") {
 			all = append(all, a)
 		}
 	}

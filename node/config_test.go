@@ -88,7 +88,7 @@ func TestBadConfig(t *testing.T) {
 		{"NATS with a named port", Config{NATS: "127.0.0.1:nats"}, []string{"NATS", `"127.0.0.1:nats"`, "host:port"}},
 		{"NATS with a port too high", Config{NATS: "127.0.0.1:65536"}, []string{"NATS", `"127.0.0.1:65536"`, "host:port"}},
 		{"NATS with a negative port", Config{NATS: "127.0.0.1:-1"}, []string{"NATS", `"127.0.0.1:-1"`, "host:port"}},
-		{"NATS switched off", Config{NATS: Off}, []string{"NATS", `"off"`, "host:port"}},
+		{"Routes switched off", Config{Routes: Off, ClusterSecret: "long enough for any address"}, []string{"Routes", `"off"`, "host:port"}},
 		{"profiles without HTTP", Config{HTTP: Off, HTTPPprof: true}, []string{"HTTPPprof", "disabled"}},
 		{"NATS for all", Config{NATS: "0.0.0.0:4222"}, []string{"NATS", `"0.0.0.0:4222"`, "loopback", "Insecure"}},
 		{"NATS on every interface", Config{NATS: ":4222"}, []string{"NATS", `":4222"`, "loopback", "Insecure"}},

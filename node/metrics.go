@@ -11,6 +11,15 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
+// Collector returns the node's metrics for the application's own Prometheus registry: those of /metrics, except for the Go
+// runtime and the process. They have the node's ID as a label, so several nodes can share a registry.
+func (n *Node) Collector() prometheus.Collector {
+	all := prometheus.NewRegistry()
+	all.MustRegister(newMetrics(n), n.consensus.Metrics)
+	all.MustRegister(n.startup.metrics...)
+	return all
+}
+
 // metrics reads the node's counters on each scrape, and costs nothing in between.
 type metrics struct {
 	node  *Node
@@ -95,7 +104,12 @@ func newMetrics(n *Node) *metrics {
 	add(counter, "dispatcher_gaps_total", "Ranges the dispatcher lost for every in-process watcher.", func(s Status) float64 { return float64(s.Events.Gaps) })
 	add(gauge, "clients", "Clients connected to the embedded NATS server.", func(s Status) float64 { return float64(s.Clients.Connected) })
 	add(gauge, "clients_limit", "Maximum number of NATS clients; further connections are refused.", func(s Status) float64 { return float64(s.Clients.Limit) })
-	add(gauge, "http_connections", "Open HTTP connections.", func(Status) float64 { return float64(n.web.Connections()) })
+	add(gauge, "http_connections", "Open HTTP connections.", func(Status) float64 {
+		if n.web == nil {
+			return 0
+		}
+		return float64(n.web.Connections())
+	})
 	add(gauge, "http_connections_limit", "Maximum number of HTTP connections; near the limit, only health checks are served.", func(Status) float64 { return float64(n.config.shares.http) })
 	add(counter, "slow_clients_total", "Slow NATS clients that the node or its NATS server disconnected; both may count the same one.", func(s Status) float64 { return float64(s.Slow) })
 	add(gauge, "published_revision", "Revision up to which the NATS server has every event; 0 if the node is not the leader.", func(s Status) float64 {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net/http"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -33,6 +34,7 @@ type Node struct {
 	broker     *broker.Broker
 	consensus  *consensus.Participant
 	web        *httpapi.Server // nil if HTTP is off
+	admin      http.Handler
 	startup    startup
 	reads      reads
 	restore    restore
@@ -66,7 +68,7 @@ func (n *Node) ClusterID() string {
 	return cluster.ID
 }
 
-// NATSURL returns the URL for NATS clients, without credentials.
+// NATSURL returns the URL for NATS clients, without credentials, or "" if NATS is off.
 func (n *Node) NATSURL() string { return n.broker.URL() }
 
 // RoutesAddr returns the address on which the embedded NATS server accepts routes, or "".

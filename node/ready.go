@@ -73,7 +73,7 @@ func (n *Node) unready() string {
 func (n *Node) publishingProblem() string {
 	switch {
 	case n.publishing.Interrupted():
-		return fmt.Sprintf("events are not published: the NATS server at %s rejects them or does not respond; see this node's log", n.NATSURL())
+		return fmt.Sprintf("events are not published: the NATS server at %s rejects them or does not respond; see this node's log", cmp.Or(n.NATSURL(), n.ID()))
 	case n.publishing.Unheard():
 		return "events may reach no one: this node does not receive its own; check that the users of its two connections are in the same account, and that the NATS servers have routes to each other"
 	}

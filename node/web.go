@@ -21,7 +21,15 @@ func (n *Node) startWeb() (err error) {
 	if n.config.HTTP == Off {
 		return nil
 	}
-	if n.web, err = httpapi.Start(httpapi.Options{
+	if n.web, err = httpapi.Start(n.webOptions(), webBackend{n}); err != nil {
+		return err
+	}
+	n.life.OnClose("http", n.web.Stop) // only matters if the start fails; see serveWeb
+	return nil
+}
+
+func (n *Node) webOptions() httpapi.Options {
+	return httpapi.Options{
 		ID:             n.config.ID,
 		Listen:         n.config.HTTP,
 		TLS:            n.config.httpTLS(),
@@ -38,30 +46,34 @@ func (n *Node) startWeb() (err error) {
 		Logger:         n.log,
 		Code:           httpCode,
 		Restored:       n.restoredByHTTP,
-	}, webBackend{n}); err != nil {
-		return err
 	}
-	n.life.OnClose("http", n.web.Stop) // only matters if the start fails; see serveWeb
-	return nil
 }
 
 // serveWeb serves all routes over HTTP, once all parts are running.
-func (n *Node) serveWeb() error {
+func (n *Node) serveWeb() (err error) {
 	defer n.startup.done() // last, so that /readyz reports the startup until all routes are served
-	if n.web == nil {
-		return nil
+	members := func(mux *http.ServeMux) { n.members.RegisterHTTP(mux, n.members.Ask) }
+	if n.admin, err = httpapi.Admin(n.webOptions(), webBackend{n}, members); err != nil || n.web == nil {
+		return err
 	}
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(newMetrics(n), n.consensus.Metrics)
+	registry.MustRegister(n.Collector())
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	registry.MustRegister(n.startup.metrics...)
 	n.web.Serve(registry, func(mux *http.ServeMux) http.Handler {
-		n.members.RegisterHTTP(mux, n.members.Ask)
+		members(mux)
 		return n.withKeys(httpapi.Routes(mux), n.askLeader)
 	})
 	n.life.OnClose("http", n.web.Stop) // registered again, so that HTTP stops before the parts that it uses
 	return nil
 }
+
+// AdminHandler returns a handler for the application's own HTTP server, which also works if [Config.HTTP] is [Off]. It serves
+// /healthz, /readyz, /v1/status and /v1/members, which is what probes and commands such as watchcast remove need. It serves
+// neither keys nor backups.
+//
+// Requests authenticate with the node's HTTP tokens or users, but not with certificates. Unless [Config.HTTPTokenFile] or
+// [Config.HTTPUsersOnly] is set, anyone who reaches the handler can change the cluster's members.
+func (n *Node) AdminHandler() http.Handler { return n.admin }
 
 // webBackend implements [httpapi.Backend].
 type webBackend struct{ *Node }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"net"
@@ -21,12 +22,16 @@ func greet(w io.Writer, f *flags, n *node.Node, how guide) {
 		where = "data in " + f.Data
 	}
 	fmt.Fprintf(w, "Watchcast %s is ready, %s\n\n", n.ID(), where)
-	fmt.Fprintf(w, "  NATS    %s\n", reachable(n.NATSURL()))
+	fmt.Fprintf(w, "  NATS    %s\n", cmp.Or(reachable(n.NATSURL()), node.Off))
 	if n.HTTPURL() != "" {
 		fmt.Fprintf(w, "  HTTP    %s\n", reachable(n.HTTPURL()))
 	}
 	if n.Leader() != n.ID() {
 		fmt.Fprintf(w, "  leader  %s\n", n.Leader())
+	}
+	if n.NATSURL() == "" { // the sample commands need NATS
+		fmt.Fprint(w, "\nCtrl-C stops the node.\n")
+		return
 	}
 	server := ""
 	if at := reachable(n.NATSURL()); !strings.HasSuffix(at, "//"+node.DefaultNATS) {

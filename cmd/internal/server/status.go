@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -104,7 +105,7 @@ func printStatus(stdout io.Writer, s node.Status) error {
 		{"data", dataText(s.Data)},
 		{"history", historyText(s.History)},
 		{"log format", s.Format},
-		{"NATS", s.NATS},
+		{"NATS", cmp.Or(s.NATS, node.Off)},
 		{"NATS clients", s.Clients.Connected},
 	} {
 		fmt.Fprintf(w, "%s\t%v\n", line[0], line[1])

@@ -229,11 +229,20 @@ func (b *Broker) dialOptions(user string) (target string, options []natsgo.Optio
 		return "", nil, fmt.Errorf("node: key of NATS user %s: %w", user, err)
 	}
 	// The client URL may require TLS, which an in-process connection does not need.
-	return "nats://" + b.Server.Addr().String(), []natsgo.Option{protocol.InProcess(b), natsgo.Nkey(public, key.Sign)}, nil
+	target = "nats://localhost" // never dialed
+	if addr := b.Server.Addr(); addr != nil {
+		target = "nats://" + addr.String()
+	}
+	return target, []natsgo.Option{protocol.InProcess(b), natsgo.Nkey(public, key.Sign)}, nil
 }
 
-// URL returns the URL for clients, without credentials.
-func (b *Broker) URL() string { return nats.Redact(b.url) }
+// URL returns the URL for clients, without credentials, or "" if there is none.
+func (b *Broker) URL() string {
+	if b.url == "" {
+		return ""
+	}
+	return nats.Redact(b.url)
+}
 
 // Interest returns a function that reports whether a subject has subscribers on this server or behind one of
 // its routes. It returns nil with external NATS, which does not expose that.

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -28,7 +29,7 @@ import (
 
 // Embedded configures the embedded server. Addresses are host:port; with port 0 the system chooses a free port.
 type Embedded struct {
-	Listen          string   // address for clients
+	Listen          string   // address for clients; if empty, they connect only in-process
 	Routes          string   // address for routes; if empty, the server accepts none
 	RoutesAdvertise string   // address that other servers dial, if it differs from Routes
 	JoinRoutes      []string // the other servers' Routes addresses
@@ -59,6 +60,12 @@ const handshakeTimeout = 30 * time.Second
 // routePing is the ping interval on routes. A route is closed after two unanswered pings.
 const routePing = 500 * time.Millisecond
 
+// noListener is the address for clients of a server that must not listen for any. Its port is invalid, so no socket is opened.
+// nats-server reports that as a fatal error, but keeps running and starts its routes.
+//
+// WORKAROUND(nats-io/nats-server): use DontListen when it no longer keeps the routes from starting. TestNATSOff pins this.
+const noListener = "127.0.0.1:65536"
+
 // NATSServer is the embedded nats-server. It is an interface to save compile time: nats-server's types refer to
 // generic types, whose methods Go recompiles for every package that can reach them through the fields or
 // methods of a type such as [Broker]. This package calls natsServer where it needs the concrete type.
@@ -75,7 +82,6 @@ type NATSServer interface {
 	NumSlowConsumers() int64
 	NumSlowConsumersClients() uint64
 	NumStalledClients() int64
-	ReadyForConnections(time.Duration) bool
 	Routez(*server.RoutezOptions) (*server.Routez, error)
 	Shutdown()
 	Varz(*server.VarzOptions) (*server.Varz, error)
@@ -132,9 +138,14 @@ func (b *Broker) tryServer() error {
 		b.auth.server = s
 	}
 	fatal := make(chan string, 1)
+	var skippedListener atomic.Bool
 	s.SetLoggerV2(logger{
 		log: b.log.With("part", "broker"),
 		fatal: func(text string) {
+			if e.Listen == "" && strings.Contains(text, noListener) {
+				skippedListener.Store(true)
+				return
+			}
 			select {
 			case fatal <- text:
 			default: // the first one is the cause
@@ -143,17 +154,23 @@ func (b *Broker) tryServer() error {
 	}, false, false, false)
 	b.Server, b.running = s, o
 	b.serving.Go(s.Start)
-	if err := b.ready(fatal); err != nil {
+	if e.Listen == "" {
+		return awaitServer(fatal, func(poll time.Duration) bool {
+			time.Sleep(poll / 10)
+			return skippedListener.Load() && (e.Routes == "" || s.ClusterAddr() != nil)
+		})
+	}
+	if err := awaitServer(fatal, s.ReadyForConnections); err != nil {
 		return err
 	}
 	b.url = s.ClientURL()
 	return nil
 }
 
-// ready waits until the server accepts clients or reports a fatal error.
-func (b *Broker) ready(fatal <-chan string) error {
+// awaitServer waits until the server is ready or reports a fatal error.
+func awaitServer(fatal <-chan string, ready func(time.Duration) bool) error {
 	for end := time.Now().Add(startTimeout); time.Now().Before(end); {
-		ok := b.Server.ReadyForConnections(startPoll)
+		ok := ready(startPoll)
 		select {
 		case text := <-fatal:
 			// WORKAROUND(nats-io/nats-server): remove when Start returns an error. TestAddressTakenAfterCheck pins the text.
@@ -195,7 +212,7 @@ func ServerOptions(s *Options, public map[string]string) (*server.Options, error
 	o.WriteDeadline, o.Cluster.WriteDeadline = cmp.Or(e.ClientWrite, clientWrite), routeWrite
 	setUsers(o, e.File, users(s.Subjects, public), public[anonymousUser], s.Subjects)
 	var err error
-	if o.Host, o.Port, err = address(e.Listen); err != nil || e.Routes == "" {
+	if o.Host, o.Port, err = address(cmp.Or(e.Listen, noListener)); err != nil || e.Routes == "" {
 		return o, err
 	}
 	if o.Cluster.Host, o.Cluster.Port, err = address(e.Routes); err != nil {

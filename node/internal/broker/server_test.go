@@ -33,7 +33,7 @@ func TestAddressTakenAfterCheck(t *testing.T) {
 		s.SetLoggerV2(logger{log: slog.New(slog.DiscardHandler), fatal: func(text string) { fatal <- text }}, false, false, false)
 		b := &Broker{Server: s}
 		b.serving.Go(s.Start)
-		if err := b.ready(fatal); !errors.Is(err, errAddressTaken) {
+		if err := awaitServer(fatal, s.ReadyForConnections); !errors.Is(err, errAddressTaken) {
 			t.Errorf("%s: error = %v, want %v", name, err, errAddressTaken)
 		}
 		b.stopServer()

@@ -133,7 +133,7 @@ func (s *Server) knownTokens() (func() tokens, error) {
 
 // certified reports whether a connection has a client certificate from a CA that is currently trusted.
 func (s *Server) certified(state *tls.ConnectionState) bool {
-	return state != nil && len(state.VerifiedChains) > 0 && rights.Trusted(state, s.tls.Get().ClientCAs)
+	return s.tls != nil && state != nil && len(state.VerifiedChains) > 0 && rights.Trusted(state, s.tls.Get().ClientCAs)
 }
 
 // tokenOf returns the token of a request, which is a bearer token or a password.

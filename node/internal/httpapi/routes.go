@@ -43,15 +43,31 @@ func (s *Server) Serve(metrics prometheus.Gatherer, add func(*http.ServeMux) htt
 		w.Header().Set("Content-Type", "application/yaml")
 		_, _ = w.Write(openAPI)
 	})
-	mux.HandleFunc("GET /healthz", healthy)
-	mux.HandleFunc("GET /readyz", s.ready)
-	mux.HandleFunc("GET /v1/status", func(w http.ResponseWriter, _ *http.Request) { WriteJSON(w, http.StatusOK, s.backend.Status()) })
+	s.routeStatus(mux)
 	mux.HandleFunc("GET /v1/watchers", func(w http.ResponseWriter, _ *http.Request) { WriteJSON(w, http.StatusOK, s.backend.Watchers()) })
 	mux.HandleFunc("GET /v1/backup", s.backup)
 	mux.HandleFunc("PUT /v1/backup", s.restore)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
 	s.routeProfiles(mux)
 	s.serve(add(mux))
+}
+
+func (s *Server) routeStatus(mux *http.ServeMux) {
+	mux.HandleFunc("GET /healthz", healthy)
+	mux.HandleFunc("GET /readyz", s.ready)
+	mux.HandleFunc("GET /v1/status", func(w http.ResponseWriter, _ *http.Request) { WriteJSON(w, http.StatusOK, s.backend.Status()) })
+}
+
+// Admin returns a handler for another server, with health, status and the routes that add registers. They must all be short
+// requests, because they are not aborted when their credentials are revoked.
+func Admin(o Options, b Backend, add func(*http.ServeMux)) (http.Handler, error) {
+	// The address and the certificates belong to the node's own listener.
+	o.LocalOnly, o.Private = false, o.TokenFile != ""
+	s := &Server{options: o, backend: b, admitted: admitted{requests: make(map[*request]struct{})}}
+	mux := http.NewServeMux()
+	s.routeStatus(mux)
+	add(mux)
+	return s.guarded(Routes(mux))
 }
 
 // openAPI describes all requests that clients can send to a node.

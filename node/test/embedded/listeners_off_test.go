@@ -1,0 +1,102 @@
+package embedded_test
+
+import (
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+func off(c *node.Config) { c.NATS, c.HTTP = node.Off, node.Off }
+
+// TestNATSOff: no node listens for clients, and Node.Client works on all of them.
+func TestNATSOff(t *testing.T) {
+	t.Parallel()
+	users := clustertest.NATSConfigFile(t, `authorization { users = [{user: app, password: secret}] }`)
+	single := clustertest.SingleInMemory(t)
+	off(&single)
+	nodes := clustertest.StartCluster(t, 3, off, func(c *node.Config) { c.NATSConfig = users })
+	for _, n := range append(nodes, clustertest.StartReady(t, single)) {
+		if addr := clustertest.Inside(n).Broker.Server.Addr(); addr != nil || n.NATSURL() != "" {
+			t.Errorf("%s listens on %v, with the URL %q; want neither", n.ID(), addr, n.NATSURL())
+		}
+		client, err := n.Client()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { client.Close() })
+		if _, err := client.Put(wait.Bounded(t), "flag", []byte(n.ID())); err != nil {
+			t.Fatal(err)
+		}
+		wantMirror(t, client, n.ID())
+	}
+
+	single.NATSConfig = clustertest.NATSConfigFile(t, `websocket { listen: "127.0.0.1:-1", no_tls: true, allowed_origins: ["http://localhost"] }`)
+	n, err := node.Start(t.Context(), single)
+	defer n.Close()
+	if !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), "remove the websocket") {
+		t.Errorf("Start with a websocket = %v; want it to be rejected", err)
+	}
+}
+
+// TestAdminHandler: with HTTP off, a follower reports readiness and removes a member, but serves no data.
+func TestAdminHandler(t *testing.T) {
+	t.Parallel()
+	const token = "sixteen-or-more-bytes"
+	file := clustertest.TokenFile(t, token)
+	_, others := clustertest.Split(t, clustertest.StartCluster(t, 3, off, func(c *node.Config) { c.HTTPTokenFile = file }))
+	server := httptest.NewServer(others[0].AdminHandler())
+	defer server.Close()
+	ready := func() bool { return clustertest.Do(t, "GET", server.URL+"/readyz", "").Code == http.StatusOK }
+	wait.Eventually(t, "the node is ready", ready)
+	for _, c := range []struct {
+		method, path, token string
+		want                int
+	}{
+		{"GET", "/v1/status", token, http.StatusOK},
+		{"GET", "/v1/kv", token, http.StatusNotFound},
+		{"GET", "/v1/backup", token, http.StatusNotFound},
+		{"DELETE", "/v1/members/" + others[1].ID(), "", http.StatusUnauthorized},
+		{"DELETE", "/v1/members/" + others[1].ID(), token, http.StatusOK},
+	} {
+		if got := clustertest.Do(t, c.method, server.URL+c.path, "", "Authorization", "Bearer "+c.token); got.Code != c.want {
+			t.Errorf("%s %s with the token %q = %v; want %d", c.method, c.path, c.token, got, c.want)
+		}
+	}
+	clustertest.AwaitGone(t, others[0], others[1].ID())
+	clustertest.Stop(t, others[0])
+	if ready() {
+		t.Error("a closed node is ready")
+	}
+}
+
+// TestCollector: nodes share the application's registry, which can still be scraped after one has closed.
+func TestCollector(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, off, func(c *node.Config) { c.DetailedMetrics = true })
+	registry := prometheus.NewPedanticRegistry()
+	for _, n := range nodes {
+		registry.MustRegister(n.Collector())
+	}
+	clustertest.Stop(t, nodes[0])
+	families, err := registry.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	series := make(map[string]int)
+	for _, f := range families {
+		series[f.GetName()] = len(f.GetMetric())
+	}
+	for name, want := range map[string]int{"watchcast_ready": 3, "watchcast_dispatch_read_events": 3, "go_goroutines": 0} {
+		if series[name] != want {
+			t.Errorf("%s has %d series; want %d", name, series[name], want)
+		}
+	}
+}
