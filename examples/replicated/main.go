@@ -1,0 +1,134 @@
+// Command replicated is a service whose replicas each embed a node. Any replica accepts a change to the settings, and
+// reads its own writes. Start three of them, with the IDs a, b and c:
+//
+//	export CLUSTER_SECRET=$(openssl rand -hex 24)
+//	openssl rand -hex 24 >admin.token
+//	go run ./replicated -id a -http 127.0.0.1:8081 -peers a=127.0.0.1,b=127.0.0.2,c=127.0.0.3
+//
+//	curl -X PUT -d 20 127.0.0.1:8081/settings/limit
+//	curl 127.0.0.1:8082/settings
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"io"
+	"log"
+	"log/slog"
+	"net/http"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+)
+
+const requestTimeout = 10 * time.Second
+
+// limits holds the keys under the prefix gateway.
+type limits struct {
+	Limit int `json:"limit"`
+}
+
+func main() {
+	c := node.Config{NATS: node.Off, HTTP: node.Off, ClusterSecret: os.Getenv("CLUSTER_SECRET"), Logger: slog.Default()}
+	flag.StringVar(&c.ID, "id", "a", "ID of this replica, which keeps its data in data-ID")
+	flag.StringVar(&c.HTTPTokenFile, "token-file", "admin.token", "file with the token for commands such as watchcast remove")
+	flag.StringVar(&c.Routes, "routes", "", "listen address for NATS routes, if replicas share an IP address")
+	flag.Func("join-routes", "the -routes of all replicas", func(s string) error { c.JoinRoutes = strings.Split(s, ","); return nil })
+	peers := flag.String("peers", "a=127.0.0.1", "Raft addresses of all replicas, as ID=HOST[:PORT],...")
+	listen := flag.String("http", "127.0.0.1:8081", "listen address of the service")
+	flag.Parse()
+	c.DataDir, c.Peers = "data-"+c.ID, make(map[string]string)
+	for peer := range strings.SplitSeq(*peers, ",") {
+		id, address, _ := strings.Cut(peer, "=")
+		c.Peers[id] = address
+		c.AutoJoin = append(c.AutoJoin, address) // lets a replica rejoin with an empty disk
+	}
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if err := run(ctx, c, *listen); err != nil && !errors.Is(err, context.Cause(ctx)) {
+		log.Fatal(err)
+	}
+}
+
+// run connects the service to its node.
+func run(ctx context.Context, c node.Config, listen string) error {
+	n, err := node.Start(ctx, c)
+	if err != nil {
+		return err
+	}
+	defer n.Close()
+	client, err := n.Client() // unlike n.Put, it also writes from a follower
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	prometheus.MustRegister(n.Collector())
+
+	// If a stored value is bad, the replica starts from its cache file. Without one, it waits for a correction, because
+	// exiting would take its vote out of the cluster.
+	options := nats.MirrorOptions{Cache: filepath.Join(c.DataDir, "settings.json")}
+	for {
+		settings, err := nats.OpenSettings(ctx, n, "gateway", limits{Limit: 10}, nil, options)
+		if err == nil {
+			defer settings.Close()
+			return serve(ctx, n, &http.Server{Addr: listen, Handler: routes(n, client, settings), ReadTimeout: requestTimeout})
+		}
+		if ctx.Err() != nil || n.Err() != nil || errors.Is(err, node.ErrRemoved) {
+			return err
+		}
+		log.Print("waiting for valid settings: ", err) // each attempt takes 3 s
+	}
+}
+
+func routes(n *node.Node, client *nats.Client, settings *nats.Settings[limits]) http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("/", n.AdminHandler()) // /healthz, /readyz, /v1/status and /v1/members
+	mux.Handle("GET /metrics", promhttp.Handler())
+	mux.HandleFunc("GET /settings", func(w http.ResponseWriter, _ *http.Request) {
+		json.NewEncoder(w).Encode(settings.Get())
+	})
+	// A real service would authenticate this request.
+	mux.HandleFunc("PUT /settings/{name}", func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+		defer cancel()
+		value, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1024))
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusBadRequest)
+			return
+		}
+		revision, err := client.Put(ctx, "gateway."+r.PathValue("name"), value)
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		} else if err := settings.WaitApplied(ctx, revision); err != nil {
+			http.Error(w, "stored, but not in use: "+err.Error(), http.StatusConflict)
+		}
+	})
+	return mux
+}
+
+// serve runs the server until ctx ends or the node fails, and then lets the requests in flight finish.
+func serve(ctx context.Context, n *node.Node, server *http.Server) error {
+	failed := make(chan error, 1)
+	go func() { failed <- server.ListenAndServe() }()
+	select {
+	case err := <-failed:
+		return err
+	case <-n.Failed():
+	case <-ctx.Done():
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+	defer cancel()
+	return errors.Join(n.Err(), server.Shutdown(ctx))
+}
