@@ -18,6 +18,8 @@ const (
 	// when the leader holds the old state, the backup and the new state. The fourth share is for the
 	// garbage collector.
 	memoryPerDataByte = 4
+	// memoryPerClient is set aside for the goroutines and buffers of a NATS client without a backlog.
+	memoryPerClient = 48 << 10
 
 	quotaAdvice = "delete keys, or raise --max-data-bytes on every node"
 )
@@ -45,6 +47,14 @@ func (c *Config) memoryDefaults(memory int64) {
 		}
 		c.MaxDataBytes = wholeMiB(limit)
 	}
+}
+
+// backlogBudget returns how much of a memory limit the backlogs of all NATS clients may take. They get most of what is
+// unused, so that a burst that fits is delivered. The rest is for the writes in flight and the garbage collector.
+func (n *Node) backlogBudget(memory int64) int64 {
+	clients, _ := n.broker.Clients()
+	unused := memory - baseMemory - n.quota.Used() - int64(clients)*memoryPerClient
+	return max(unused/5*4, memory/8)
 }
 
 // wholeMiB rounds down to a multiple of 1 MiB, and returns at least 1 MiB.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/dedicated"
 	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/service"
@@ -221,6 +222,11 @@ func (n *Node) startBroker(ctx context.Context) (err error) {
 		return err
 	}
 	n.life.OnClose("broker", func() error { n.broker.Close(); return nil })
+	if memory, ok := dedicated.MemoryLimit(ctx); ok && n.broker.Server != nil {
+		n.life.Spawn("backlogs", func(ctx context.Context) {
+			n.broker.LimitBacklogs(ctx, func() int64 { return n.backlogBudget(memory) })
+		})
+	}
 	return nil
 }
 

@@ -94,17 +94,22 @@ func (b *Broker) disconnectSlow(ctx context.Context) {
 			if c.Pending <= hard && began.Sub(since[c.Cid]) < slowTime {
 				continue
 			}
-			if err := b.Server.DisconnectClientByID(c.Cid); err != nil {
-				continue // the client has already left
-			}
-			b.disconnected.Add(1)
-			b.log.Warn(slowClientMessage,
-				"client", c.Name, "address", net.JoinHostPort(c.IP, strconv.Itoa(c.Port)), "waiting_bytes", c.Pending)
+			disconnectSlowClient(b, c)
 		}
 		last := took
 		took = time.Since(began)
 		next = began.Add(nextCheckAfter(took, last))
 	}
+}
+
+// disconnectSlowClient disconnects a client, counts it, and logs it with more attributes.
+func disconnectSlowClient(b *Broker, c *server.ConnInfo, more ...any) {
+	if err := b.Server.DisconnectClientByID(c.Cid); err != nil {
+		return // the client has already left
+	}
+	b.disconnected.Add(1)
+	who := []any{"client", c.Name, "address", net.JoinHostPort(c.IP, strconv.Itoa(c.Port)), "waiting_bytes", c.Pending}
+	b.log.Warn(slowClientMessage, append(who, more...)...)
 }
 
 // sent estimates the total bytes that the server has sent. No connection's backlog can grow faster than this
