@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
@@ -73,6 +74,7 @@ type Job struct {
 func Start(cmd *exec.Cmd, o Options) (*Job, error) {
 	j := &Job{cmd: cmd, options: o, exited: make(chan struct{}), done: make(chan struct{})}
 	cmd.WaitDelay = pipeWait
+	cmd.Stderr = logging.Unqueued(cmd.Stderr) // the job inherits the file itself, which may be a terminal
 	var input *os.File
 	if o.Input != nil {
 		// With its own pipe, exec.Cmd would wait for a daemon that inherits it and never reads.

@@ -9,6 +9,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/watchcast/watchcast/internal/logging"
 )
 
 // ExitWithReader terminates the process when the reader of its output closes the pipe. Otherwise "watch | head
@@ -66,7 +68,7 @@ func WithoutSIGPIPE(w io.Writer) io.Writer {
 // UnlessClosed returns w, or nil if it is a pipe without a reader. A child process that wrote to it would die
 // before finishing its work.
 func UnlessClosed(w io.Writer) io.Writer {
-	file, ok := w.(*os.File)
+	file, ok := logging.Unqueued(w).(*os.File)
 	if !ok {
 		return w
 	}

@@ -8,8 +8,18 @@ import (
 	"sync"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/nats"
 )
+
+// QueueLog returns the standard error for a long-running command, which keeps running if the reader stalls or exits. The
+// command must call flush before it returns.
+func QueueLog(name string, stderr io.Writer) (_ io.Writer, flush func()) {
+	q := logging.NewQueue(WithoutSIGPIPE(stderr), func(w io.Writer, dropped int) {
+		fmt.Fprintf(w, "%s: dropped log lines because standard error was not being read: %d\n", name, dropped)
+	})
+	return q, q.Flush
+}
 
 // Reporter prints messages on standard error. It is safe for concurrent use.
 type Reporter struct {

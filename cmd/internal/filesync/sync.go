@@ -91,7 +91,8 @@ type syncTarget interface {
 // Sync implements watchcast sync. It runs until ctx ends.
 func Sync(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	const name = "watchcast sync"
-	stderr = connect.WithoutSIGPIPE(stderr)
+	stderr, flush := connect.QueueLog(name, stderr)
+	defer flush()
 	args, command, err := connect.CutCommand(args)
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)

@@ -24,7 +24,7 @@ func Run(ctx context.Context, c *exec.Cmd, input []byte, timeout, interval time.
 	if err != nil {
 		return err
 	}
-	// Neither deadline may wait for reportSlow, which blocks if nobody reads standard error.
+	// Neither deadline may wait for reportSlow, which may wait for a slow reader of standard error.
 	limited, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if timeout > 0 {

@@ -44,6 +44,8 @@ type holdFlags struct {
 // Hold implements watchcast hold. It returns the program's exit code.
 func Hold(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	const name = "watchcast hold"
+	stderr, flush := connect.QueueLog(name, stderr)
+	defer flush()
 	args, command, err := connect.CutCommand(args)
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)

@@ -41,7 +41,7 @@ func (f *leaseFlags) withClient(
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
-	reporter := connect.NewReporter(name, connect.WithoutSIGPIPE(stderr))
+	reporter := connect.NewReporter(name, stderr)
 	var s *connect.Session
 	if code := connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
 		s, err = connect.Open(f.ServerFlags, f.SubjectFlags, reporter, nats.ClientOptions{Logger: slog.New(reporter)})

@@ -40,6 +40,8 @@ const tryTimeout = 10 * time.Second
 // Lock implements watchcast lock. It returns the program's exit code.
 func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	const name = "watchcast lock"
+	stderr, flush := connect.QueueLog(name, stderr)
+	defer flush()
 	args, command, err := connect.CutCommand(args)
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)

@@ -51,6 +51,8 @@ type runFlags struct {
 // Run implements watchcast run. It returns the program's exit code.
 func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	const name = "watchcast run"
+	stderr, flush := connect.QueueLog(name, stderr)
+	defer flush()
 	args, command, err := connect.CutCommand(args)
 	if err != nil {
 		return connect.ExitCode(name, err, stderr)
@@ -59,7 +61,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if code, done := connect.ParseFlags(f, name, runText, connect.CommandAdvice, args, stdout, stderr); done {
 		return code
 	}
-	reporter := connect.NewReporter(name, connect.WithoutSIGPIPE(stderr))
+	reporter := connect.NewReporter(name, stderr)
 	p := &program{
 		command: command, pattern: f.Pattern, killAfter: f.KillAfter, probation: f.Probation, once: f.Once,
 		codec: keyfile.Codec{Format: keyfile.Env, Typed: f.Typed, KeepCase: f.KeepCase},

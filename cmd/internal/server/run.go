@@ -15,6 +15,8 @@ import (
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
+	"github.com/watchcast/watchcast/internal/dedicated"
+	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/node"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
@@ -67,14 +69,18 @@ func runNode(ctx context.Context, name, text string, how guide, args []string, s
 	// A node must keep running if the reader of its log exits. Without this, SIGPIPE would kill it at the next
 	// log line.
 	signal.Ignore(syscall.SIGPIPE)
-	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: flags.level()}))
+	queue := logging.NewQueue(stderr, func(w io.Writer, dropped int) {
+		slog.New(slog.NewTextHandler(w, nil)).Warn("dropped log lines because standard error was not being read", "lines", dropped)
+	})
+	defer queue.Flush()
+	log := slog.New(slog.NewTextHandler(queue, &slog.HandlerOptions{Level: flags.level()}))
 	flags.warn(log)
 	limitMemory(log, memlimit.FromCgroup)
 	raiseTimerSlack()
 	ctx, ended := handleHangups(ctx, log)
 	defer ended()
 	if err := serve(ctx, flags, log, stdout, how); err != nil {
-		fmt.Fprintln(stderr, name+":", explain(err))
+		fmt.Fprintln(queue, name+":", explain(err))
 		switch {
 		case errors.Is(err, node.ErrConfig):
 			return cli.Usage
@@ -92,7 +98,7 @@ func runNode(ctx context.Context, name, text string, how guide, args []string, s
 }
 
 func serve(ctx context.Context, f *flags, log *slog.Logger, stdout io.Writer, how guide) (err error) {
-	n, err := node.Start(ctx, f.config(log))
+	n, err := node.Start(dedicated.Process(ctx), f.config(log))
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil // stopped while starting

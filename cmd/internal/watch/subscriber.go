@@ -40,7 +40,8 @@ type subscriberFlags struct {
 // Subscriber implements the subscriber binary. It prints changes until ctx ends, and returns the exit code.
 func Subscriber(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	const name = "subscriber"
-	stderr = connect.WithoutSIGPIPE(stderr)
+	stderr, flush := connect.QueueLog(name, stderr)
+	defer flush()
 	return connect.Interruptible(ctx, connect.StopTimeout, cli.OK, func() int {
 		f, code, done := parseSubscriber(args, stdout, stderr)
 		if done {

@@ -49,7 +49,8 @@ type watchFlags struct {
 // Watch implements watchcast watch. It runs until ctx ends.
 func Watch(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	const name = "watchcast watch"
-	stderr = connect.WithoutSIGPIPE(stderr)
+	stderr, flush := connect.QueueLog(name, stderr)
+	defer flush()
 	wait := connect.StopTimeout
 	args, command, err := connect.CutCommand(args)
 	if err != nil {
