@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -80,7 +81,7 @@ func (n *Node) Status() Status {
 		Events:   n.registry.Stats(),
 		Slow:     n.broker.SlowClients(),
 		Backups:  (*Backups)(n.backups.Status()),
-		Problem:  n.verdict().Problem,
+		Problem:  n.problem(),
 	}
 	s.Clients.Connected, s.Clients.Limit = n.broker.Clients()
 	s.Log.Weight, s.Log.Limit, s.Log.Snapshot = n.consensus.Compaction.LogSize()
@@ -96,6 +97,10 @@ func (n *Node) Status() Status {
 	}
 	return s
 }
+
+// problem returns the fault that operators are shown. Another cluster is not part of the verdict, because it must change
+// neither readiness nor leadership.
+func (n *Node) problem() string { return cmp.Or(n.verdict().Problem, n.publishing.OtherCluster()) }
 
 // unrouted reports whether the cluster has other members, but the embedded NATS server is not configured for
 // routes to them.

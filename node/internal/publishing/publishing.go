@@ -75,6 +75,7 @@ type Publishing struct {
 	slowed    atomic.Bool                  // a leader has lengthened the clients' beacon period, and they may not have returned since
 	current   atomic.Pointer[publisher.Publisher]
 	heard     atomic.Pointer[time.Time] // when the last beacon arrived, or when this node became the leader if later
+	other     atomic.Pointer[sighting]  // the last beacon of another cluster
 
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
@@ -174,6 +175,31 @@ func (p *Publishing) Unheard() bool {
 	return p.Active() && heard != nil && time.Since(*heard) > unheardTimeout
 }
 
+// sighting is a beacon of another cluster.
+type sighting struct {
+	cluster, leader string
+	at              time.Time
+}
+
+// OtherCluster returns the problem and its remedy while beacons of another cluster arrive, and otherwise "". It is only
+// for reporting: all nodes of both clusters share the fault, and none can tell which cluster should yield.
+func (p *Publishing) OtherCluster() string {
+	other := p.other.Load()
+	if other == nil || time.Since(other.at) > unheardTimeout {
+		return ""
+	}
+	return fmt.Sprintf("%s (other cluster: %s, leader: %s)", p.otherClusterText(), other.cluster, other.leader)
+}
+
+func (p *Publishing) otherClusterText() string {
+	remedy := "move one of them to different subjects (--watch-root and --kv-root) or NATS servers"
+	if p.broker.Server != nil {
+		remedy = "stop one of them, and start it with its own cluster secret or CA"
+	}
+	return "another cluster uses the same subjects on these NATS servers: their events are mixed, and both may apply each request; " +
+		remedy + "; if one was abandoned after losing quorum, stop its nodes"
+}
+
 // receiveBeacon handles beacons and progress messages. It records which events have reached all nodes, and
 // acknowledges those that have reached this node's NATS server. The beacon is the proof, because it follows the
 // events along the same path.
@@ -192,7 +218,8 @@ func (p *Publishing) receiveBeacon(m *natsgo.Msg) {
 		p.cluster.Foreign(b.Node)
 		return
 	case cluster.ID != b.Cluster:
-		p.log.Error("another cluster uses the same subjects on these NATS servers: their events are mixed, and both may apply each request; move one of them to different subjects (--watch-root and --kv-root) or NATS servers; if one was abandoned after losing quorum, stop its nodes", "cluster", b.Cluster, "leader", b.Node)
+		p.other.Store(&sighting{b.Cluster, b.Node, time.Now()})
+		p.log.Error(p.otherClusterText(), "cluster", b.Cluster, "leader", b.Node)
 		return
 	}
 	p.heard.Store(new(time.Now()))
