@@ -145,6 +145,7 @@ func BackupDir(ctx context.Context, dir, scratch string, out io.Writer) (info Di
 	if err != nil {
 		return info, fmt.Errorf("node: cannot create a copy of %s: %w", dir, err)
 	}
+	work = filepath.Clean(work) // as it appears in errors; see [copyError]
 	defer func() { err = errors.Join(err, os.RemoveAll(work)) }()
 	for _, part := range []string{d.Raft(), d.Snapshots()} {
 		err := os.CopyFS(filepath.Join(work, filepath.Base(part)), cancelableFS{ctx, os.DirFS(part)})

@@ -16,19 +16,24 @@ type LogMark struct {
 	// The end of the newest snapshot, if the segment is empty.
 	Snapshot     uint64 `json:"snapshot,omitempty"`
 	SnapshotTerm uint64 `json:"snapshot_term,omitempty"`
+
+	Orphaned bool `json:"-"` // the identity is new, so it does not show whether the mark belongs to this log
 }
 
 // LogMark returns the stored mark. It is zero if the record is missing or corrupt, or if it was written by an older
 // release or in another directory.
 func (d *Dir) LogMark() LogMark {
 	var record Published
-	if record.Load(d.Published()) != nil {
+	if record.Load(d.Published()) != nil || record.written.Log == (LogMark{}) {
 		return LogMark{}
 	}
-	var who Identity
+	var who identityContent
 	data, _ := os.ReadFile(d.Identity())
 	if _, err := decodeRecord(data, &who); err == nil && who.Directory != record.written.Log.Directory {
-		return LogMark{}
+		if who.Begun || who.Cluster != "" {
+			return LogMark{}
+		}
+		record.written.Log.Orphaned = true
 	}
 	return record.written.Log
 }

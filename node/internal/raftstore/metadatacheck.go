@@ -17,6 +17,7 @@ type storedMetadata struct {
 	types.PersistentState
 	transaction uint64
 	hasTerm     bool
+	sawElection bool // the term is past that of the bootstrap
 }
 
 // readMetadata reads and verifies the database in dir, without changing it.
@@ -68,6 +69,7 @@ func exercise(m *metadata, data []byte) (found storedMetadata, err error) {
 	}
 	term, err := m.GetStable([]byte(CurrentTerm))
 	found.transaction, found.hasTerm = m.synced.Load(), term != nil
+	found.sawElection = len(term) == 8 && binary.LittleEndian.Uint64(term) > 1
 	for i := 0; i < 4 && err == nil; i++ { // the database reuses freed pages only after a few writes
 		err = m.SetStable([]byte("check"), nil)
 	}

@@ -105,7 +105,7 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 		}
 	}
 
-	logger, mark := logger.Named("wal"), dir.LogMark()
+	logger, mark := logger.Named("wal"), markOf(dir)
 	s.segments = newSegments(dir.Raft(), &segmentFiles{VFS: walfs.New(), logger: logger, failed: store.noSegment})
 	s.metadata = &metadata{failed: store.noSegment}
 	log, err := openLog(s.segments, s.metadata, wal.DefaultSegmentSize, evidence{mark, s.snapshots.covers})
@@ -135,7 +135,7 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 // lacksSnapshot reports whether the snapshot in a mark is gone, although nothing has replaced it.
 func (s *Store) lacksSnapshot(mark datadir.LogMark) bool {
 	marked := &raft.SnapshotMeta{Index: mark.Snapshot, Term: mark.SnapshotTerm}
-	return mark.Snapshot > 0 && mark.Transaction == s.metadata.synced.Load() &&
+	return mark.Snapshot > 0 && mark.Segment == s.segments.newest.Load().info.ID &&
 		!slices.ContainsFunc(s.snapshots.all(), func(m *raft.SnapshotMeta) bool { return caughtUp(m.Index, m.Term, marked) })
 }
 

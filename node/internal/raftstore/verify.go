@@ -20,6 +20,18 @@ type evidence struct {
 	covered func(index uint64) bool // whether an intact snapshot includes an entry
 }
 
+// markOf returns the mark of the log in dir. An orphaned mark applies if only the identity was lost, but not if the log
+// is also new.
+func markOf(dir *datadir.Dir) datadir.LogMark {
+	mark := dir.LogMark()
+	if mark.Orphaned {
+		if meta, err := readMetadata(dir.Raft()); err != nil || !meta.sawElection {
+			return datadir.LogMark{}
+		}
+	}
+	return mark
+}
+
 // verifiedLog describes a log that has every entry that the node needs.
 type verifiedLog struct {
 	types.PersistentState
@@ -66,20 +78,23 @@ func verifyLog(dir string, known evidence) (*verifiedLog, error) {
 			return nil, err
 		}
 		v.scans[info.ID] = found
-		last := info.MaxIndex
+		last, endUnknown := info.MaxIndex, false
 		if isTail {
 			last = found.last()
-			if info.MinIndex > info.BaseIndex { // compaction leaves at least one entry in a segment
-				last = max(last, info.MinIndex)
-			}
 			if info.ID == known.mark.Segment {
 				last = max(last, known.mark.Last)
+			}
+			if info.MinIndex > max(info.BaseIndex, last) { // compaction leaves at least one entry in a segment
+				last, endUnknown = info.MinIndex, true
 			}
 		}
 		lost := found.lastLost(info.MinIndex, last)
 		damage := fmt.Errorf("segment %s is corrupt or truncated, and lacks entry %d", name, lost)
 		if !exists {
 			damage = fmt.Errorf("segment %s is missing", name)
+		}
+		if endUnknown { // so no snapshot is known to cover it
+			return nil, damage
 		}
 		// After a crash, the newest segment may not exist yet. But raft-wal deletes the replaced ones only after it has
 		// created the new one, so a log that was used has at least one.

@@ -110,6 +110,24 @@ func TestOutdatedMarkIsHarmless(t *testing.T) {
 	}
 }
 
+// TestLostEndNeedsAMark: the log is truncated before its first entry. A snapshot covers that entry, but only a mark can
+// show that it also covers the last one.
+func TestLostEndNeedsAMark(t *testing.T) {
+	t.Parallel()
+	dir, mark := threeSegments(t, &metadata{})
+	log, err := openSegments(dir, quiet(walfs.New()), &metadata{}, smallSegment)
+	must(t, err)
+	name := segment.FileName(segmentOf(13))
+	must(t, errors.Join(log.DeleteRange(1, 11), log.Close(), os.Truncate(filepath.Join(dir, name), 1200)))
+	covered := func(index uint64) bool { return index <= 13 }
+	if _, err := verifyLog(dir, evidence{covered: covered}); err == nil || !strings.Contains(err.Error(), name) {
+		t.Errorf("without a mark, error = %v; want one about %s", err, name)
+	}
+	if _, err := verifyLog(dir, evidence{mark, covered}); err != nil {
+		t.Errorf("with a mark: %v", err)
+	}
+}
+
 // TestTornBatchThatContainsALog: intact batches inside a value do not make a torn write look like corruption.
 func TestTornBatchThatContainsALog(t *testing.T) {
 	t.Parallel()
@@ -208,7 +226,9 @@ func TestMissingSnapshotWithEmptyLog(t *testing.T) {
 	dir, s, sink := receiveSnapshot(t, func(err error) { t.Error(err) })
 	var record datadir.Published
 	record.TrackLog(s.Mark)
-	must(t, errors.Join(sink.Close(), s.Close(), record.Save(dir.Published(), false), os.RemoveAll(dir.Snapshots())))
+	must(t, errors.Join(sink.Close(), record.Save(dir.Published(), false)))
+	must(t, s.stable.SetUint64([]byte(CurrentTerm), 2)) // as a start does before it finds the snapshot corrupt
+	must(t, errors.Join(s.Close(), os.RemoveAll(dir.Snapshots())))
 	if _, err := Open(dir, hclog.NewNullLogger(), nil); !errors.Is(err, errs.ErrCorrupt) || !strings.Contains(err.Error(), "entry 100") {
 		t.Errorf("error = %v, want one about the snapshot at entry 100", err)
 	}

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"net"
 	"os"
 	"path"
 	"path/filepath"
@@ -83,7 +84,10 @@ func (w written) wantIn(t *testing.T, b *fsm.Backup, revision uint64) {
 func (w written) wantBackup(t *testing.T, dir string) (keys int, complete bool) {
 	t.Helper()
 	var out bytes.Buffer
-	info, err := node.BackupDir(wait.Bounded(t), dir, t.TempDir(), &out)
+	info, err := node.BackupDir(wait.Bounded(t), dir, t.TempDir()+"/.", &out) // not a clean path, like the command's "."
+	if err != nil && strings.Contains(err.Error(), ".watchcast-") {
+		t.Errorf("the error refers to the temporary copy: %v", err)
+	}
 	if err != nil && !errors.Is(err, node.ErrCorrupt) || err == nil && int(info.Keys) != len(w) {
 		t.Fatalf("the backup has %d of %d keys, with error %v; want all keys or ErrCorrupt", info.Keys, len(w), err)
 	}
@@ -186,6 +190,7 @@ func TestEachKindOfDamage(t *testing.T) {
 		{"last entry", func(f clustertest.Image) { f[log][at("new.19")] ^= 1 }, false, 59},
 		{"truncated", func(f clustertest.Image) { f[log] = f[log][:at("new.5")] }, false, 45},
 		{"entry and record", func(f clustertest.Image) { f[log][at("new.5")] ^= 1; delete(f, "announced") }, false, 45},
+		{"truncated, and no identity", func(f clustertest.Image) { f[log] = f[log][:at("new.5")]; delete(f, "identity") }, false, 45},
 		{"no metadata", func(f clustertest.Image) { delete(f, clustertest.MetaFile) }, false, 60},
 		{"vote", replace(clustertest.MetaFile, "LastVoteTerm", "LastVoteTero"), false, 60},
 		{"membership", replace(newest+"/meta.json", `"Suffrage":0`, `"Suffrage":1`), false, 60},
@@ -216,6 +221,24 @@ func TestEachKindOfDamage(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestMarkOfADeletedLogIsIgnored: an operator deletes everything but the record. A failed start may then create an empty log.
+func TestMarkOfADeletedLogIsIgnored(t *testing.T) {
+	t.Parallel()
+	config, whole, _ := stoppedMember(t)
+	config.DataDir = t.TempDir()
+	clustertest.Image{"announced": whole["announced"]}.Write(t, config.DataDir)
+	taken, err := net.Listen("tcp", config.Raft)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = node.Start(wait.Bounded(t), config)
+	taken.Close()
+	if err == nil || errors.Is(err, node.ErrCorrupt) {
+		t.Fatalf("error = %v, want one about the address", err)
+	}
+	clustertest.StartReady(t, config)
 }
 
 // flipInLog changes one bit of a text in a node's log, which may be open.
