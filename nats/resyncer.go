@@ -12,7 +12,6 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server/gsl"
 	"github.com/nats-io/nats.go"
-	"golang.org/x/time/rate"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/timing"
@@ -23,10 +22,9 @@ import (
 // that need only recent changes, and those on a single key. The state of a pattern may be large, so a watch that
 // needs it gets its own list, paced by its consumer.
 type resyncer struct {
-	c       *Client
-	shared  chan struct{} // semaphore for shared requests
-	limiter *rate.Limiter // also for shared requests
-	lists   chan struct{} // semaphore for watches that receive their own list
+	c      *Client
+	shared chan struct{} // semaphore for shared requests
+	lists  chan struct{} // semaphore for watches that receive their own list
 	sharing
 	wg     sync.WaitGroup
 	wakeup chan struct{} // one slot: waiting is not empty
@@ -43,21 +41,19 @@ type resyncer struct {
 const maxLists = 12
 
 const (
-	minResyncPause    = 50 * time.Millisecond  // between two resyncs of a watch
+	// minResyncPause separates the resyncs of a running watch. Mirrors without bundles resync for each batch that they
+	// match in part, and would otherwise saturate the nodes during an import; see TestResyncsArePaced.
+	minResyncPause    = 50 * time.Millisecond
 	failedResyncPause = 500 * time.Millisecond // after a resync that has failed
 )
 
-// Limits for shared requests. Watches that arrive while a limit is reached share the next request.
-const (
-	maxShared   = 2   // in flight
-	sharedRate  = 200 // per second
-	sharedBurst = 50
-)
+// maxShared limits the shared requests in flight. Watches that arrive at the limit share the next request.
+const maxShared = 2
 
 func newResyncer(c *Client) *resyncer {
 	return &resyncer{
 		c: c, lists: make(chan struct{}, maxLists), wakeup: make(chan struct{}, 1),
-		shared: make(chan struct{}, maxShared), limiter: rate.NewLimiter(sharedRate, sharedBurst),
+		shared: make(chan struct{}, maxShared),
 	}
 }
 
@@ -98,7 +94,7 @@ func (r *resyncer) add(w *Watch) {
 
 // run starts shared requests until ctx ends, and then waits for all resyncs.
 func (r *resyncer) run(ctx context.Context) {
-	for acquire(ctx, r.shared) && r.limiter.Wait(ctx) == nil {
+	for acquire(ctx, r.shared) && ctx.Err() == nil {
 		select {
 		case <-r.wakeup:
 		case <-ctx.Done():
@@ -126,8 +122,19 @@ func (r *resyncer) resync(ctx context.Context, turns chan struct{}, watches []*W
 		pause = failedResyncPause
 		r.c.o.Logger.Debug("cannot resync yet", "watches", len(watches), "pattern", watches[0].pattern, "error", err)
 	}
-	timing.Sleep(ctx, timing.Between(pause/2, pause*3/2))
+	var pausing []*Watch
 	for _, w := range watches {
+		if !w.resync.paced.Swap(true) && err == nil { // a mirror's first event needs another resync
+			w.resynced(nil)
+		} else {
+			pausing = append(pausing, w)
+		}
+	}
+	if len(pausing) == 0 {
+		return
+	}
+	timing.Sleep(ctx, timing.Between(pause/2, pause*3/2))
+	for _, w := range pausing {
 		w.resynced(err)
 	}
 }

@@ -201,7 +201,9 @@ func TestWatchesShareRequests(t *testing.T) {
 		"two prefixes": {allowed("kv.list.a.>", "kv.since.a", "kv.since.a.>", "kv.list.b.>", "kv.since.b", "kv.since.b.>", "kv.list.a", "kv.list.b"), 2},
 	} {
 		cases.Run(t, name, func(t *testing.T) {
-			k := kvtest.Start(t, kvtest.NewBackend(), func(o *server.Options) {
+			backend := kvtest.NewBackend()
+			backend.Proof = make(chan error) // the first requests stay in flight until all watches have started
+			k := kvtest.Start(t, backend, func(o *server.Options) {
 				o.Users = []*server.User{{Username: "all", Password: "x"}, {Username: "some", Password: "x", Permissions: c.permissions}}
 				o.NoAuthUser = "all"
 			})
@@ -217,6 +219,7 @@ func TestWatchesShareRequests(t *testing.T) {
 				}
 				all = append(all, w)
 			}
+			close(backend.Proof)
 			for i, w := range all {
 				for synced := false; !synced; {
 					u, err := w.Next(k.Ctx)
@@ -234,7 +237,7 @@ func TestWatchesShareRequests(t *testing.T) {
 				requests += e.NumRequests
 			}
 			// On a slow machine some requests are sent again before they are answered.
-			if most := 2 * c.tries * int(2*sharedBurst+sharedRate*time.Since(began).Seconds()); requests > most {
+			if most := c.tries * int(100+100*time.Since(began).Seconds()); requests > most {
 				t.Errorf("%d watches made %d requests, want %d at most", watches, requests, most)
 			}
 			if err := client.resyncer.resyncAll(k.Ctx, client.resyncer.shared, all); err != nil && !errors.Is(err, ErrUnavailable) {
@@ -257,4 +260,28 @@ func TestSharedRequestFits(t *testing.T) {
 			t.Errorf("groups() returned a group with %d bytes of patterns, want at most %d", n, payload-2<<10)
 		}
 	}
+}
+
+// TestResyncsArePaced: a watch pauses between its resyncs, except after the first, and watches do not wait for each other.
+func TestResyncsArePaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTestWatch(t, 1).client
+		c.o.Conn, c.resyncer.ended = new(nats.Conn), false
+		go c.resyncer.run(t.Context())
+		pauses := func(w *Watch) bool {
+			w.mu.Lock()
+			c.resyncer.add(w) // nothing is due, so it needs no connection
+			w.mu.Unlock()
+			synctest.Wait()
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			return w.resync.queued
+		}
+		for i := range 1000 {
+			w := newWatch(t.Context(), c, "k", WatchOptions{}, newHealingMode)
+			if first, second := pauses(w), pauses(w); first || !second {
+				t.Fatalf("watch %d pauses after its first resync: %v, after its second: %v; want false, true", i, first, second)
+			}
+		}
+	})
 }

@@ -1,17 +1,21 @@
 package nats
 
-import "time"
+import (
+	"sync/atomic"
+	"time"
+)
 
 // schedule decides when a watch resyncs, and what it requests. A resync is due while one is pending, and at verifyAt.
 // It is guarded by Watch.mu.
 type schedule struct {
-	kind     resyncKind // of the next resync
-	wanted   uint64     // number of reasons to resync so far
-	done     uint64     // value of wanted that the last resync has satisfied
-	mayLack  uint64     // the next reply needs another resync if its revision is lower; see resyncReason.upTo
-	verifyAt time.Time  // when to verify; zero for never
-	urgency  urgency    // of that verification
-	queued   bool       // the [resyncer] has the watch in its queue, or is resyncing it
+	kind     resyncKind  // of the next resync
+	wanted   uint64      // number of reasons to resync so far
+	done     uint64      // value of wanted that the last resync has satisfied
+	mayLack  uint64      // the next reply needs another resync if its revision is lower; see resyncReason.upTo
+	verifyAt time.Time   // when to verify; zero for never
+	urgency  urgency     // of that verification
+	queued   bool        // the [resyncer] has the watch in its queue, or is resyncing it
+	paced    atomic.Bool // the first resync is over, so a pause follows each further one; needs no lock
 
 	epoch   uint64    // a reply is obsolete unless it was requested in this epoch
 	staleAt time.Time // when to report Stale unless a resync succeeds first; zero if none is due

@@ -92,7 +92,6 @@ func optionsOf(opts []ReadOption) (o readOptions) {
 type reads struct {
 	*readGate               // for linearizable reads on the leader
 	follower  *readGate     // for linearizable reads on a follower
-	lastQuery time.Time     // when the leader was last queried; used only by follower.run
 	recovery  recovery      // for all reads after a start
 	pace      *service.Pace // shared by all bulk reads
 }
@@ -148,10 +147,6 @@ func (n *Node) await(ctx context.Context, revision uint64) error {
 // catchUpTimeout limits how long a follower takes to fetch the leader's revision and reach it.
 const catchUpTimeout = 2 * time.Second
 
-// queryInterval is the minimum time between two queries to the leader. Reads that arrive sooner wait for the
-// next query, so a node with many readers costs the leader little.
-const queryInterval = 10 * time.Millisecond
-
 // linearize waits until this node's state includes every write that was acknowledged before the call. It works
 // on the leader and on followers.
 func (n *Node) linearize(ctx context.Context) error {
@@ -162,13 +157,11 @@ func (n *Node) linearize(ctx context.Context) error {
 }
 
 // catchUpWithLeader fetches the leader's revision, and waits until this node has applied it. The leader
-// confirms its leadership before it responds. All waiting reads share one query, so the leader's load does not
-// grow with the number of clients that read from followers.
+// confirms its leadership before it responds. Reads that arrive during a query share the next one, so the leader
+// serves one query per follower at a time, however many clients read.
 func (n *Node) catchUpWithLeader() error {
 	ctx, cancel := context.WithTimeout(n.life.Context(), catchUpTimeout)
 	defer cancel()
-	timing.Sleep(ctx, time.Until(n.reads.lastQuery.Add(queryInterval)))
-	n.reads.lastQuery = time.Now()
 	// List a single key, which need not exist. Every release includes its revision in the response.
 	r, err := http.NewRequestWithContext(ctx, http.MethodHead, kvapi.KVPath+"?match=-", nil)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 )
 
 // TestLinearizableReadsOnAnyNode: every node serves a linearizable read with every write that was acknowledged
-// before it, without forwarding the read to the leader.
+// before it, without forwarding the read to the leader, and without a pause between its queries.
 func TestLinearizableReadsOnAnyNode(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
@@ -37,15 +37,15 @@ func TestLinearizableReadsOnAnyNode(t *testing.T) {
 			t.Fatalf("after put %d at revision %d, the changes are %v at %d, %v; want only that put", i, revision, l.strings(), l.revision, err)
 		}
 	}
-	begun := time.Now()
-	for range 5 {
-		if err := clustertest.Inside(others[0]).Linearize(wait.Bounded(t)); err != nil {
-			t.Error(err)
+	wait.Eventually(t, "three queries to the leader take less than 20 ms", func() bool { // a busy host delays many of them
+		begun := time.Now()
+		for range 3 {
+			if err := clustertest.Inside(others[0]).Linearize(wait.Bounded(t)); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	if took := time.Since(begun); took < 4*10*time.Millisecond { // at least 10 ms pass between two requests
-		t.Errorf("a node queried the leader 5 times in %v, want at least 10 ms between queries", took)
-	}
+		return time.Since(begun) < 20*time.Millisecond
+	})
 	if n := others[0]; n.Leader() != leader.ID() {
 		t.Fatalf("the leader changed to %s; the test needs this node to be a follower", n.Leader())
 	}
