@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/dryrun"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -214,6 +215,9 @@ func (c *Client) propose(ctx context.Context, m *nats.Msg, o writeOptions) (uint
 	}
 	if o.purge {
 		m.Header[protocol.HeaderPurge] = []string{"true"}
+	}
+	if dryrun.In(ctx) {
+		m.Header[dryrun.Header] = []string{"true"}
 	}
 	a := attempts{writes: true, batch: o.batch}
 	if o.patient {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/dryrun"
 	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
@@ -54,6 +55,10 @@ func (b backend) propose(c fsm.Command) service.Pending {
 	}
 	return codedWrite{b.node.apply(b.term, c)}
 }
+
+var _ dryrun.Backend = backend{}
+
+func (b backend) CanRenew() bool { return !b.node.needsUpgrade(fsm.Command{Op: fsm.CommandRenew}) }
 
 // codedWrite is a proposed command whose errors carry protocol codes.
 type codedWrite struct{ pending }

@@ -42,6 +42,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/dryrun"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -124,6 +125,7 @@ func enqueue(ctx context.Context, client *nats.Client, name string, value []byte
 	l := &Lock{client: client, key: name + contenders + nuid.Next(), ttl: ttl}
 	put := []nats.WriteOption{nats.IfRevision(0), nats.TTL(ttl), nats.RequestID(nuid.Next())}
 	var err error
+	sent := time.Now() // the store starts the TTL no earlier than this
 	if l.revision, err = client.Put(ctx, l.key, value, put...); err != nil {
 		if errors.Is(err, nats.ErrUnknownOutcome) {
 			ctx, cancel := l.cleanupContext(ctx)
@@ -135,14 +137,17 @@ func enqueue(ctx context.Context, client *nats.Client, name string, value []byte
 	}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	renew := func(ctx context.Context) error { return client.Renew(ctx, l.key, ttl, nats.IfRevision(l.revision)) }
-	sent := time.Now() // taken after the put, which may have waited for a node
+	if time.Since(sent) < ttl/16 {
+		ctx = dryrun.With(ctx)
+	} else { // the put has waited for a node, so a renewal starts the lease
+		sent = time.Now()
+	}
 	if err := renew(ctx); errors.Is(err, nats.ErrNotFound) {
 		return l, ErrLost // the key expired before the put's reply arrived
 	} else if err != nil { // for example, some node does not support renewals
 		return l, err
 	}
 	l.renewing.Go(func() { l.keepAlive(renew, sent.Add(l.lease())) })
-	l.renewing.Go(l.watch)
 	return l, nil
 }
 
@@ -233,8 +238,11 @@ func (l *Lock) awaitTurn(ctx context.Context, name string, wait bool) error {
 	waiting, stop := context.WithCancelCause(l.ctx)
 	defer stop(nil)
 	defer context.AfterFunc(ctx, func() { stop(context.Cause(ctx)) })()
-	for {
+	for first := true; ; first = false {
 		before, err := l.predecessor(waiting, name)
+		if first { // any earlier, and the watch's start would delay the list
+			l.renewing.Go(l.watch)
+		}
 		if err == nil && before == "" {
 			return context.Cause(waiting)
 		}

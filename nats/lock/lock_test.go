@@ -626,3 +626,25 @@ func TestLockOnABlockedConnection(t *testing.T) {
 	go func() { l.Release(); close(released) }()
 	natstest.Receive(t, ctx, "Release returns", released)
 }
+
+// TestFreeLockNeedsNoRenewal: acquiring a lock writes only its key, so it does not wait for renewals to share a log entry.
+func TestFreeLockNeedsNoRenewal(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Cluster(t, 1)[0]
+	c := clientOf(t, n.NATSURL())
+	acquire := func() (laterEntries uint64) {
+		l, err := Acquire(natstest.Context(t), c, "jobs", time.Hour)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Release()
+		return n.Revision() - l.Revision()
+	}
+	acquire()                    // may upgrade the log format
+	wait.Retry(t, func() error { // the leader also writes its time to the log
+		if entries := acquire(); entries > 0 {
+			return fmt.Errorf("%d log entries followed the lock's put, want none", entries)
+		}
+		return nil
+	})
+}

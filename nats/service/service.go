@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go/micro"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/dryrun"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -151,6 +152,12 @@ func (s *Service) write(req micro.Request, o protocol.Operation, known []string)
 		return
 	}
 	o.Key, o.IfRevision, o.TTL, o.Purge, o.Author = key, more.IfRevision, more.TTL, more.Purge, more.Author
+	if o.Kind == protocol.OpRenew && req.Headers().Get(dryrun.Header) == "true" {
+		if b, ok := s.backend.(dryrun.Backend); ok && b.CanRenew() {
+			s.answer(callerOf(req), protocol.Entry{})
+			return
+		}
+	}
 	if o.HasValue() {
 		o.Value = req.Data()
 	}
