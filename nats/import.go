@@ -72,7 +72,7 @@ func (c *Client) importOne(ctx context.Context, o Operation) (err error) {
 }
 
 // DeleteAll deletes the keys that match pattern (see [fanout.CheckPattern]), and returns how many it has deleted. It
-// deletes them in batches, so after an error some are left; call it again then.
+// deletes them in batches, several at a time, so after an error some are left; call it again then.
 func (c *Client) DeleteAll(ctx context.Context, pattern string) (deleted int, err error) {
 	return c.deleteAll(ctx, pattern, false)
 }
@@ -134,11 +134,11 @@ func (c *Client) deleteListed(ctx context.Context, pattern string, purge bool) (
 		return 0, err
 	}
 	defer list.Close()
-	return c.Import(ctx, func(yield func(Operation, error) bool) {
+	return batches.Unordered(func(yield func(Operation, error) bool) {
 		for e, err := range list.All() {
 			if !yield(Operation{Key: e.Key, Delete: true, Purge: purge}, err) {
 				return
 			}
 		}
-	}, nil)
+	}, func(batch []Operation) (batches.Retry, error) { return c.importBatch(ctx, batch) })
 }

@@ -2,6 +2,7 @@
 package batches
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 
@@ -53,6 +54,40 @@ func Stream(operations iter.Seq2[protocol.Operation, error], send Sender, progre
 	}
 	err = flush()
 	return written, err
+}
+
+// maxInFlight is how many batches [Unordered] sends at a time. They share disk syncs and round trips.
+const maxInFlight = 8
+
+// Unordered is like [Stream] for operations whose order does not matter, and calls send concurrently. Once it has seen an
+// error it starts no more batches. It waits for those in flight, and counts all operations that were written.
+func Unordered(operations iter.Seq2[protocol.Operation, error], send Sender) (written int, err error) {
+	type result struct {
+		written int
+		err     error
+	}
+	results := make(chan result, maxInFlight)
+	inFlight, window := 0, 1 // the window grows with each result, so that a rejection is not multiplied
+	collect := func() {
+		r := <-results
+		written, err = written+r.written, cmp.Or(err, r.err)
+		inFlight, window = inFlight-1, min(window+1, maxInFlight)
+	}
+	_, streamErr := Stream(operations, func(batch []protocol.Operation) (Retry, error) {
+		batch = slices.Clone(batch)
+		go func() {
+			n, err := Write(batch, send)
+			results <- result{n, err}
+		}()
+		if inFlight++; inFlight == window {
+			collect()
+		}
+		return Never, err
+	}, nil)
+	for inFlight > 0 {
+		collect()
+	}
+	return written, cmp.Or(err, streamErr)
 }
 
 // Write sends operations in order, in batches of [protocol.MaxOperations] whatever their size, so that they are atomic if

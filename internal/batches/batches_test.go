@@ -5,7 +5,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -91,4 +94,36 @@ func TestStreamSplits(t *testing.T) {
 				c.name, written, err, progress, c.written, c.err, c.progress)
 		}
 	}
+}
+
+// TestUnordered checks that a bounded number of batches overlap, and that the count is exact after an error.
+func TestUnordered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rejected := errors.New("rejected")
+		var mu sync.Mutex
+		var inFlight, most, applied int
+		written, err := Unordered(func(yield func(protocol.Operation, error) bool) {
+			for i := 0; yield(protocol.Operation{Key: strconv.Itoa(i)}, nil); {
+				i++
+			}
+		}, func(batch []protocol.Operation) (Retry, error) {
+			mu.Lock()
+			inFlight++
+			most = max(most, inFlight)
+			mu.Unlock()
+			time.Sleep(time.Second) // of the test's own clock
+			mu.Lock()
+			defer mu.Unlock()
+			inFlight--
+			if batch[0].Key == strconv.Itoa(40*protocol.MaxOperations) {
+				return Never, rejected
+			}
+			applied += len(batch)
+			return Never, nil
+		})
+		if written != applied || !errors.Is(err, rejected) || most != maxInFlight || inFlight != 0 {
+			t.Errorf("Unordered() = %d, %v with up to %d batches in flight and %d left; want %d, %v, %d and 0",
+				written, err, most, inFlight, applied, rejected, maxInFlight)
+		}
+	})
 }

@@ -188,31 +188,44 @@ var fields = []string{"op", "key", "value", "base64", "if_rev", "ttl", "purge"}
 // checkFields rejects a batch in which an operation has a duplicate field, or a field name in the wrong case.
 // encoding/json accepts both and uses the last value, which could silently drop a condition (if_rev).
 //
-// Decode the batch first: checkFields assumes that data is an array of objects with no unknown fields.
+// Decode the batch first: checkFields assumes that data is a valid array of flat objects with no unknown fields.
 func checkFields(data []byte) error {
-	d := json.NewDecoder(bytes.NewReader(data))
-	d.Token() // [
-	for operation := 0; d.More(); operation++ {
-		d.Token() // {
-		var seen []string
-		for d.More() {
-			token, _ := d.Token()
-			name, _ := token.(string)
+	var seen uint                     // a bit for each field of the current operation
+	operation, start, end := -1, 0, 0 // data[start:end] is the last string
+	for i := 0; i < len(data); i++ {  // a json.Decoder's tokens would cost more than decoding the batch did
+		switch data[i] {
+		case '{':
+			operation, seen = operation+1, 0
+		case '"':
+			for start, i = i, i+1; data[i] != '"'; i++ {
+				if data[i] == '\\' {
+					i++
+				}
+			}
+			end = i + 1
+		case ':':
+			name := unquote(data[start:end])
+			field := slices.Index(fields, name)
 			switch {
-			case !slices.Contains(fields, name):
+			case field < 0:
 				return &Error{CodeBadRequest, fmt.Sprintf("operation %d of the batch has the unknown field %q; write %s", operation, name, suggestField(name))}
-			case slices.Contains(seen, name):
+			case seen&(1<<field) != 0:
 				return &Error{CodeBadRequest, fmt.Sprintf("operation %d of the batch has the field %q twice; specify it once", operation, name)}
 			}
-			seen = append(seen, name)
-			var value json.RawMessage
-			if err := d.Decode(&value); err != nil {
-				return &Error{CodeInternal, "the batch cannot be read again: " + err.Error()}
-			}
+			seen |= 1 << field
 		}
-		d.Token() // }
 	}
 	return nil
+}
+
+// unquote decodes a valid JSON string.
+func unquote(quoted []byte) string {
+	if bytes.IndexByte(quoted, '\\') < 0 {
+		return string(quoted[1 : len(quoted)-1])
+	}
+	var s string
+	_ = json.Unmarshal(quoted, &s) // it was decoded before
+	return s
 }
 
 // suggestField returns the quoted field name that equals name when case is ignored.
