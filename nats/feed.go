@@ -11,7 +11,7 @@ import (
 )
 
 // subscription delivers the published changes of a pattern to a watch, as events or as bundles of them. Bundles are much
-// cheaper, because they need no headers and fewer messages. Its fields are guarded by Watch.mu.
+// cheaper, because they need fewer headers and messages. Its fields are guarded by Watch.mu.
 //
 // It starts with events. While the leader's beacons announce bundles, it also subscribes to those. It ignores bundles
 // until the events have reached the start of a new bundle or the end of the last ignored one, and then unsubscribes from
@@ -23,8 +23,20 @@ type subscription struct {
 	events         *feed         // nil while bundles replace it
 	bundles        *feed         // nil if there are none
 	skipped        *fanout.Event // last event of the bundles that were ignored; nil if there is none
+	handled        position      // of the last event that arrived on its own
 	eventsAtResync uint64        // WatchStats.Events at the end of the last resync
 	silentFinds    int           // verifications that have found changes since the last event arrived
+}
+
+// position is the place of an event in the order of publication.
+type position struct {
+	revision uint64
+	batch    uint32
+}
+
+// reaches reports whether e is at or before the position.
+func (p position) reaches(e *fanout.Event) bool {
+	return e.Revision < p.revision || e.Revision == p.revision && e.Batch <= p.batch
 }
 
 // feedSource is the feed that a subscription delivers. It ignores the other one.
@@ -106,6 +118,7 @@ func (s *subscription) receive(m *nats.Msg) {
 		return
 	}
 	w.handle(e)
+	s.handled = position{e.Revision, e.Batch}
 	if s.skipped != nil && inBatch(e, s.skipped.Revision, int(s.skipped.Batch)) {
 		s.useBundles() // the next bundle continues after this event
 	}
@@ -127,10 +140,13 @@ func (s *subscription) receiveBundle(m *nats.Msg) {
 	}
 	w.mode.lockForEvents()
 	defer w.mu.Unlock()
+	if mirror, ok := w.mode.(interface{ noteMatching(header string) }); ok && m.Header != nil {
+		mirror.noteMatching(m.Header.Get(protocol.HeaderMatching))
+	}
 	if s.source == fromEvents {
 		// Start with a bundle that continues the events without a gap. The changes in earlier bundles also arrive as
 		// events.
-		if first := events[0]; first.Batch > 0 || first.Revision > w.origin.newest {
+		if first := events[0]; first.Batch > 0 && !s.handled.reaches(first) || first.Revision > w.origin.newest {
 			s.skipped = events[len(events)-1]
 			return
 		}
@@ -142,6 +158,9 @@ func (s *subscription) receiveBundle(m *nats.Msg) {
 		w.handle(e)
 	}
 }
+
+// expectsBundles reports whether each event should also arrive in a bundle. The caller must hold Watch.mu.
+func (s *subscription) expectsBundles() bool { return s.source == fromEvents && s.bundles != nil }
 
 // useBundles switches from events to bundles, and reports whether that was possible. The caller must hold Watch.mu.
 func (s *subscription) useBundles() bool {

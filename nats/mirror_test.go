@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -15,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // mirrored is a store whose events the test publishes or drops, with a mirror's watch that the test reads itself.
@@ -223,6 +225,68 @@ func TestMirrorNeedsNoRequestsWithoutLoss(t *testing.T) {
 	}
 	w.mu.Unlock()
 	wantTaken(t, w, "a", "b", "delete a")
+}
+
+// unconnectedMirror is a mirrorMode whose client has no connection to check.
+type unconnectedMirror struct{ *mirrorMode }
+
+func (m unconnectedMirror) lockForEvents() { m.w.mu.Lock() }
+
+// TestMirrorOfPartOfABatch: a mirror shows the matching events of a batch without a request if a bundle gives their number
+// and all have arrived. Otherwise it shows none of them, and catches up.
+func TestMirrorOfPartOfABatch(t *testing.T) {
+	events := map[rune]*fanout.Event{
+		'a': {Op: fanout.Put, Key: "a", Revision: 2, Batch: 1, BatchSize: 5},
+		'b': {Op: fanout.Put, Key: "b", Revision: 2, Batch: 3, BatchSize: 5},
+		'c': {Op: fanout.Put, Key: "c", Revision: 3},
+	}
+	for name, c := range map[string]struct {
+		source   feedSource
+		header   string
+		messages string // bundles are in brackets
+		want     string
+	}{
+		"one bundle":              {fromBundles, "2=2", "[abc]", "abc"},
+		"two bundles":             {fromBundles, "2=2", "[a] [bc]", "abc"},
+		"republished":             {fromBundles, "2=2", "[a] [abc]", "abc"},
+		"first bundle lost":       {fromBundles, "2=2", "[bc]", ""},
+		"last bundle lost":        {fromBundles, "2=2", "[a]", ""},
+		"duplicate and loss":      {fromBundles, "2=2", "[a] [a] [c]", ""},
+		"older leader":            {fromBundles, "", "[abc]", ""},
+		"malformed header":        {fromBundles, "2=0 2=-1 2 x=2", "[abc]", ""},
+		"switch, events first":    {fromEvents, "2=2", "a b [ab] [c]", "abc"},
+		"switch, bundle first":    {fromEvents, "2=2", "[ab] a b [c]", "abc"},
+		"switch within the batch": {fromEvents, "2=2", "a [ab] b [c]", "abc"},
+		"no bundle arrives":       {fromEvents, "2=2", "a b c", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newTestWatch(t, 100)
+				w.mode = unconnectedMirror{newMirrorMode(w).(*mirrorMode)}
+				w.sub.source, w.sub.bundles = c.source, &feed{}
+				task, _ := w.due()
+				w.beginReply(task, 1, "c", "")
+				w.finishResync(task, 1, 0)
+				w.taken()
+				for message := range strings.FieldsSeq(c.messages) {
+					if e := events[rune(message[0])]; e != nil {
+						w.sub.receive(w.client.o.Subjects.EncodeEvent(e))
+						continue
+					}
+					bundle := &nats.Msg{Header: nats.Header{protocol.HeaderMatching: {c.header}}}
+					for _, key := range strings.Trim(message, "[]") {
+						bundle.Data = protocol.AppendEvent(bundle.Data, events[key])
+					}
+					w.sub.receiveBundle(bundle)
+				}
+				time.Sleep(2 * batchTimeout) // of the test's own clock
+				got := strings.Join(w.taken(), "")
+				if _, due := w.due(); got != c.want || due != (c.want == "") {
+					t.Errorf("the mirror shows %q and catches up: %v; want %q, or else a catch-up", got, due, c.want)
+				}
+			})
+		})
+	}
 }
 
 // TestMirrorWaitsAfterResumedList checks that a list whose second part comes from a later state is not shown.

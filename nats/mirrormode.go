@@ -1,6 +1,8 @@
 package nats
 
 import (
+	"maps"
+	"strconv"
 	"strings"
 	"time"
 
@@ -8,6 +10,7 @@ import (
 )
 
 // batchTimeout is how long the gate waits for the next event of a batch before the watch catches up instead.
+// Without it, every batch that arrives in several messages would cost a request; see TestMirrorNeedsNoRequestsWithoutLoss.
 const batchTimeout = 20 * time.Millisecond
 
 // mirrorMode is the [watchMode] of a mirror's watch. It is a [healingMode] behind a gate, which holds back events until
@@ -27,6 +30,10 @@ type mirrorMode struct {
 	admitted uint64      // last revision that was admitted
 	replying bool        // a reply has been applied in part
 	timer    *time.Timer // limits the wait for the rest of a batch; nil until it is needed
+	timed    uint64      // revision for which the timer runs; 0 for none
+
+	// matching holds the number of events to expect, by revision, for batches that the pattern matches only in part.
+	matching map[uint64]int
 
 	// The first event on a connection may follow a gap, even after a catch-up: the subscription takes a moment to
 	// reach the other NATS servers. It therefore causes another catch-up, unless a verification has come first.
@@ -55,7 +62,37 @@ func (m *mirrorMode) lockForEvents() {
 	}
 }
 
+// noteMatching records the Watch-Matching header of a bundle. A batch whose entry is malformed costs a catch-up.
+func (m *mirrorMode) noteMatching(header string) {
+	if m.matching == nil || len(m.matching) >= m.held.maxItems {
+		m.matching = make(map[uint64]int)
+	}
+	for entry := range strings.FieldsSeq(header) {
+		left, right, _ := strings.Cut(entry, "=")
+		revision, badRevision := strconv.ParseUint(left, 10, 64)
+		n, badCount := strconv.Atoi(right)
+		if badRevision == nil && badCount == nil && n > 0 {
+			m.matching[revision] = n
+		}
+	}
+	m.admit() // the events may have arrived on their own
+}
+
+// isDuplicate reports whether an event would interrupt an incomplete batch with something that came before, as happens
+// during the switch to bundles. If it is in fact a missing part, the batch stays incomplete and the watch catches up.
+func (m *mirrorMode) isDuplicate(e *fanout.Event) bool {
+	if m.held.len() == 0 || !m.gateOpen() {
+		return false
+	}
+	newest := m.held.newest().Event
+	return e.Revision == newest.Revision && e.Batch <= newest.Batch || e.Revision < newest.Revision && m.w.keys.knows(e)
+}
+
 func (m *mirrorMode) handle(e *fanout.Event) {
+	if m.isDuplicate(e) {
+		m.w.stats.Repeats++
+		return
+	}
 	if m.held.full() {
 		m.held.clear()
 		m.w.scheduleResync()
@@ -72,20 +109,29 @@ func (m *mirrorMode) admit() {
 	w := m.w
 	for m.held.len() > 0 && m.gateOpen() {
 		held := m.held.len()
-		first, size := m.held.oldest().Event, 1
-		if !m.oneKey {
+		first, last := m.held.oldest().Event, m.held.newest().Event
+		size, counted := m.matching[first.Revision]
+		if m.oneKey {
+			size = 1
+		} else if !counted {
 			size = max(1, int(first.BatchSize))
 		}
+		complete := held >= size && m.isOneRevision(size)
 		switch {
 		case w.keys.knows(first):
 			w.stats.Repeats++
 			m.held.pop()
 		case w.backlog.full():
 			w.overflow()
-		case held < size && inBatch(m.held.newest().Event, first.Revision, held-1):
-			m.awaitBatch()
+		case held < size && last.Revision == first.Revision && (counted || int(last.Batch) == held-1):
+			m.awaitBatch(first.Revision)
 			return
-		case held < size || !m.continues(size):
+		case !complete && !counted && w.sub.expectsBundles(): // the bundle will bring the number of events
+			if m.timed != first.Revision { // later events must not prolong the wait
+				m.awaitBatch(first.Revision)
+			}
+			return
+		case !complete || !m.continues(size):
 			w.scheduleResync()
 		default:
 			m.admitRevision(size)
@@ -98,7 +144,22 @@ func inBatch(e *fanout.Event, revision uint64, position int) bool {
 	return e.Revision == revision && int(e.Batch) == position
 }
 
-// continues reports whether the first n held events are one complete revision, with no sign of a gap before it.
+// isOneRevision reports whether the first n held events are distinct events of one revision.
+func (m *mirrorMode) isOneRevision(n int) bool {
+	var previous *fanout.Event
+	for i, u := range m.held.all() {
+		if i == n {
+			break
+		}
+		if i > 0 && (u.Event.Revision != previous.Revision || u.Event.Batch <= previous.Batch) {
+			return false
+		}
+		previous = u.Event
+	}
+	return true
+}
+
+// continues reports whether there is no sign of a gap before the first n held events.
 func (m *mirrorMode) continues(n int) bool {
 	w := m.w
 	revision := m.held.oldest().Event.Revision
@@ -108,9 +169,6 @@ func (m *mirrorMode) continues(n int) bool {
 	for i, u := range m.held.all() {
 		if i == n {
 			break
-		}
-		if n > 1 && !inBatch(u.Event, revision, i) {
-			return false
 		}
 		if !w.keys.follows(u.Event) {
 			w.stats.Losses++
@@ -131,11 +189,13 @@ func (m *mirrorMode) admitRevision(n int) {
 		}
 		m.w.push(u)
 	}
+	delete(m.matching, m.admitted)
 	m.keysChanged()
 }
 
 // awaitBatch catches up unless the rest of a batch arrives soon. It may be lost, or the pattern may not match it.
-func (m *mirrorMode) awaitBatch() {
+func (m *mirrorMode) awaitBatch(revision uint64) {
+	m.timed = revision
 	if m.timer != nil {
 		m.timer.Reset(batchTimeout)
 		return
@@ -143,6 +203,7 @@ func (m *mirrorMode) awaitBatch() {
 	m.timer = time.AfterFunc(batchTimeout, func() {
 		m.w.mu.Lock()
 		defer m.w.mu.Unlock()
+		m.timed = 0
 		if m.held.len() > 0 && m.gateOpen() {
 			m.w.scheduleResync()
 		}
@@ -157,7 +218,7 @@ func (m *mirrorMode) verified() { m.trusted = max(m.trusted, m.repliedOn) }
 func (m *mirrorMode) restart() {
 	m.healingMode.restart()
 	m.held.clear()
-	m.admitted = 0
+	m.admitted, m.matching = 0, nil
 }
 
 func (m *mirrorMode) planVerification(published uint64, heard bool) (until uint64, needed bool) {
@@ -191,6 +252,7 @@ func (m *mirrorMode) track(t resyncTask, c Change, revision uint64) (isNew bool,
 func (m *mirrorMode) finishReply(t resyncTask, revision uint64, healed int) {
 	w := m.w
 	m.settle(t, revision, healed)
+	maps.DeleteFunc(m.matching, func(at uint64, _ int) bool { return at <= revision })
 	m.replying, m.repliedOn = false, t.connection
 	if t.verification {
 		m.verified()

@@ -16,8 +16,12 @@ import (
 // of bundles that can contain an event.
 const maxBundlePrefix = 4
 
+// HeaderMatching is the only header of a bundle. For each of its batches that the pattern matches only in part, it lists
+// the revision and the number of matching events, as in "17=1 19=3". The number includes events in other bundles.
+const HeaderMatching = "Watch-Matching"
+
 // Bundles returns the subject to subscribe to for a pattern's bundles. A bundle carries several events in one
-// message, without headers. Only ">" and patterns such as "app.>" have bundles; for others ok is false.
+// message. Only ">" and patterns such as "app.>" have bundles; for others ok is false.
 //
 // The subject ends with a wildcard, like the deny rule for users who may receive only some of the events, so the
 // NATS server rejects their subscription or revokes an existing one. If only the subject from [Subjects.Bundle]

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"strings"
 	"time"
 
@@ -28,6 +29,8 @@ type session struct {
 	// Used only by publishEvents.
 	bundling bool               // the result of Publisher.bundling for the current events
 	bundles  map[string]*bundle // unpublished bundles, by key prefix
+	batch    []*fanout.Event    // the current batch; nil if the current event is not part of one
+	matching map[string]int     // number of its events, by key prefix; nil until a bundle needs it
 }
 
 // alive reports whether the connection on which the session began is still open.
@@ -105,9 +108,15 @@ func (s *session) publishInSession(events []*fanout.Event) (err error) {
 
 func (s *session) publishAll(events []*fanout.Event) error {
 	s.bundling = s.p.bundling()
-	for _, e := range events {
+	for i, e := range events {
+		if end := i + int(e.BatchSize); e.Batch == 0 && i < end && end <= len(events) { // a cursor returns whole revisions
+			s.batch = events[i:end]
+		}
 		if err := s.publish(e); err != nil {
 			return err
+		}
+		if e.Batch+1 >= e.BatchSize {
+			s.batch, s.matching = nil, nil
 		}
 	}
 	return s.publishBundles()
@@ -220,11 +229,15 @@ const maxBundle = 64 << 10
 // eventOverhead is the maximum encoded size of an event, excluding its key and value.
 const eventOverhead = 1 + 7*binary.MaxVarintLen64
 
+// headerOverhead is more than the size of a bundle's header with one batch.
+const headerOverhead = 80
+
 // bundle collects the events under one key prefix, for the subscribers that watch the whole prefix.
 type bundle struct {
-	subject string // empty if nobody subscribes to it
-	data    []byte
-	events  protocol.Range // revisions of the events
+	subject  string // empty if nobody subscribes to it
+	data     []byte
+	matching []byte         // value of [protocol.HeaderMatching], with a leading space
+	events   protocol.Range // revisions of the events
 }
 
 // bundling reports whether events are also published in bundles.
@@ -235,11 +248,7 @@ func (p *Publisher) bundling() bool {
 // bundle adds an event to the bundles that have subscribers, and reports whether there are any. Form is the subject
 // form of the key.
 func (s *session) bundle(e *fanout.Event, form string) (subscribed bool, err error) {
-	for end := range len(form) {
-		if end > 0 && form[end] != '.' {
-			continue
-		}
-		prefix := form[:end]
+	for prefix := range prefixes(form) {
 		b := s.bundles[prefix]
 		if b == nil {
 			b = new(bundle)
@@ -256,13 +265,18 @@ func (s *session) bundle(e *fanout.Event, form string) (subscribed bool, err err
 			continue
 		}
 		subscribed = true
-		if len(b.data)+len(e.Key)+len(e.Value)+eventOverhead > maxBundle {
+		if len(b.data)+len(b.matching)+len(e.Key)+len(e.Value)+eventOverhead+headerOverhead > maxBundle {
 			if err := s.publishBundle(b); err != nil {
 				return true, err
 			}
 		}
 		if len(b.data) == 0 {
 			b.events.From = e.Revision
+		}
+		if s.batch != nil && (len(b.data) == 0 || b.events.To != e.Revision) {
+			if n := s.countMatching(prefix); n < len(s.batch) { // a header costs CPU time for each subscriber
+				b.matching = fmt.Appendf(b.matching, " %d=%d", e.Revision, n)
+			}
 		}
 		b.data, b.events.To = protocol.AppendEvent(b.data, e), e.Revision
 		if len(b.data) >= maxBundle {
@@ -272,6 +286,31 @@ func (s *session) bundle(e *fanout.Event, form string) (subscribed bool, err err
 		}
 	}
 	return subscribed, nil
+}
+
+// prefixes yields the prefixes of a key's subject form, starting with the empty one.
+func prefixes(form string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for end := range len(form) {
+			if (end == 0 || form[end] == '.') && !yield(form[:end]) {
+				return
+			}
+		}
+	}
+}
+
+// countMatching returns how many events of the current batch are under a prefix, including any that cannot be published.
+func (s *session) countMatching(prefix string) int {
+	if s.matching == nil {
+		s.matching = make(map[string]int)
+		subjects := s.p.o.Subjects
+		for _, e := range s.batch {
+			for prefix := range prefixes(subjects.Event(e.Key)[len(subjects.Watch)+1:]) {
+				s.matching[prefix]++
+			}
+		}
+	}
+	return s.matching[prefix]
 }
 
 // publishBundles flushes all bundles. Call it before publishing anything that must follow their events.
@@ -289,8 +328,12 @@ func (s *session) publishBundle(b *bundle) error {
 	if len(b.data) == 0 {
 		return nil
 	}
-	err := s.p.o.Conn.Publish(b.subject, b.data)
-	b.data = b.data[:0]
+	m := nats.Msg{Subject: b.subject, Data: b.data}
+	if len(b.matching) > 0 {
+		m.Header = nats.Header{protocol.HeaderMatching: {string(b.matching[1:])}}
+	}
+	err := s.p.o.Conn.PublishMsg(&m)
+	b.data, b.matching = b.data[:0], b.matching[:0]
 	if cap(b.data) > 2*maxBundle {
 		b.data = nil
 	}

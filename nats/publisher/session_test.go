@@ -3,6 +3,7 @@ package publisher
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -186,5 +187,45 @@ func TestBundleTooLarge(t *testing.T) {
 	b.waitConfirmed(100)
 	if lost := b.publisher.resets.Load().last; lost == nil || *lost != (protocol.Range{From: 1, To: 100}) {
 		t.Errorf("the range announced as lost is %+v, want 1..100", lost)
+	}
+}
+
+// TestBundlesCountMatchingEvents checks that each bundle with a part of a batch gives the number of the batch's events under
+// its prefix, and that other bundles have no header.
+func TestBundlesCountMatchingEvents(t *testing.T) {
+	t.Parallel()
+	b, client := interested(t, Options{Bundles: true})
+	want := map[string][]string{">": {"", ""}, "a.>": {"1=2", "1=2 3=1"}, "a.b.>": {"1=1"}, "z.>": {"1=1 3=1"}}
+	bundles := make(map[string]chan *nats.Msg)
+	for pattern := range want {
+		subject, _ := b.publisher.o.Subjects.Bundles(pattern)
+		bundles[pattern] = make(chan *nats.Msg, 16)
+		if _, err := client.ChanSubscribe(subject, bundles[pattern]); err != nil {
+			t.Fatal(err)
+		}
+	}
+	natstest.Flush(t, b.ctx, client)
+	for _, keys := range [][]string{{"a", "a.large", "z.x", "a.b.large"}, {"a.x", "a.y"}, {"z.x", "a.x"}} {
+		b.revision++
+		for i, key := range keys {
+			e := &fanout.Event{Op: fanout.Put, Key: key, Revision: b.revision, Batch: uint32(i), BatchSize: uint32(len(keys))}
+			if strings.HasSuffix(key, "large") {
+				e.Value = make([]byte, maxBundle/2)
+			}
+			b.ring.Push(e)
+		}
+	}
+	b.ring.Flush()
+	b.run()
+	b.waitConfirmed(b.revision)
+	natstest.Flush(t, b.ctx, client)
+	for pattern, received := range bundles {
+		var got []string
+		for len(received) > 0 {
+			got = append(got, (<-received).Header.Get(protocol.HeaderMatching))
+		}
+		if !slices.Equal(got, want[pattern]) {
+			t.Errorf("the bundles of %s have the headers %q, want %q", pattern, got, want[pattern])
+		}
 	}
 }
