@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 )
@@ -93,8 +94,9 @@ func etcdMembers(dir string, n int) ([]*member, error) {
 
 type etcdClient struct {
 	*clientv3.Client
-	values  map[string][]byte // nil if the client keeps nothing
-	servers []string          // see [etcdPinned]
+	values  map[string][]byte    // nil if the client keeps nothing
+	servers []string             // see [etcdPinned]
+	session *concurrency.Session // nil until a lock or a held key needs it
 }
 
 // addServers lets a client of [etcdPinned] fail over. It keeps its connection.

@@ -32,7 +32,7 @@ func runBench(t *testing.T, all []*measure, args ...string) (code int, stdout, s
 func TestEveryMeasure(t *testing.T) {
 	for _, m := range measures {
 		t.Run(m.name, func(t *testing.T) {
-			if m.group == "fleet" || m == degraded {
+			if m.group == "fleet" || m == degraded || m == everyday {
 				t.Parallel() // most of its time is for starting servers and waiting
 			}
 			code, stdout, stderr := runBench(t, measures, "--tiny", "--json", "--dir", t.TempDir(), m.name)

@@ -21,6 +21,7 @@ var measures = []*measure{
 	historyCost,
 	peersThree,
 	peersOne,
+	everyday,
 	fleetStart,
 	fleetScale,
 	fleetLogins,
