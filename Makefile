@@ -160,8 +160,8 @@ clients-of-%: $(WAS)/%/names build
 	cd $(WAS)/$*/source && go test -c -tags clients -o ../clients.test ./clients/test
 	cd $(WAS)/$*/source/clients/test && $(CLIENT_TESTS) -test.run '^TestScenarios$$'
 	rm -rf $(WAS)/$*/upgraded && mkdir -p $(WAS)/$*/upgraded
-	git archive $* clients/test docs README.md go.mod $(FIXTURES) | tar -x -C $(WAS)/$*/upgraded
-	tar -c package.json clients/python clients/javascript | tar -x -C $(WAS)/$*/upgraded
+	git archive $* clients/test docs README.md $(FIXTURES) | tar -x -C $(WAS)/$*/upgraded
+	tar -c package.json clients/python clients/javascript go.mod $(GO_CLIENT) | tar -x -C $(WAS)/$*/upgraded
 	# The driver prints the name of an exception's class. Release 0.4 expects TimeoutError instead of its later subclass LockHeld.
 	[ $* != f38ae014 ] || sed -i 's/type(e).__name__/&.replace("LockHeld", "TimeoutError")/' $(WAS)/$*/upgraded/clients/test/testdata/driver.py
 	# The same script as in 0.4 and 0.5, without their two races in printing.
@@ -173,6 +173,8 @@ CLIENT_TESTS = $(CLIENT_ENV) PROGRAMS=$(BIN) $(WAS)/$*/clients.test -test.parall
 # Without these hooks, uWSGI's workers can hang on a busy host. The tests of 0.4 and 0.5 do not pass that option.
 clients-of-f38ae014 clients-of-4ea64c6c: CLIENT_ENV := UWSGI_PY_CALL_UWSGI_FORK_HOOKS=1
 clients-of-3acfe4d3 clients-of-cf4bc221: FIXTURES := internal/lastgood/testdata
+# Its tests compile a Go recipe from its manual.
+clients-of-cf4bc221: GO_CLIENT := --exclude=testdata go.sum fanout fsm internal nats
 # These expect a start from a cache file that was saved for other servers, which is wrong. clients/test has corrected copies.
 clients-of-3acfe4d3: CLIENT_SKIP := -test.skip 'TestCacheInPreforkServers|TestCache/(behind_a_proxy|any_key_and_value|pattern_spellings)'
 
