@@ -98,6 +98,9 @@ func (n *Node) stored(ctx context.Context) (*fsm.Backup, uint64, error) {
 		return nil, 0, err
 	}
 	b, term, err := n.consensus.Store.State(ctx, n.dir)
+	if (err != nil || b.Info().Revision < n.Revision()) && n.health.data.Lost() { // the snapshots are gone
+		return n.machine.Backup(), 0, nil
+	}
 	if after, changed := n.consensus.Store.LastEntry(); changed != nil || after.Index != before.Index || after.Term != before.Term {
 		return nil, 0, fmt.Errorf("%w: a leader was elected while the log was read; try again", ErrBehind)
 	}

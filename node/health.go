@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/health"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
@@ -23,6 +24,7 @@ import (
 const (
 	healthPoll   = 200 * time.Millisecond
 	natsCheck    = 600 * time.Millisecond // between two checks of the connections to external NATS
+	dataCheck    = time.Second            // between two checks that the data directory still exists
 	pendingLines = 16
 )
 
@@ -35,6 +37,9 @@ type condition struct {
 	natsError atomic.Pointer[string]    // why external NATS rejects the node; nil or empty if it does not
 	requests  atomic.Pointer[admission]
 	lines     chan func() // log calls; see logLater
+
+	data     datadir.Presence
+	dataLost atomic.Bool // the latest result of data.Lost, which may block
 
 	natsClients isolation // when to disconnect NATS clients if no other node responds
 	httpWatches isolation // when to end HTTP watches
@@ -65,6 +70,7 @@ func (n *Node) verdict() health.Verdict {
 func (n *Node) prepareHealth() {
 	n.health.survey = health.NewSurvey(n.newPeerClient(), n.config.ElectionTimeout, n.warnLater)
 	n.health.lines = make(chan func(), pendingLines)
+	n.health.data = n.dir.Presence()
 	n.health.confirmed.Store(new(time.Time))
 	n.health.requests.Store(newAdmission())
 	n.life.OnClose("survey", func() error { n.health.survey.Close(); return nil })
@@ -74,6 +80,7 @@ func (n *Node) startHealth() {
 	n.life.Spawn("health log", n.writeHealthLog)
 	n.life.Spawn("health", n.followHealth)
 	n.life.Spawn("freshness", n.confirmFreshness)
+	n.life.Spawn("data directory checks", n.checkDataDirectory)
 	if n.broker.Server == nil {
 		n.life.Spawn("NATS checks", n.checkNATS)
 	}
@@ -123,6 +130,7 @@ func (n *Node) healthFacts(term uint64) health.Facts {
 		Writing:     disk.Writing,
 		LastWrite:   disk.LastWrite,
 		SlowVotes:   n.consensus.DiskSlowsElection(),
+		DataLost:    n.health.dataLost.Load(),
 		StoredBy:    func(follower string) bool { return n.consensus.StoredBy(follower, term, disk.Index) },
 		NATS:        n.natsProblem(),
 		Unpublished: n.publishingProblem(),
@@ -234,6 +242,12 @@ func (n *Node) confirmFreshness(ctx context.Context) {
 			n.health.confirmed.Store(&began)
 		}
 		cancel()
+	}
+}
+
+func (n *Node) checkDataDirectory(ctx context.Context) {
+	for lifecycle.Tick(ctx, dataCheck) {
+		n.health.dataLost.Store(n.health.data.Lost())
 	}
 }
 

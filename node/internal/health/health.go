@@ -31,6 +31,8 @@ const (
 	NoRoute  = "this node's NATS server has no route to the other nodes' servers, so its clients get no replies or events; check that it can reach the leader's route port, and see its log"
 )
 
+const dataLost = "this node's data directory was deleted, moved or replaced, so its data will not survive a restart; take a backup now (watchcast backup --stale FILE), before you stop the node"
+
 // Facts is what a node observes about itself at one moment.
 type Facts struct {
 	Active    bool   // it has recovered its state, and has not been removed, failed or started to close
@@ -44,6 +46,7 @@ type Facts struct {
 	LastWrite time.Duration          // how long the previous one took
 	StoredBy  func(node string) bool // whether a follower of this node has stored the entries of the write in progress
 	SlowVotes bool                   // the disk makes the election in progress longer than the election timeout
+	DataLost  bool                   // the data directory is no longer at its path
 
 	NATS         string                 // why the node's own NATS connections do not work; empty if they do
 	Unpublished  string                 // why the events of this leader reach nobody; every leader may share that fault
@@ -171,6 +174,13 @@ func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
 	}
 	m.judgeResignation(now, f, peers, hung, slow, &v)
 	m.judgeTransfer(now, f, peers, !routed || f.NATS != "", &v)
+	// This comes last, so that nothing reacts to it: the node's memory may hold the only copy of the data.
+	switch {
+	case f.DataLost && v.Problem == "":
+		v.Problem = dataLost
+	case f.DataLost:
+		v.Problem += " (also, " + dataLost + ")"
+	}
 	return v
 }
 
