@@ -27,7 +27,7 @@ var layers = []string{
 	"node/internal/errs node/internal/listen node/internal/page node/internal/rights node/internal/writelog",
 	"node/internal/datadir node/internal/httpapi node/internal/kvapi node/internal/lifecycle",
 	"node/internal/backups node/internal/broker node/internal/raftstore node/internal/transport",
-	"node/internal/consensus node/internal/health node/internal/publishing",
+	"node/internal/consensus node/internal/health node/internal/publishing node/internal/replicas",
 	"node/internal/membership",
 	"node/internal/inside",
 	"node raftwatch",

@@ -258,6 +258,14 @@ func TestRollingUpgrade(t *testing.T) {
 			nodes[i] = startMember(filepath.Join(bin, "node"), i)
 			awaitReady(i)
 		}
+		want := "All 3 members agree"
+		if i < len(nodes)-1 && release(t) <= v07 {
+			want = "n3 could not be compared: it runs an older version"
+		}
+		eventually(t, "compare prints: "+want, func() bool {
+			out, _ := exec.Command(filepath.Join(bin, "watchcast"), "compare", "--http", c.HTTP[i]).CombinedOutput()
+			return strings.Contains(string(out), want)
+		})
 		if i < len(nodes)-1 && release(t) < v03 { // 0.3 added renewals
 			mustMatch(t, "a renewal while a released node is left", all.nats("req", "kv.batch", renewal), `runs an older version|give put or delete`)
 		}

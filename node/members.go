@@ -18,6 +18,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/health"
 	"github.com/watchcast/watchcast/node/internal/httpapi"
 	"github.com/watchcast/watchcast/node/internal/membership"
+	"github.com/watchcast/watchcast/node/internal/replicas"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -148,6 +149,7 @@ func (n *Node) startPeers() {
 		transport.LeaveLimit(r.Context())
 		httpapi.WriteJSON(w, http.StatusOK, n.report())
 	})
+	mux.HandleFunc("GET "+replicas.DigestPath, n.comparer().ServeDigest)
 	n.members.RegisterHTTP(mux, n.members.Apply) // the sender has already chosen the leader, so do not forward
 	s := &peerServer{server: &http.Server{
 		Handler:           httpapi.BodyInTime(n.config.peerSecrets.Guard(n.withKeys(mux, nil))),

@@ -61,6 +61,7 @@ func (n *Node) serveWeb() (err error) {
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	n.web.Serve(registry, func(mux *http.ServeMux) http.Handler {
 		members(mux)
+		mux.HandleFunc("GET /v1/compare", n.comparer().ServeComparison)
 		return n.withKeys(httpapi.Routes(mux), n.askLeader)
 	})
 	n.life.OnClose("http", n.web.Stop) // registered again, so that HTTP stops before the parts that it uses

@@ -100,7 +100,7 @@ func TestAdminCommandsShareClientSettings(t *testing.T) {
 	for _, key := range []string{"app.a", "app.b", "other"} {
 		clitest.MustRun(t, admin, cli.OK, "put", key, "old")
 	}
-	for _, command := range [][]string{{"health"}, {"status"}, {"members"}, {"retention"}, {"backup", file}} {
+	for _, command := range [][]string{{"health"}, {"status"}, {"members"}, {"compare"}, {"retention"}, {"backup", file}} {
 		clitest.MustRun(t, nil, cli.OK, append(command, overHTTP...)...)
 	}
 

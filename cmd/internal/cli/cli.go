@@ -21,7 +21,7 @@ const (
 	NotFound = 3 // the key does not exist
 	Conflict = 4 // the key is not at the revision that the write requires
 
-	Differs  = 5  // a dry run with --exit-code found changes
+	Differs  = 5  // a dry run with --exit-code found changes, or replicas differ
 	Failing  = 6  // a consumer has rejected a change, or is unhealthy
 	Behind   = 7  // not all consumers are current
 	LockHeld = 75 // EX_TEMPFAIL of sysexits.h; a low code would be mistaken for the job's own

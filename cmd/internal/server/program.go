@@ -19,6 +19,8 @@ func (p Program) Command(name string) Command {
 		return p.health
 	case "status":
 		return p.status
+	case "compare":
+		return p.compare
 	case "retention":
 		return p.retention
 	case "demo":

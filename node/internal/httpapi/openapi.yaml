@@ -216,6 +216,29 @@ paths:
                   watchers: {type: array, items: {type: object, properties: {filter: {type: string}, dropped: {type: integer}, pending: {type: integer}}}}
                   clients: {type: array, items: {type: object, properties: {name: {type: string}, address: {type: string}, waiting_bytes: {type: integer}}}}
         default: {$ref: "#/components/responses/error"}
+  /v1/compare:
+    get:
+      summary: Compare the keys, values and revisions of all members
+      responses:
+        "200":
+          description: The result for each member, whether or not they agree
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  revision: {type: integer}
+                  members:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        id: {type: string}
+                        result: {type: string, enum: [same, differs, disputed, unknown]}
+                        keys: {type: integer}
+                        hash: {type: string}
+                        error: {type: string, description: Why the result is unknown}
+        default: {$ref: "#/components/responses/error"}
   /v1/members:
     get:
       summary: Members of the cluster, as seen by this node

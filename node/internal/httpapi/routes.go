@@ -33,6 +33,7 @@ func (s *Server) Serve(metrics prometheus.Gatherer, add func(*http.ServeMux) htt
 			"/v1/status  status of this node, JSON\n"+
 			"/v1/watchers slow watchers, JSON\n"+
 			"/v1/members members of the cluster, JSON\n"+
+			"/v1/compare whether all members hold the same data, JSON\n"+
 			"/v1/backup  GET a backup of the state, PUT one to restore it\n"+
 			"/v1/openapi.yaml  OpenAPI description of this API\n"+
 			"/healthz    200 while the process is running\n"+
@@ -119,7 +120,7 @@ func permit(u *rights.User, pattern string) error {
 		return u.Do(rights.Members)
 	case path == membersPath, strings.HasPrefix(path, membersPath+"/"):
 		return u.Do(rights.ChangeMembers)
-	case path == "/v1/backup" && method == http.MethodGet:
+	case path == "/v1/backup" && method == http.MethodGet, path == "/v1/compare": // a hash can confirm a guessed value
 		return u.Do(rights.Backup)
 	case path == "/v1/backup":
 		return u.Do(rights.Restore)

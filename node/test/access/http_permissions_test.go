@@ -51,6 +51,7 @@ func TestPermissionsOverHTTP(t *testing.T) {
 		{"prometheus", "GET /", ""},
 		{"prometheus", "GET /v1/watchers", "publish on kv.node.watchers"},
 		{"prometheus", "GET /v1/members", "publish on kv.node.members"},
+		{"prometheus", "GET /v1/compare", "publish on kv.node.backup"},
 		{"prometheus", "GET /v1/backup", "publish on kv.node.backup"},
 		{"prometheus", "GET /v1/kv/app.k", "publish on kv.get.app.k"},
 		{"prometheus", "GET /v1/kv", "publish on kv.list"},

@@ -1,0 +1,24 @@
+package node
+
+import (
+	"context"
+
+	"github.com/watchcast/watchcast/node/internal/replicas"
+)
+
+// comparer returns the handlers for comparing replicas. Raft must be running.
+func (n *Node) comparer() replicas.Comparer {
+	return replicas.Comparer{
+		Replica: replicas.Replica{Machine: n.machine, Ring: n.ring, Committed: n.consensus.Raft.CommitIndex, Pace: n.reads.pace},
+		ID:      n.config.ID,
+		Cluster: n.members.ClusterID,
+		Servers: n.servers,
+		Peers:   n.members.Peers,
+		Linearize: func(ctx context.Context) error {
+			if n.members.Removed.Load() {
+				return ErrRemoved
+			}
+			return n.linearize(ctx)
+		},
+	}
+}
