@@ -1,18 +1,53 @@
 package browser
 
 import (
+	"context"
+	"fmt"
 	"testing"
 
 	"github.com/chromedp/chromedp"
+
+	"github.com/watchcast/watchcast/node"
 )
 
 // rows is an expression for the tree as it is shown: the level of each row, its name and its number of keys.
 const rows = `[...document.querySelectorAll("#tree a")].map(a =>
 	a.ariaLevel + a.querySelector(".name").textContent + (a.querySelector(".count")?.textContent ?? "")).join("|")`
 
+// openEmpty is like open, but waits for the empty tree, so that later branches start out collapsed.
+func openEmpty(t *testing.T) (*node.Node, context.Context) {
+	t.Helper()
+	n, ctx := open(t)
+	await(t, ctx, "the tree is loaded", `document.querySelector("#found").textContent.startsWith("No keys")`)
+	return n, ctx
+}
+
+// TestSmallStore: only a small tree starts out expanded, and the store's size is explained.
+func TestSmallStore(t *testing.T) {
+	n := start(t, "127.0.0.1:0")
+	put := func(key string) {
+		t.Helper()
+		if _, err := n.Put(t.Context(), key, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	put("demo.count")
+	put("demo.menu.a")
+	ctx := browse(t, n.HTTPURL())
+	await(t, ctx, "the tree is expanded", rows+` === "1demo2|2count|2menu1|3a"`)
+	do(t, ctx, chromedp.Click(`#tree a[title="demo.>"]`))
+	put("demo.time")
+	await(t, ctx, "a collapsed branch stays so", rows+` === "1demo3"`)
+	await(t, ctx, "the history's share is shown", `/including .*B reserved for history/.test(document.querySelector("#data").textContent)`)
+	for i := range 30 {
+		put(fmt.Sprint("demo.", i))
+	}
+	await(t, browse(t, n.HTTPURL()), "a larger tree is collapsed", rows+` === "1demo33"`)
+}
+
 // TestTree: keys are shown as a tree with counts, which follows changes. A URL links to a key in it.
 func TestTree(t *testing.T) {
-	n, ctx := open(t)
+	n, ctx := openEmpty(t)
 	put := func(key string) {
 		t.Helper()
 		if _, err := n.Put(ctx, key, []byte("value of "+key)); err != nil {
@@ -42,7 +77,7 @@ func TestTree(t *testing.T) {
 
 // TestTreeSearch: a search shows the keys whose name contains the text.
 func TestTreeSearch(t *testing.T) {
-	n, ctx := open(t)
+	n, ctx := openEmpty(t)
 	for _, key := range []string{"app.color", "app.menu.Color", "other"} {
 		if _, err := n.Put(ctx, key, nil); err != nil {
 			t.Fatal(err)
@@ -56,7 +91,7 @@ func TestTreeSearch(t *testing.T) {
 
 // TestTreeHasEveryKey: any key is displayed correctly in the tree, and a click reads it.
 func TestTreeHasEveryKey(t *testing.T) {
-	n, ctx := open(t)
+	n, ctx := openEmpty(t)
 	for _, key := range []string{`<img src=x onerror="document.body.remove()">`, `a%2e..\b `, "a/../b", "..", "50%", "*", "é?#", "line\nend", "\xff"} {
 		if _, err := n.Put(ctx, key, []byte("value of "+quote(key))); err != nil {
 			t.Fatal(err)

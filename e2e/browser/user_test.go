@@ -27,7 +27,7 @@ func TestPageOfRestrictedUser(t *testing.T) {
 		}
 	}
 	ctx := browse(t, "http://app:secret@"+n.HTTPURL()[len("http://"):])
-	await(t, ctx, "the tree has only the branch of the user", `document.querySelector("#tree").innerText.includes("app") && document.querySelector("#tree").children.length === 1`)
+	await(t, ctx, "the tree has only the branch of the user", `document.querySelector("#tree").innerText.includes("app") && document.querySelectorAll("#tree [aria-level='1']").length === 1`)
 	do(t, ctx, chromedp.Evaluate[chromedp.Void](`location.hash = "#keys/app.color"`))
 	await(t, ctx, "the key is open", `document.querySelector("#value").value === "blue"`)
 	ask[any](t, ctx, `(value => { value.value = "red"; value.dispatchEvent(new Event("input")); document.querySelector("#put").click(); })(document.querySelector("#value"))`)

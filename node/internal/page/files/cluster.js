@@ -43,7 +43,8 @@ function figures(s) {
   $("cluster-id").textContent = s.cluster ? "cluster " + s.cluster.slice(0, 8) : "";
   document.title = s.id + " – Watchcast";
   $("keys").textContent = count(s.keys);
-  $("data").textContent = `${size(s.data.bytes)} of ${size(s.data.limit)} (${percentFull(s)}%)`;
+  const reserved = s.data.reserved ? `, including ${size(s.data.reserved)} reserved for history` : "";
+  $("data").textContent = `${size(s.data.bytes)} of ${size(s.data.limit)} (${percentFull(s)}%)${reserved}`;
   $("revision").textContent = s.revision;
   $("clients").textContent = count(s.clients.connected);
   $("watchers").textContent = count(s.events.watchers);

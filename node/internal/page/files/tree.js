@@ -6,12 +6,14 @@ import { address, addressOf, parents, place, plain } from "./names.js";
 
 const step = 200; // entries of a branch that are added at a time
 const most = 1000; // entries in a response
+const small = 25; // keys in a tree that starts out expanded
 const everything = ">";
 
 const branches = new Map(); // the node's responses, by pattern: entries, keys, revision, next
 const open = new Set([everything]);
 const rows = new Map(); // elements by id, so that a redraw keeps the focus and scroll position
 let selected = ""; // id of an entry: its key or its pattern
+let loaded = false; // the first response has arrived
 let found = null; // result of a search
 
 const idOf = entry => entry.key ?? entry.match;
@@ -25,6 +27,9 @@ async function load(match, want) {
     Object.assign(branch, { keys: part.keys, revision: part.revision, next: part.next ?? "" });
   } while (branch.next && branch.entries.length < want);
   branches.set(match, branch);
+  if (loaded) return;
+  loaded = true;
+  if (branch.keys <= small) await unfoldAll(match);
 }
 
 // ---- Rows.
@@ -126,6 +131,11 @@ function tell() {
 async function unfold(match) {
   open.add(match);
   if (!branches.has(match)) await load(match, step);
+}
+
+async function unfoldAll(match) {
+  await unfold(match);
+  await Promise.all(branches.get(match).entries.filter(e => e.match).map(e => unfoldAll(e.match)));
 }
 
 // reveal opens the branches above a key or branch, and selects it.
