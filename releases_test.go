@@ -24,8 +24,8 @@ func matches(t *testing.T, file, expression string) (groups [][]string) {
 	return groups
 }
 
-// TestReleasesAgree: make released checks every release that the manual lists, and the changelog and the client
-// packages carry the version of the newest one.
+// TestReleasesAgree: make released checks every release that the manual lists, and the changelog, the binaries and the
+// client packages carry the version of the newest one.
 func TestReleasesAgree(t *testing.T) {
 	releases := matches(t, "docs/upgrading.md", `(?m)^\| (\d+\.\d+) \| [\d-]{10} \| ([0-9a-f]+) \|$`)
 	checked := strings.Fields(matches(t, "Makefile", `(?m)^RELEASED := (.*)`)[0][0])
@@ -36,6 +36,7 @@ func TestReleasesAgree(t *testing.T) {
 	}
 	for file, expression := range map[string]string{
 		"CHANGELOG.md":                    `(?m)^## (\d+\.\d+) `,
+		"cmd/internal/server/version.go":  `release = "(\d+\.\d+)\.`,
 		"package.json":                    `"version": "(\d+\.\d+)\.`,
 		"clients/javascript/package.json": `"version": "(\d+\.\d+)\.`,
 		"clients/python/pyproject.toml":   `(?m)^version = "(\d+\.\d+)\.`,

@@ -53,7 +53,7 @@ data: /var/lib/watchcast
 
 ### Embedded NATS server
 
-# Listen address for NATS clients. A bare port means 127.0.0.1 (default: 127.0.0.1:4222).
+# Listen address for NATS clients, or off. A bare port means 127.0.0.1 (default: 127.0.0.1:4222).
 #nats: 127.0.0.1:4222
 
 # Users and certificates for the embedded NATS server. The file holds the authorization, tls and

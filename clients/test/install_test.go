@@ -14,12 +14,23 @@ import (
 // repository returns a new git repository with the files from which the packages are installed.
 func repository(t *testing.T) string {
 	dir := t.TempDir()
-	run(t, "../..", []string{"cp", "-r", "--parents", "package.json", "go.mod", "clients", dir})
+	run(t, "../..", []string{"cp", "-r", "--parents", "package.json", "go.mod", "clients", "tools/client-packages", dir})
 	git := []string{"git", "-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"}
 	run(t, dir, git, "init")
 	run(t, dir, git, "add", ".")
 	run(t, dir, git, "commit", "-m", "Clients")
 	return dir
+}
+
+// releasePackage builds the packages as make release does, and returns the one that matches pattern.
+func releasePackage(t *testing.T, repository, pattern string) string {
+	dist := t.TempDir()
+	run(t, repository, []string{"env", "PYTHON=" + debianPython, "tools/client-packages", dist})
+	files, _ := filepath.Glob(filepath.Join(dist, pattern))
+	if len(files) != 1 {
+		t.Fatalf("%s matches %q; want one package", pattern, files)
+	}
+	return files[0]
 }
 
 // checkExample runs the first example of a manual page, a watch, in a directory where the package is installed.
@@ -45,11 +56,7 @@ func TestInstallPython(t *testing.T) {
 		"git": func(_ *testing.T, repository string) string {
 			return "git+file://" + repository + "#subdirectory=clients/python"
 		},
-		"wheel": func(t *testing.T, repository string) string {
-			run(t, repository, []string{debianPython, "-m", "build", "--no-isolation", "--outdir", "dist", "clients/python"})
-			wheels, _ := filepath.Glob(filepath.Join(repository, "dist", "*.whl"))
-			return strings.Join(wheels, " ")
-		},
+		"wheel": func(t *testing.T, repository string) string { return releasePackage(t, repository, "*.whl") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -68,17 +75,15 @@ func TestInstallPython(t *testing.T) {
 // TypeScript finds its declarations.
 func TestInstallJavaScript(t *testing.T) {
 	t.Parallel()
-	for name, source := range map[string]func(t *testing.T, repository string, npm []string) string{
-		"git": func(_ *testing.T, repository string, _ []string) string { return "git+file://" + repository },
-		"tarball": func(t *testing.T, repository string, npm []string) string {
-			return filepath.Join(repository, strings.TrimSpace(run(t, repository, npm, "pack", "--silent", "./clients/javascript")))
-		},
+	for name, source := range map[string]func(t *testing.T, repository string) string{
+		"git":     func(_ *testing.T, repository string) string { return "git+file://" + repository },
+		"tarball": func(t *testing.T, repository string) string { return releasePackage(t, repository, "*.tgz") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
 			npm := []string{"npm", "--offline", "--no-audit", "--no-fund", "--no-update-notifier", "--cache", t.TempDir()}
-			run(t, dir, npm, "install", "--prefix", dir, source(t, repository(t), npm))
+			run(t, dir, npm, "install", "--prefix", dir, source(t, repository(t)))
 			checkExample(t, javascript, dir, "example.mjs", "node")
 			run(t, dir, strings.Fields("tsc --noEmit --checkJs --strict --target es2022 --module node16 --skipDefaultLibCheck example.mjs"))
 			if _, err := os.Stat(filepath.Join(dir, "node_modules", ".bin", "watchcast-mirror")); err != nil {

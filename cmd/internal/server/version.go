@@ -1,0 +1,29 @@
+package server
+
+import (
+	"runtime/debug"
+	"strings"
+)
+
+// release is the latest release, which the client packages also carry.
+const release = "0.7.0"
+
+// Version returns the semantic version of this binary.
+func Version() string {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		return versionOf(info.Main.Version)
+	}
+	return release
+}
+
+// versionOf converts the module version that the go command recorded. Without a tag that is v0.0.0-TIME-COMMIT, whose
+// suffix becomes the build metadata of the latest release.
+func versionOf(module string) string {
+	if commit, untagged := strings.CutPrefix(module, "v0.0.0-"); untagged {
+		return release + "+" + strings.NewReplacer("-", ".", "+", ".").Replace(commit)
+	}
+	if version, ok := strings.CutPrefix(module, "v"); ok {
+		return version
+	}
+	return release
+}
