@@ -35,6 +35,14 @@ groups:
           summary: "{{ $labels.node }} is not ready"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#a-node-is-not-ready
 
+      - alert: WatchcastClustersMixed
+        # Even a brief contact can have changed keys.
+        expr: max by (job) (max_over_time(watchcast_other_cluster[5m])) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} shares its NATS subjects with another cluster, so each applies the other's writes"
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#two-clusters-are-mixed
+
       - alert: WatchcastEvenVoters
         expr: max by (job) (watchcast_voters unless watchcast_leader == 0) % 2 == 0
         for: 15m

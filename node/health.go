@@ -168,14 +168,14 @@ func (n *Node) surveyed() []raft.Server {
 // report returns what this node tells its peers.
 func (n *Node) report() health.Report {
 	r := n.verdict().Report
-	r.Node, r.Cluster = n.config.ID, n.members.ClusterID()
+	r.Node, r.Cluster, r.Problem = n.config.ID, n.members.ClusterID(), n.problem()
 	return r
 }
 
 // reportOf returns the latest report of a member, which is zero if it has sent none.
 func (n *Node) reportOf(member string) health.Report {
 	if member == n.config.ID {
-		return n.verdict().Report
+		return n.report()
 	}
 	for _, p := range n.health.survey.Peers() {
 		if p.ID == member {

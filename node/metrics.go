@@ -58,6 +58,12 @@ func newMetrics(n *Node) *metrics {
 		}
 		return 0
 	})
+	add(gauge, "other_cluster", "1 while another cluster uses the same subjects on this node's NATS servers.", func(Status) float64 {
+		if n.publishing.OtherCluster() != "" {
+			return 1
+		}
+		return 0
+	})
 	add(gauge, "log_write_pending_seconds", "How long the write to the Raft log that is in progress has taken; 0 if there is none.", func(Status) float64 {
 		return n.consensus.Store.Activity().Writing.Seconds()
 	})
