@@ -2,6 +2,8 @@ package server
 
 import (
 	"context"
+	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -23,9 +25,10 @@ import (
 
 // natsRestore is how restore --only reaches a cluster that the environment specifies for the key commands.
 type natsRestore struct {
-	overNATS bool
-	natsArgs []string // the credentials on the command line, as flags of the key commands
-	session  *connect.Session
+	overNATS  bool
+	natsArgs  []string // from the command line, as flags of the key commands
+	natsLogin []string // likewise, its credentials
+	session   *connect.Session
 }
 
 // AfterApply considers NATS if NATS_URL or WATCHCAST_SERVER is set, and nothing asks for HTTP. kong calls it.
@@ -36,9 +39,13 @@ func (f *restoreFlags) AfterApply(parsed *kong.Context) error {
 		switch name := flag.Name; name {
 		case "http", "config", "http-token-file", "http-tls-cert":
 			f.overNATS = f.overNATS && (!passed && os.Getenv(flag.Envs[0]) == "" || f.HTTP == node.Off)
-		case "user", "password", "password-file", "certs", "http-ca":
+		case "http-ca":
 			if passed {
-				f.natsArgs = append(f.natsArgs, fmt.Sprintf("--%s=%v", strings.Replace(name, "http-ca", "tlsca", 1), flag.Target))
+				f.natsArgs = append(f.natsArgs, "--tlsca="+f.CA)
+			}
+		case "user", "password", "password-file", "certs":
+			if passed {
+				f.natsLogin = append(f.natsLogin, fmt.Sprintf("--%s=%v", name, flag.Target))
 			}
 		}
 	}
@@ -47,11 +54,12 @@ func (f *restoreFlags) AfterApply(parsed *kong.Context) error {
 
 // chooseCluster decides between NATS and the local node. If done is true, it has printed an error.
 //
-// Earlier releases always used the local node, and a script may have NATS_URL for another purpose, or for a user with fewer
-// rights. So a local node that accepts this user has priority. If the two are different clusters, either may be meant.
+// NATS_URL may be set for another purpose, such as production during a drill. A local node therefore has priority even if it
+// rejects this user, and only it gets the command line's credentials. If the two are different clusters, either may be meant.
 // The local node may also just be down, so without --http off, NATS gets only a backup of its own cluster.
 func (f *restoreFlags) chooseCluster(ctx context.Context, name string, stderr io.Writer) (code int, done bool) {
 	if !f.hasLocalNode(ctx) {
+		f.natsArgs = append(f.natsArgs, f.natsLogin...)
 		if code, done := f.connect(name, stderr); done || f.HTTP == node.Off {
 			return code, done
 		}
@@ -88,22 +96,51 @@ func (f *restoreFlags) checkOrigin(ctx context.Context) error {
 	}
 	target, err := f.sessionCluster(ctx)
 	if err == nil && !clusterid.Same(backup.Cluster.ID, target) {
-		return fmt.Errorf("no node at %s accepts the request, and %s is not a backup of the cluster at %s; pass --http off to restore into that cluster anyway",
+		return fmt.Errorf("no node responds at %s, and %s is not a backup of the cluster at %s; pass --http off to restore into that cluster anyway",
 			f.HTTP, f.File, f.session.URL)
 	}
 	return err
 }
 
-// hasLocalNode reports whether the node at --http lets this user list the keys, or would with a leader.
+// hasLocalNode reports whether a node responds at --http, even with a rejection. A mistake in the login or the TLS flags must
+// not hide the node, so it sends no credentials, tries both schemes, and accepts any certificate.
 func (f *restoreFlags) hasLocalNode(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
-	resp, err := f.ask(ctx, http.MethodGet, "/v1/kv?match="+url.QueryEscape(*f.Only))
-	if err != nil {
+	client := directClient(&tls.Config{InsecureSkipVerify: true})
+	return slices.ContainsFunc([]string{"http", "https"}, func(scheme string) bool {
+		address, err := f.url("/v1/kv?match=" + url.QueryEscape(*f.Only))
+		if err != nil {
+			return false
+		}
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
+		if err != nil {
+			return false
+		}
+		req.URL.Scheme = scheme
+		resp, err := client.Do(req)
+		if err != nil {
+			return false
+		}
+		defer resp.Body.Close()
+		return fromNode(resp)
+	})
+}
+
+// fromNode distinguishes a node's response to a list from that of another service on the same popular port.
+func fromNode(resp *http.Response) bool {
+	switch resp.StatusCode {
+	case http.StatusOK:
+		return !fromProxy(resp)
+	case http.StatusUnauthorized:
+		return strings.Contains(resp.Header.Get("WWW-Authenticate"), `realm="watchcast"`)
+	case http.StatusNotFound:
 		return false
+	case http.StatusServiceUnavailable:
+		return true
 	}
-	resp.Body.Close()
-	return resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusServiceUnavailable
+	var failure struct{ Code, Error string }
+	return json.NewDecoder(io.LimitReader(resp.Body, maxErrorBytes)).Decode(&failure) == nil && failure.Code != "" && failure.Error != ""
 }
 
 // localCluster returns the cluster ID of the node at --http, or "".

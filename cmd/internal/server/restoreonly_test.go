@@ -2,6 +2,8 @@ package server
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -9,7 +11,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/keys"
+	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
@@ -56,6 +61,60 @@ func TestRestoreOnlyPrefersTheLocalNode(t *testing.T) {
 			if e, err := n.Get(ctx, "app.a"); err != nil || (string(e.Value) == "old") != (n == c.restored) {
 				t.Errorf("%s: app.a at %s = %q, %v", c.name, n.HTTPURL(), e.Value, err)
 			}
+		}
+	}
+}
+
+// TestRestoreOnlyStaysWithALocalNodeThatRejectsIt: production's backup is meant for a scratch node, while NATS_URL points to
+// production, which would accept the same login.
+func TestRestoreOnlyStaysWithALocalNodeThatRejectsIt(t *testing.T) {
+	dir, ctx := t.TempDir(), t.Context()
+	users := func(fields string) string {
+		return clitest.TempFile(t, "users.conf", "authorization { timeout: 30, users = [{user: admin, "+fields+"}] }")
+	}
+	production := nodetest.Start(t, func(c *node.Config) { c.NATSConfig = users("password: secret") })
+	clitest.Put(t, production, "app.a", "old")
+	b := backupFlags{File: filepath.Join(dir, "state.backup"), httpFlags: httpFlags{HTTP: production.HTTPURL(), User: "admin", Password: "secret"}}
+	if _, _, err := b.run(ctx); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("NATS_URL", production.NATSURL())
+	scratch := func(fields string) string {
+		return nodetest.Start(t, func(c *node.Config) { c.NATSConfig, c.HTTPUsersOnly = users(fields), true }).HTTPURL()
+	}
+	key, err := certs.NewKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	authority, err := certs.New("test", key, time.Now(), time.Now().Add(time.Hour))
+	if err == nil {
+		err = authority.WriteNode(filepath.Join(dir, "n1"), "n1", "127.0.0.1")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	encrypted := nodetest.Start(t, func(c *node.Config) { c.HTTPTLS.Cert, c.HTTPTLS.Key, _ = certs.Files(filepath.Join(dir, "n1")) }).HTTPURL()
+	unrelated := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "log in", http.StatusUnauthorized) }))
+	defer unrelated.Close()
+	accepting := scratch("password: secret")
+	for _, c := range []struct{ name, http, output, production string }{
+		{"wrong password", scratch("password: other"), "rejected the user", "new"},
+		{"no permission", scratch("password: secret, keys: {read: other}"), "rejected the request", "new"},
+		{"untrusted certificate", encrypted, "is not trusted", "new"},
+		{"TLS is required", strings.TrimPrefix(encrypted, "https://"), "requires TLS", "new"},
+		{"TLS is off", strings.Replace(accepting, "http:", "https:", 1), "does not use TLS", "new"},
+		{"production gets no password", accepting, "1 key written", "new"}, // with it, the command would find two clusters
+		{"not a node", unrelated.URL, "using the cluster at", "old"},
+	} {
+		clitest.Put(t, production, "app.a", "new")
+		f, out := &restoreFlags{}, new(strings.Builder)
+		if _, _, done := cli.Parse(f, "restore", "", []string{b.File, "--only", "app.>", "--user", "admin", "--password", "secret"}, out, out); done {
+			t.Fatal(out)
+		}
+		f.HTTP = c.http // as if it were the default
+		f.restoreOnly(ctx, "restore", out, out)
+		if e, err := production.Get(ctx, "app.a"); err != nil || string(e.Value) != c.production || !strings.Contains(out.String(), c.output) {
+			t.Errorf("%s: restore printed %q, and production holds %q, %v; want %q and %q", c.name, out, e.Value, err, c.output, c.production)
 		}
 	}
 }
