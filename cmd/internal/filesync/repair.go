@@ -2,10 +2,6 @@ package filesync
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"io/fs"
-	"os"
 	"reflect"
 	"slices"
 	"time"
@@ -20,19 +16,22 @@ const repairWindow = 10 * time.Minute
 //
 // A repair guesses that the change was a mistake. But an operator edits a file on purpose when the store is down, so nothing
 // is repaired while the keys are stale. And a program, the check or the command may rewrite a file each time it is written,
-// so a repair that did not last is not repeated. A wrong guess therefore costs one run of the command.
+// so a repair that did not last is not repeated. A wrong guess therefore costs one run of the command. A file that is
+// left alone counts as current, because the command may have moved it into place.
 type repairer struct {
-	stale func() bool
-	warn  func(format string, args ...any)
+	stale  func() bool
+	warn   func(format string, args ...any)
+	always bool // there is no command or check that a repair could run in a loop
 
 	// The keys are paths.
 	access   map[string]access
 	repaired map[string]time.Time
 	left     map[string]bool // until the file should have other content, or is intact again
 
-	lastAccess  *atomicfile.File // is shared by consecutive files, which saves memory in a large directory
-	warnedStale bool
-	retrying    bool // a repair was logged, and has failed
+	lastAccess    *atomicfile.File // is shared by consecutive files, which saves memory in a large directory
+	warnedStale   bool
+	retrying      bool // a repair was logged, and has failed
+	commandFailed bool // so it will run again
 }
 
 // access is the mode, owner and ACL that a file had when it was last seen.
@@ -61,7 +60,7 @@ func (r *repairer) permitted(drifted []string) (paths []string) {
 	r.warnedStale = false
 	var again []string
 	for _, path := range drifted {
-		if at, ok := r.repaired[path]; ok && time.Since(at) < repairWindow {
+		if at, ok := r.repaired[path]; ok && !r.always && time.Since(at) < repairWindow {
 			r.left[path], again = true, append(again, path)
 		} else {
 			paths = append(paths, path)
@@ -91,10 +90,10 @@ func (r *repairer) apply(ctx context.Context, dir *atomicfile.Dir, c *checker, u
 	for _, path := range drifted {
 		permitted[path] = true
 	}
-	updating := len(u.write)+len(u.gone) > 0 && !r.stale()
+	runsAnyway := (len(u.write)+len(u.gone) > 0 || r.commandFailed) && !r.stale()
 	for _, f := range repairs {
-		// The command of an update runs anyway, and should find the directory complete.
-		if permitted[dir.Path(f.Name)] || updating && !dir.Exists(f.Name) {
+		// A command that runs anyway should find all its files.
+		if permitted[dir.Path(f.Name)] || runsAnyway && !dir.Exists(f.Name) {
 			u.write = append(u.write, f)
 		}
 	}
@@ -151,15 +150,4 @@ func (r *repairer) recordAccess(dir *atomicfile.Dir, name string) bool {
 	}
 	r.access[path] = access{r.lastAccess, now}
 	return true
-}
-
-// missing returns an error if a file that is left alone does not exist. An edited one is no error, because it may be the
-// program's own version of the keys.
-func (r *repairer) missing() error {
-	for path := range r.left {
-		if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("%s was deleted again after it was restored; restart sync to restore it", path)
-		}
-	}
-	return nil
 }

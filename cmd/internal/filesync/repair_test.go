@@ -108,6 +108,30 @@ func TestSyncRepairsOnlyOnce(t *testing.T) {
 	}
 }
 
+func TestSyncWithoutCommandAlwaysRepairs(t *testing.T) {
+	eachTarget(t, func(t *testing.T, r *repairTest) {
+		r.Command = startSync(t, r.link.URL(), r.args...)
+		written := func() bool { return strings.Contains(clitest.ReadFile(r.file), "first") }
+		for range 2 {
+			r.Await("the file is written", written)
+			clitest.WriteFile(t, r.file, "")
+		}
+		if slices.Contains(r.args, "--check") {
+			r.AwaitStderr("alone until")
+		} else {
+			r.Await("the file is restored again", written)
+		}
+	})
+}
+
+// A command that fails after it has moved its file can succeed only if each retry finds the file again.
+func TestRetriedCommandFindsItsFile(t *testing.T) {
+	eachTarget(t, func(t *testing.T, r *repairTest) {
+		r.start(t, `mv "$1" "$0.live" && grep -q xxx "$0"`)
+		r.AwaitStderr("sh succeeded")
+	})
+}
+
 func TestRepairIsPermittedAgainAfterTenMinutes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRepairer(func() bool { return false }, t.Logf)

@@ -30,7 +30,7 @@ const syncText = `Keeps files in sync with the keys that match a pattern, and ru
 
 In .json, .yaml and .toml files, app.db.host is the field host of db. All values are strings unless you pass --typed.
 
-A file is replaced atomically, only when its content changes, and keeps its mode, owner, group and ACL. If a single file had other content before the first sync, it is saved as .watchcast-old-NAME.saved. Files are left unchanged while no node is reachable or no key matches; --allow-empty lets them become empty. If something else changes or deletes a file, sync restores it within 30 s, and runs the command. It restores nothing while the keys may be out of date. A file that changes again within 10 minutes is left alone until its keys change.
+A file is replaced atomically, only when its content changes, and keeps its mode, owner, group and ACL. If a single file had other content before the first sync, it is saved as .watchcast-old-NAME.saved. Files are left unchanged while no node is reachable or no key matches; --allow-empty lets them become empty. If something else changes or deletes a file, sync restores it within 30 s, and runs the command. It restores nothing while the keys may be out of date. With a command or --check, a file that changes again within 10 minutes is left alone until its keys change.
 
 With --stale, sync also starts from a node without quorum. That node's keys may be older than existing files, so sync uses them only if there are none yet.
 
@@ -131,6 +131,7 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 	}
 	var keys *follow.Source
 	repairs := newRepairer(func() bool { return keys.Stale() }, reporter.Printf)
+	repairs.always = len(command) == 0 && checker == nil
 	target, template, err := f.open(len(command) > 0, checker, repairs, reporter)
 	if err != nil {
 		return err

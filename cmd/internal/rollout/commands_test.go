@@ -7,7 +7,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -333,13 +332,17 @@ func TestSyncIsNotCurrentUntilItHasRepairedAFile(t *testing.T) {
 	g.set("open")
 	o.await(0, "current")
 	wantFile(t, filepath.Join(dir, "a"), "1")
+}
 
-	if err := os.Remove(filepath.Join(dir, "a")); err != nil { // too soon for another repair
-		t.Fatal(err)
-	}
-	o.await(0, "failing")
-	clitest.WriteFile(t, filepath.Join(dir, "a"), "the program's own version")
-	o.await(0, "current")
+func TestSyncIsCurrentIfItsCommandMovesTheFile(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	next, live := filepath.Join(dir, "next.env"), filepath.Join(dir, "live.env")
+	clitest.Put(t, n, "cfg.a", "1")
+	c := startConsumer(t, n, filesync.Sync, "cfg.>", next, "--", "mv", next, live)
+	c.AwaitStderr("alone until")
+	clitest.Put(t, n, "cfg.a", "1") // requires a new report, but no new file
+	wantRollout(t, n, "--wait 1h", cli.OK)
 }
 
 func TestWatchReports(t *testing.T) {
