@@ -193,6 +193,42 @@ func TestRunSavesOnlyProvenKeys(t *testing.T) {
 	h.awaitCached("green")
 }
 
+// TestRunSavesCheckedKeysAtACleanStop: run is stopped during the probation.
+func TestRunSavesCheckedKeysAtACleanStop(t *testing.T) {
+	t.Parallel()
+	const ready = `until test -e "$COLOR"; do sleep 0.05; done; `
+	for _, c := range []struct{ name, check, onStop, failure, want string }{
+		{name: "clean", check: "true", onStop: "exit 0", want: "green"},
+		{
+			name: "draining", check: `test ! -e stop || { printf x >> stop; false; }`,
+			onStop: `: > stop; until grep -q xxxxx stop; do sleep 0.05; done; exit 0`, want: "green",
+		},
+		{name: "no check", onStop: "exit 0", want: "blue"},
+		{name: "failed check", check: "false", onStop: "exit 0", failure: "the check failed", want: "blue"},
+		{name: "failed exit", check: "true", onStop: "exit 1", want: "blue"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			h := newCachingHost(t, 1)
+			h.put("green")
+			flags := []string{"--probation", "1h", "--kill-after", "1h"}
+			if c.check != "" {
+				flags = append(flags, "--check", ready+c.check, "--check-timeout", "10m", "--check-interval", "100ms")
+			}
+			p := h.run(`test "$COLOR" = blue || trap '`+c.onStop+`' TERM; echo "$COLOR"; : > "$COLOR"; while :; do sleep 0.1; done`, flags...)
+			if c.failure == "" {
+				h.awaitReport(protocol.ReportOK, "")
+			} else {
+				h.awaitReport(protocol.ReportPending, c.failure)
+			}
+			h.terminate(p, "green\n")
+			if got, _ := h.cached().Get("app.color"); string(got) != c.want {
+				t.Errorf("the file holds %s, want %s", got, c.want)
+			}
+		})
+	}
+}
+
 // TestRunOnceStartsItsProgramOnce: it tries neither the stored keys again, nor the saved ones.
 func TestRunOnceStartsItsProgramOnce(t *testing.T) {
 	t.Parallel()

@@ -220,6 +220,9 @@ func (r *runningProgram) supervise(ctx context.Context, signals <-chan os.Signal
 			r.judge()
 			r.report()
 		case verdict := <-r.verdicts:
+			if r.restart || r.last { // a healthy program may fail its check while it shuts down
+				continue
+			}
 			r.logHealth(verdict)
 			r.health = verdict
 			r.judge()
@@ -240,7 +243,7 @@ func (r *runningProgram) monitor() {
 
 func (r *runningProgram) logHealth(next health) {
 	switch {
-	case r.restart || r.last || (next.err == nil) == (r.health.err == nil):
+	case (next.err == nil) == (r.health.err == nil):
 	case next.err == nil:
 		r.reporter.Printf("the check passes")
 	case next.started:
@@ -286,6 +289,10 @@ func (r *runningProgram) judgeExit() {
 		return
 	}
 	switch code := r.job.ExitCode(); {
+	case r.last && code == 0 && r.check != nil && r.health == (health{started: true}):
+		// A service that is always stopped during its probation would otherwise never save a change. Exit code 0 alone
+		// proves nothing, because an operator also stops a program that hangs on bad keys.
+		r.cache.accept(r.started, true)
 	case r.restart || r.last || killedOnRequest(code): // it was stopped
 		if r.check == nil && r.cache.good.keys == nil { // untried settings are better than none
 			r.cache.accept(r.started, false)
