@@ -36,6 +36,8 @@ var lastGoodRules = map[string]func(*testing.T, service){
 	"deleting the file adopts another cluster":   adoptCluster,
 	"a file for other servers is ignored":        otherServers,
 	"the same cluster may have a new address":    newAddress,
+	"loopback names are equal":                   loopbackNames,
+	"new addresses have a remedy in an outage":   newAddressInOutage,
 	"workers may use different addresses":        severalAddresses,
 	"root distrusts another user's link":         foreignLink,
 	"protocols share a file":                     otherProtocol,
@@ -345,6 +347,26 @@ func newAddress(t *testing.T, s service) {
 	url := s.directURL(at)
 	s.open(url, conditions{}).usesFile(old)
 	wait.Eventually(t, "the file lists "+url, func() bool { return strings.Contains(readFile(t, s.path), `"`+url+`"`) })
+}
+
+func loopbackNames(_ *testing.T, s service) {
+	at := s.newPrimedSite()
+	at.Refuse()
+	s.edit("servers", []string{strings.Replace(at.url, "127.0.0.1", "[::1]", 1)})
+	for _, name := range []string{"localhost", "127.0.0.1"} {
+		a := s.open(strings.Replace(at.url, "127.0.0.1", name, 1), conditions{})
+		a.usesFile(old)
+		a.stop()
+	}
+}
+
+func newAddressInOutage(_ *testing.T, s service) {
+	at := s.newPrimedSite()
+	at.Refuse()
+	s.edit("servers", []string{strings.Replace(at.url, "127.0.0.1", "127.0.0.2", 1)})
+	s.launch(at.url, conditions{}).awaitLog("remove the servers field from the file")
+	s.edit("servers", nil)
+	s.open(at.url, conditions{}).usesFile(old)
 }
 
 // severalAddresses: one worker connects through a load balancer, and another directly. The last to write must not lock out

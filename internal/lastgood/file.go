@@ -100,7 +100,8 @@ func (f *File) Usable(saved *Snapshot, cluster string) bool {
 		return true
 	}
 	f.ignore.Do(func() {
-		reason := fmt.Sprintf("it was saved for other servers (%.200s)", strings.Join(theirs, ", "))
+		reason := fmt.Sprintf("it was saved for other servers (%.200s); if they are the same cluster, remove the servers field from the file and restart",
+			strings.Join(theirs, ", "))
 		f.log.Warn("ignoring the cache file", "path", f.path, "reason", reason)
 	})
 	return false

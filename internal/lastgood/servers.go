@@ -15,6 +15,9 @@ const natsScheme = "nats://"
 
 var webSocketPorts = map[string]string{"ws": "80", "wss": "443"}
 
+// loopback gives the names of the loopback address one spelling. The rest of 127.0.0.0/8 can be other servers, or tunnels to them.
+var loopback = strings.NewReplacer("://localhost:", "://127.0.0.1:", "://[::1]:", "://127.0.0.1:")
+
 // addresses returns NATS URLs as a file lists them: sorted, with one scheme, with a port, and without credentials.
 func addresses(urls []string) (all []string) {
 	for _, text := range urls {
@@ -34,7 +37,8 @@ func addresses(urls []string) (all []string) {
 // addresses, such as an embedded node, has no protocol.
 func (f *File) otherServers(s *Snapshot) (theirs []string) {
 	for _, address := range s.servers {
-		if len(f.servers) == 0 || slices.Contains(f.servers, address) {
+		same := func(own string) bool { return loopback.Replace(own) == loopback.Replace(address) }
+		if len(f.servers) == 0 || slices.ContainsFunc(f.servers, same) {
 			return nil
 		}
 		if strings.HasPrefix(address, natsScheme) {

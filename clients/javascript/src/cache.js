@@ -61,11 +61,13 @@ export class Cache {
 
   async load() {
     const saved = await this.file.load(), listed = saved?.servers?.filter(server => server.startsWith(protocol)) ?? [];
-    if (listed.length === 0 || listed.some(server => this.file.servers.includes(server))) {
+    const own = this.file.servers.map(unifyLoopback);
+    if (listed.length === 0 || listed.some(server => own.includes(unifyLoopback(server)))) {
       this.saved = saved;
     } else {
       this.foreign = saved;
-      this.#warning = `it was saved for other servers (${listed.join(", ").slice(0, 200)})`;
+      this.#warning = `it was saved for other servers (${listed.join(", ").slice(0, 200)}); ` +
+        "if they are the same cluster, remove the servers field from the file and restart";
     }
   }
 
@@ -337,6 +339,11 @@ class CacheFile {
 function serverOf(url) {
   const { protocol: scheme, hostname, port, pathname } = new URL(url);
   return `${protocol}${hostname}:${port || (scheme === "https:" ? 443 : 80)}${pathname.replace(/\/$/, "")}`;
+}
+
+/** @param {string} server */
+function unifyLoopback(server) {
+  return server.replace(/:\/\/(localhost|\[::1\]):/, "://127.0.0.1:");
 }
 
 /** @param {Snapshot} state */

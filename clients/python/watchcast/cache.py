@@ -82,10 +82,14 @@ class Cache:
         if saved and self.accepted and (saved.cluster != self.shown.cluster or saved.revision <= self.shown.revision):
             saved = None
         listed = sorted(server for server in saved.servers if server.startswith(PROTOCOL)) if saved else []
-        is_foreign = listed and self._servers.isdisjoint(listed) and not self.accepted
+        own = set(map(_unify_loopback, self._servers))
+        is_foreign = listed and own.isdisjoint(map(_unify_loopback, listed)) and not self.accepted
         self.saved = None if is_foreign else saved  # until the application has accepted a state
         self.foreign = saved if is_foreign else None  # until a node has named its cluster
-        self._warnings = [f"it was saved for other servers ({', '.join(listed)[:200]})"] if is_foreign else []
+        self._warnings = [
+            f"it was saved for other servers ({', '.join(listed)[:200]}); "
+            "if they are the same cluster, remove the servers field from the file and restart"
+        ] if is_foreign else []
         self.failures = 0  # of the application with the saved keys
         self.outage = outage
 
@@ -325,6 +329,10 @@ def _is_revision(number: object) -> bool:
 
 def _canonical(pattern: str) -> str:
     return _ESCAPED_SPACE.sub(lambda m: unquote(m[0]), pattern)
+
+
+def _unify_loopback(server: str) -> str:
+    return re.sub(r"://(localhost|\[::1\]):", "://127.0.0.1:", server)
 
 
 def _check(mode: int, size: int) -> None:
