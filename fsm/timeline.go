@@ -49,6 +49,13 @@ func (f *FSM) Timeline(filter fanout.Filter) (Timeline, error) {
 	return Timeline{s.revision, s.history.floorUnder(filter.Prefix()), filter, s.entries.tree.Copy(), s.history.copy().trails, s.gaps}, nil
 }
 
+// ScanAll calls visit for the versions of every key that has changed at or after a revision, whether or not it matches the
+// filter. The versions of a key are consecutive, newest first.
+func (t Timeline) ScanAll(from uint64, turn Turn, visit func(KeyVersion)) error {
+	everyKey, _ := fanout.PatternFilter(">")
+	return t.scan(everyKey, &from, turn, visit)
+}
+
 // scan calls visit for each version of the keys that match filter. It skips keys that have no version at or above
 // *lowest, which visit may raise.
 func (t Timeline) scan(filter fanout.Filter, lowest *uint64, turn Turn, visit func(KeyVersion)) error {

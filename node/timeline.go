@@ -40,10 +40,14 @@ func (b backend) Timeline(q service.TimelineRequest, turn func(work func()) erro
 	for _, k := range truncated {
 		page.Gaps = append(page.Gaps, protocol.TimelineGap{Key: fanout.SubjectForm(k.Key), Before: k.Revision})
 	}
+	continued, err := findContinued(t, revisions, q.Before, turn)
+	if err != nil {
+		return page, err
+	}
 	err = turn(func() {
 		for i, versions := range revisions {
 			r := timelineRevision(versions)
-			r.NoUndo = noUndo[i]
+			r.NoUndo, r.Continued = noUndo[i], continued[i]
 			page.Revisions = append(page.Revisions, r)
 		}
 	})

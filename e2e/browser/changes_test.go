@@ -52,6 +52,26 @@ func TestChanges(t *testing.T) {
 	}
 }
 
+// TestChangesCountsWhatItDoesNotShow: rows that newer ones have displaced count as well.
+func TestChangesCountsWhatItDoesNotShow(t *testing.T) {
+	n, ctx := open(t)
+	putBy(t, n, "first", "v", "ann")
+	awaitText(t, ctx, "#changes", "first")
+	changes := ask[int](t, ctx, `document.querySelectorAll("#changes [data-op=put]").length`)
+	for batch := range 5 {
+		ops := make([]node.Op, 100)
+		for k := range ops {
+			ops[k] = node.OpPut(fmt.Sprintf("batch%d.%d", batch, k), nil)
+		}
+		if _, err := n.Batch(ctx, ops); err != nil {
+			t.Fatal(err)
+		}
+		changes += len(ops)
+		awaitText(t, ctx, "#changes", fmt.Sprintf("batch%d.99", batch))
+	}
+	awaitText(t, ctx, "#told", fmt.Sprint(changes-200, " more not shown."))
+}
+
 // TestBusyPage: at 10,000 changes per second the UI stays responsive, and shows the newest changes.
 func TestBusyPage(t *testing.T) {
 	n, ctx := open(t)

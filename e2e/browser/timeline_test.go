@@ -56,6 +56,8 @@ func TestUndoABadImport(t *testing.T) {
 	importAll(t, n, bad)
 	putBy(t, n, "other.k", "later", "bob")
 
+	visit(t, ctx, "#history/shop.new.>") // matches only a part of the first batch
+	awaitText(t, ctx, "#timeline article", "and 190 more")
 	visit(t, ctx, "#keys/shop.")
 	do(t, ctx, chromedp.Click(`nav a[href="#history"]`))
 	awaitText(t, ctx, "#timeline article", "putshop.a"+markup+"deleteshop.b")

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"iter"
 	"slices"
+	"time"
 
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -12,6 +13,14 @@ import (
 // maxBytes limits the keys and values in a batch of [Stream], so that other clients can write in between. Larger values are
 // written alone.
 const maxBytes = 256 << 10
+
+// MaxPause is the longest pause after which the history counts a batch as part of the same write.
+const MaxPause = 2 * time.Second
+
+// IsFull reports whether [Stream] ends a batch of count operations and size bytes before an operation of next bytes.
+func IsFull(count, size, next int) bool {
+	return count == protocol.MaxOperations || size+next > maxBytes
+}
 
 // A Sender applies one batch, which it must not retain. With an error, it returns how to retry the batch.
 type Sender func(batch []protocol.Operation) (Retry, error)
@@ -43,7 +52,7 @@ func Stream(operations iter.Seq2[protocol.Operation, error], send Sender, progre
 	}
 	for o, err := range operations {
 		length := len(o.Key) + len(o.Value)
-		if err == nil && (keys[o.Key] || len(batch) == protocol.MaxOperations || size+length > maxBytes) {
+		if err == nil && (keys[o.Key] || IsFull(len(batch), size, length)) {
 			err = flush()
 		}
 		if err != nil {

@@ -121,7 +121,7 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 // printUndoOfImport suggests the narrowest pattern that covers the changes, so that little else is reverted with them.
 func (f *importFlags) printUndoOfImport(ctx context.Context, c *nats.Client, d *Differences, reporter *connect.Reporter) {
 	var keys []string
-	for _, change := range d.Changes {
+	for change := range d.operations() {
 		if _, expiring := slices.BinarySearch(d.Expiring, change.Key); change.TTL == 0 && !expiring { // keys with a TTL have no history
 			keys = append(keys, change.Key)
 		}

@@ -89,7 +89,7 @@ func Revert(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		}
 		written, err := c.Revert(ctx, plan)
 		printed := f.print(stdout, plan[:written])
-		f.printUndoOfRevert(reporter, plan[:written], before)
+		f.printUndoOfRevert(ctx, c, reporter, plan[:written], before)
 		if written == 0 && (errors.Is(err, nats.ErrConflict) || errors.Is(err, nats.ErrNotFound)) {
 			return &nats.Error{Code: nats.CodeConflict, Description: "a key changed during the revert, so nothing was written; check it and try again (" + connect.ErrorText(err) + ")"}
 		}
@@ -133,11 +133,13 @@ func parsePoint(text string, now time.Time) (point, error) {
 
 // printUndoOfRevert prints the command that undoes the written steps. before is a revision just before them, or 0 for a
 // single key that did not exist.
-func (f *revertFlags) printUndoOfRevert(reporter *connect.Reporter, written []nats.Reversion, before uint64) {
+func (f *revertFlags) printUndoOfRevert(ctx context.Context, c *nats.Client, reporter *connect.Reporter, written []nats.Reversion, before uint64) {
 	switch hadTTL := func(r nats.Reversion) bool { return r.Current.TTL != 0 }; {
 	case len(written) == 0 || slices.ContainsFunc(written, hadTTL): // the history does not keep such values
 	case before == 0:
 		reporter.Printf("to undo this: %s", f.revertCommand(f.Key, ""))
+	case errors.Is(checkUndo(ctx, c, f.Key, written[0].Key, before), nats.ErrGone):
+		reporter.Printf(tooLargeToUndo)
 	default:
 		f.printUndo(reporter, f.Key, before)
 	}

@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/batches"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -19,8 +20,6 @@ import (
 const (
 	shownChanges = 20   // of each write, unless the output is JSON
 	maxRevisions = 2000 // that one command reads, however many of them belong to one write
-	// batchGap is the longest pause between two batches of one write.
-	batchGap = 2 * time.Second
 )
 
 // write is one revision, or the consecutive batches of a large import, delete or revert.
@@ -28,11 +27,16 @@ type write struct {
 	first, last protocol.TimelineRevision
 	shown       []change
 	changes     int
+	partial     bool // it may have earlier batches, which were not read
 }
 
-// continues reports whether an earlier revision is a batch of w. Only the last batch of a write is not full.
+// continues reports whether an earlier revision is a batch of w. Older nodes do not report that, but only the last batch
+// of a write is not full.
 func (w *write) continues(earlier protocol.TimelineRevision) bool {
-	return len(earlier.Changes) == nats.MaxOperations && earlier.Author == w.first.Author && w.first.Time.Sub(earlier.Time) < batchGap
+	if earlier.Continued != nil {
+		return *earlier.Continued
+	}
+	return len(earlier.Changes) == nats.MaxOperations && earlier.Author == w.first.Author && w.first.Time.Sub(earlier.Time) < batches.MaxPause
 }
 
 // add adds an earlier revision, and keeps up to limit changes.
@@ -100,7 +104,7 @@ func (f *historyFlags) timeline(ctx context.Context, c *nats.Client, stdout io.W
 	switch {
 	case l.oldNode:
 		reporter.Printf("the node runs an older version, which does not report missing changes; to check an undo, run revert with --dry-run")
-	case f.Before == 0 && !newest.NoUndo:
+	case f.Before == 0 && !newest.NoUndo && !l.writes[0].partial:
 		reporter.Printf("to undo the newest of these: %s", f.revertCommand(f.Key, fmt.Sprint(newest.Revision-1)))
 	}
 	return nil
@@ -154,6 +158,9 @@ func (f *historyFlags) readListing(ctx context.Context, c *nats.Client) (*listin
 		}
 		read, l.more = read+len(page.Revisions), page.More
 	}
+	if l.more {
+		l.writes[len(l.writes)-1].partial = true
+	}
 	return l, nil
 }
 
@@ -174,9 +181,12 @@ func (w *write) print(out io.Writer, withDiff, withUndo bool) {
 	if w.last.Verified {
 		author += " (verified)"
 	}
-	if w.first.NoUndo {
+	switch {
+	case w.first.NoUndo:
 		undo = "  (no undo: a needed version is gone)"
-	} else if withUndo {
+	case w.partial:
+		undo = "  (may start earlier)"
+	case withUndo:
 		undo = fmt.Sprintf("  (undo with --to %d)", w.first.Revision-1)
 	}
 	fmt.Fprintf(out, "%s  %s  %s%s\n", revisions, w.first.Time.Format(time.RFC3339), author, undo)

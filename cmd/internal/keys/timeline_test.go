@@ -77,6 +77,21 @@ func TestHistoryFromAnOlderNode(t *testing.T) {
 	term.want(term.run(cli.OK, "history", "app.>"), `^revision 9  \S+  -\n  put  app.k  v\n.*older version.*--dry-run\n$`)
 }
 
+// TestHistoryOffersNoUndoForPartOfAWrite replies with a write of more batches than one command reads.
+func TestHistoryOffersNoUndoForPartOfAWrite(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	conn := clitest.Dial(t, n.NATSURL())
+	_, err := conn.Subscribe("huge.since.>", func(m *natsgo.Msg) {
+		m.Respond([]byte(`{"more":true,"gaps":[],"revisions":[{"revision":9}` + strings.Repeat(`,{"revision":8,"continued":true}`, maxRevisions) + `]}`))
+	})
+	if err != nil || conn.Flush() != nil {
+		t.Fatal("cannot subscribe: ", err)
+	}
+	term := terminal{t, []string{"-s", n.NATSURL(), "--kv-root", "huge"}}
+	term.want(term.run(cli.OK, "history", "app.>"), `^revisions .*\(may start earlier\)\n.*pass --before 8\n$`)
+}
+
 func TestHistoryShowsWhatChanged(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) {

@@ -34,10 +34,28 @@ func (r *request) printUndo(reporter *connect.Reporter, pattern string, revision
 	reporter.Printf("to undo %s: %s", what, r.revertCommand(pattern, fmt.Sprint(revision)))
 }
 
-// printUndoIfKept is like printUndo, but first checks that the history covers key, which should be the first one that was
-// written, and so the first to be evicted. It prints nothing if history is off, or after an interruption.
+// printUndoIfKept is like printUndo, but first calls [checkUndo]. It prints nothing if history is off, or after an interruption.
 func (r *request) printUndoIfKept(ctx context.Context, c *nats.Client, reporter *connect.Reporter, pattern, key string, revision uint64) {
-	if _, err := c.GetAt(ctx, key, revision); err == nil || errors.Is(err, nats.ErrNotFound) {
+	switch err := checkUndo(ctx, c, pattern, key, revision); {
+	case err == nil:
 		r.printUndo(reporter, pattern, revision)
+	case errors.Is(err, nats.ErrGone) && !strings.Contains(err.Error(), "history is off"):
+		reporter.Printf(tooLargeToUndo)
 	}
+}
+
+const tooLargeToUndo = "this cannot be undone, because the old values are too large for the history; to get them back from a backup, use watchcast restore --only"
+
+// checkUndo returns [nats.ErrGone] if the history does not cover a write after revision. key should be the first one that was
+// written, and so the first of its prefix to be evicted.
+func checkUndo(ctx context.Context, c *nats.Client, pattern, key string, revision uint64) error {
+	if _, err := c.GetAt(ctx, key, revision); err != nil && !errors.Is(err, nats.ErrNotFound) {
+		return err
+	}
+	if prefix, _, _ := strings.Cut(pattern, "."); !connect.IsKey(prefix) { // each prefix is evicted separately
+		if page, err := c.Timeline(ctx, pattern, nats.TimelineQuery{Limit: 1}); err == nil && page.Floor > revision {
+			return nats.ErrGone
+		}
+	}
+	return nil
 }

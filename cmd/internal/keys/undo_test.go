@@ -7,13 +7,16 @@ import (
 	"log/slog"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -140,6 +143,79 @@ func TestNoUndoIsSuggestedThatWouldFail(t *testing.T) {
 	term.want(term.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "k: v"), "--prefix", "app"), `^1 key written.*\n$`)
 	term.want(term.run(cli.OK, "delete", "--all", "app.>"), `^1\n$`)
 	term.want(term.run(cli.Failed, "history", "app.>"), `history is off`)
+}
+
+// yamlSections returns a file with count keys in each section. The sections alternate with their values.
+func yamlSections(t *testing.T, count int, sections ...string) string {
+	var text strings.Builder
+	for s := range slices.Chunk(sections, 2) {
+		fmt.Fprintf(&text, "%s:\n", s[0])
+		for i := range count {
+			fmt.Fprintf(&text, "  k%d: %s\n", i, s[1])
+		}
+	}
+	return clitest.TempFile(t, "keys.yaml", text.String())
+}
+
+// TestHistoryUndoesAWholeImport: the pattern matches only some keys of each batch, and a good import comes just before.
+func TestHistoryUndoesAWholeImport(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name        string
+		count, size int
+	}{
+		{"two batches", 100, 1},
+		{"batches without a match", 1000, 1}, // a route is the largest value, which is written first
+		{"only full batches", 192, 1},
+		{"large values", 20, 10_000},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			wait.Retry(t, func() error { // a busy host may pause too long between two batches
+				n := clitest.StartNode(t)
+				term := terminal{t, []string{"-s", n.NATSURL()}}
+				for _, value := range []string{"good", "bad"} {
+					value = strings.Repeat(value, c.size)
+					term.run(cli.OK, "import", yamlSections(t, c.count, "flags", value, "routes", value+"-route"), "--prefix", "gw")
+				}
+				term.undo(term.run(cli.OK, "history", "gw.routes.>", "--limit", "1"))
+				if good := strings.Count(values(t, n), "good-route"); good != c.count {
+					return fmt.Errorf("%d of %d routes are good again", good, c.count)
+				}
+				return nil
+			})
+		})
+	}
+}
+
+// The import's last batch does not match the pattern, but shows that the put is another write.
+func TestHistorySeparatesAPutFromAnImport(t *testing.T) {
+	t.Parallel()
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	term.run(cli.OK, "import", yamlSections(t, 100, "flags", "v", "routes", "v"), "--prefix", "gw")
+	term.run(cli.OK, "put", "gw.flags.new", "v")
+	term.want(term.run(cli.OK, "history", "gw.flags.>"), `^revision \d+ .*\n  put  gw.flags.new  v\nrevision `)
+}
+
+func TestWritesSayThatTheyAreTooLargeToUndo(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term := terminal{t, []string{"-s", n.NATSURL()}}
+	if err := n.EnableHistory(t.Context(), fsm.HistoryLimits{Versions: 10, MaxBytes: 200 << 10}); err != nil {
+		t.Fatal(err)
+	}
+	clitest.Put(t, n, "a.small", "v") // keeps its history
+	start := fmt.Sprint(n.Revision())
+	for _, args := range [][]string{
+		{"revert", "big.>", "--to", start},
+		{"delete", "--all", "big.>"},
+		{"delete", "--all", ">"},
+		{"import", yamlSections(t, 300, "keys", "v"), "--prefix", "big"},
+	} {
+		term.run(cli.OK, "import", yamlSections(t, 300, "keys", strings.Repeat("v", 1000)), "--prefix", "big")
+		if out := term.run(cli.OK, args...); !strings.Contains(out, "cannot be undone") || strings.Contains(out, "to undo") {
+			t.Errorf("%q printed %.300q, want a warning instead of an undo", args, out)
+		}
+	}
 }
 
 func TestRevertToATime(t *testing.T) {

@@ -10,6 +10,8 @@ const longest = 300; // characters of a value
 const mostPresent = 4 << 20; // bytes to read from the list of current values
 
 let stop = null, waiting = [], skipped = 0, paused = false, drawing = false, pattern = "";
+let notice = {}; // { text, bad }, shown before the number of skipped rows
+let incomplete = false; // some changes never arrived, so that number is too low
 
 function row(c) {
   const key = make("a", { href: address("keys", c.key), title: plain(c.key) }, plain(c.key));
@@ -34,11 +36,15 @@ function draw() {
   if (all.some(c => c.op !== "present")) none.has = "changes";
   else if (all.length) none.has ||= "present";
   list.prepend(...rows);
-  while (list.rows.length > shown) list.deleteRow(-1);
-  if (skipped) tell(count(skipped) + " more not shown.");
+  for (; list.rows.length > shown; list.deleteRow(-1)) {
+    if (list.lastChild.dataset.op !== "present") skipped++;
+  }
+  tell(notice.text, notice.bad);
 }
 
 function tell(text, bad) {
+  notice = { text, bad };
+  if (skipped && !bad) text = `${text} ${incomplete ? "At least " : ""}${count(skipped)} more not shown.`.trim();
   if ($("told").textContent !== text) $("told").textContent = text;
   $("told").dataset.state = bad ? "bad" : "";
 }
@@ -97,6 +103,7 @@ function take(event) {
     else if (line.startsWith("id: ")) at = line.slice(4);
     else if (line.startsWith("event: ")) name = line.slice(7);
   }
+  incomplete ||= name === "lost" || name === "reset";
   if (name === "lost") tell("Changes arrived too fast, and some were dropped.");
   else if (name === "reset") tell("The state was replaced, or this tab was disconnected for too long.");
   else if (name === "stale") tell("This node has no leader or lags behind it, so changes may be missing.");
@@ -125,7 +132,7 @@ export async function watch(wanted, narrow) {
   pattern = wanted;
   stop?.abort();
   const mine = stop = new AbortController();
-  waiting = []; skipped = 0;
+  waiting = []; skipped = 0; incomplete = false;
   $("match").value = pattern;
   $("changes").replaceChildren();
   $("changes-none").dataset.has = "";

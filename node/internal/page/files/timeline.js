@@ -14,21 +14,24 @@ const fullBatch = 128; // changes
 const batchGap = 2000; // longest pause between two batches of one write, in milliseconds
 const parallel = 4; // requests for values; the browser's other two connections stay free for the watch and the status
 
-let current = null; // { pattern, writes, before, more, floor, gaps, writable }
+let current = null; // { pattern, writes, before, more, partial, floor, gaps, writable }
 
 function note(text, state = "") {
   $("timeline-note").textContent = text;
   $("timeline-note").dataset.state = state;
 }
 
-// A write is one revision, or the consecutive batches of a large import, of which only the last is not full.
+// A write is one revision, or the consecutive batches of a large import. Older nodes do not mark those, but only the last
+// one is not full.
 function continues(write, earlier) {
-  return earlier.changes.length === fullBatch && earlier.author === write.author && Date.parse(write.time) - Date.parse(earlier.time) < batchGap;
+  return earlier.continued ??
+    (earlier.changes.length === fullBatch && earlier.author === write.author && Date.parse(write.time) - Date.parse(earlier.time) < batchGap);
 }
 
 // load adds the next writes to a timeline.
 async function load(timeline) {
   const { writes } = timeline, wanted = writes.length + pageWrites;
+  timeline.partial = true; // until the start of the oldest write is known
   for (let pages = 0; timeline.more && pages < maxPages; pages++) {
     const query = { match: timeline.pattern, limit: pages ? 1000 : pageWrites + 1, ...timeline.before && { before: timeline.before } };
     const page = await json("v1/history?" + new URLSearchParams(query));
@@ -36,7 +39,10 @@ async function load(timeline) {
     for (const gap of page.gaps ?? []) timeline.gaps.set(gap.key, gap.before); // version 0.5 reports none
     for (const r of page.revisions) {
       if (!writes.length || !continues(writes.at(-1), r)) {
-        if (writes.length === wanted) return;
+        if (writes.length === wanted) {
+          timeline.partial = false;
+          return;
+        }
         writes.push({ ...r, changes: [], total: 0 });
       }
       const write = writes.at(-1);
@@ -46,7 +52,7 @@ async function load(timeline) {
       write.total += r.changes.length;
       write.changes = [...r.changes.map(change => ({ ...change, revision: r.revision })), ...write.changes].slice(0, shownChanges);
     }
-    timeline.more = page.more;
+    timeline.partial = timeline.more = page.more;
   }
 }
 
@@ -95,11 +101,13 @@ function card(timeline, write) {
     const result = await revertTo(timeline.pattern, write.first - 1);
     if (result) await showTimeline(timeline.pattern, result);
   };
+  const partial = timeline.partial && write === timeline.writes.at(-1);
+  const obstacle = write.no_undo ? "No undo: a needed version is gone" : partial && "May start earlier: show older changes to revert it";
   const rest = write.total - write.changes.length;
   return make("article", {},
     make("div", { class: "bar" },
       make("p", {}, make("b", {}, title), " ", make("span", { class: "note" }, facts.filter(Boolean).join(" · "))),
-      ...timeline.writable ? [write.no_undo ? make("span", { class: "note" }, "No undo: a needed version is gone") : button] : []),
+      ...timeline.writable ? [obstacle ? make("span", { class: "note" }, obstacle) : button] : []),
     make("ul", {}, ...write.changes.map(changeRow)),
     ...rest ? [make("p", { class: "note" }, `and ${count(rest)} more`)] : []);
 }
