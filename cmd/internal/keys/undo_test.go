@@ -163,11 +163,12 @@ func TestHistoryUndoesAWholeImport(t *testing.T) {
 	for _, c := range []struct {
 		name        string
 		count, size int
+		limit       string // a low one spreads the batches over two pages
 	}{
-		{"two batches", 100, 1},
-		{"batches without a match", 1000, 1}, // a route is the largest value, which is written first
-		{"only full batches", 192, 1},
-		{"large values", 20, 10_000},
+		{"two batches", 100, 1, "20"},
+		{"batches without a match", 1000, 1, "1"}, // a route is the largest value, which is written first
+		{"only full batches", 192, 1, "20"},
+		{"large values", 20, 10_000, "1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			wait.Retry(t, func() error { // a busy host may pause too long between two batches
@@ -177,7 +178,7 @@ func TestHistoryUndoesAWholeImport(t *testing.T) {
 					value = strings.Repeat(value, c.size)
 					term.run(cli.OK, "import", yamlSections(t, c.count, "flags", value, "routes", value+"-route"), "--prefix", "gw")
 				}
-				term.undo(term.run(cli.OK, "history", "gw.routes.>", "--limit", "1"))
+				term.undo(term.run(cli.OK, "history", "gw.routes.>", "--limit", c.limit))
 				if good := strings.Count(values(t, n), "good-route"); good != c.count {
 					return fmt.Errorf("%d of %d routes are good again", good, c.count)
 				}
