@@ -275,3 +275,22 @@ func TestCorruptOffsetsInMetadata(t *testing.T) {
 		}
 	}
 }
+
+// TestSalvageSkipsReplacedEntries: entries that a new leader replaced stay in their segment, but were never committed.
+func TestSalvageSkipsReplacedEntries(t *testing.T) {
+	t.Parallel()
+	dir := datadir.OpenCopy(t.TempDir())
+	must(t, os.Mkdir(dir.Raft(), 0o750))
+	log, err := openSegments(dir.Raft(), quiet(walfs.New()), &metadata{}, smallSegment)
+	must(t, err)
+	store := func(index, term uint64) error {
+		return log.StoreLog(&raft.Log{Index: index, Term: term, Type: raft.LogNoop})
+	}
+	must(t, errors.Join(store(1, 1), store(2, 1), log.DeleteRange(2, 2), store(2, 2), log.Close()))
+	for _, with := range []string{"with", "without"} {
+		if _, term, err := Salvage(t.Context(), dir); term != 2 || err != nil {
+			t.Errorf("%s metadata, the state ends in term %d, %v; want term 2", with, term, err)
+		}
+		must(t, os.RemoveAll(filepath.Join(dir.Raft(), metadb.FileName)))
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -317,5 +318,19 @@ func TestCorruptEntryIsNotApplied(t *testing.T) {
 	clustertest.WantValue(t, clustertest.AwaitLeader(t, healthy), "k", "limit=1000", bad)
 	if got := n.Revision(); got >= bad {
 		t.Errorf("the node applied revision %d, although entry %d is corrupt", got, bad)
+	}
+}
+
+// TestBackupOfATruncatedLogWithoutAMark: in the directory of an older release, the published revision reveals the loss.
+func TestBackupOfATruncatedLogWithoutAMark(t *testing.T) {
+	t.Parallel()
+	_, files, keys := stoppedMember(t)
+	cluster := regexp.MustCompile(`"cluster":".*?"`).Find(files["identity"])
+	files["announced"] = fmt.Appendf(nil, `{%s,"term":2,"revision":%d}`, cluster, keys["new.19"])
+	files[clustertest.SegmentFile], _, _ = bytes.Cut(files[clustertest.SegmentFile], []byte(valueOf("new.0")))
+	dir := t.TempDir()
+	files.Write(t, dir)
+	if saved, complete := keys.wantBackup(t, dir); saved != 40 || complete {
+		t.Errorf("the backup has %d keys, complete: %v; want 40, false", saved, complete)
 	}
 }
