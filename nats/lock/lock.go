@@ -63,6 +63,7 @@ type Lock struct {
 	ctx      context.Context
 	end      context.CancelCauseFunc
 	renewing sync.WaitGroup
+	checked  chan error // one slot: the result of the first renewal, which fails early if renewals do not work
 }
 
 // Acquire waits until the named lock is free, and takes it. Waiters get the lock in arrival order. If no node
@@ -137,15 +138,22 @@ func enqueue(ctx context.Context, client *nats.Client, name string, value []byte
 	}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	renew := func(ctx context.Context) error { return client.Renew(ctx, l.key, ttl, nats.IfRevision(l.revision)) }
+	l.checked = make(chan error, 1)
+	check := func(ctx context.Context) error {
+		err := renew(ctx) // fails if, for example, some node does not support renewals
+		if errors.Is(err, nats.ErrNotFound) {
+			err = ErrLost // the key expired before the put's reply arrived
+		}
+		l.checked <- err
+		return err
+	}
 	if time.Since(sent) < ttl/16 {
-		ctx = dryrun.With(ctx)
+		l.renewing.Go(func() { check(dryrun.With(ctx)) }) // while awaitTurn lists the contenders
 	} else { // the put has waited for a node, so a renewal starts the lease
 		sent = time.Now()
-	}
-	if err := renew(ctx); errors.Is(err, nats.ErrNotFound) {
-		return l, ErrLost // the key expired before the put's reply arrived
-	} else if err != nil { // for example, some node does not support renewals
-		return l, err
+		if err := check(ctx); err != nil {
+			return l, err
+		}
 	}
 	l.renewing.Go(func() { l.keepAlive(renew, sent.Add(l.lease())) })
 	return l, nil
@@ -240,8 +248,11 @@ func (l *Lock) awaitTurn(ctx context.Context, name string, wait bool) error {
 	defer context.AfterFunc(ctx, func() { stop(context.Cause(ctx)) })()
 	for first := true; ; first = false {
 		before, err := l.predecessor(waiting, name)
-		if first { // any earlier, and the watch's start would delay the list
-			l.renewing.Go(l.watch)
+		if first {
+			if err := <-l.checked; err != nil {
+				return err
+			}
+			l.renewing.Go(l.watch) // any earlier, and the watch's start would delay the list
 		}
 		if err == nil && before == "" {
 			return context.Cause(waiting)

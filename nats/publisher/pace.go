@@ -18,7 +18,8 @@ const (
 // each publication, and that system call costs as much as several events, so events that wait can share it.
 //
 // A pause requires both a slow server and several queued writes. A slow server alone only indicates many
-// subscribers. A pause that collects at most one write was useless, so it is not repeated.
+// subscribers. A pause that collects at most one write was useless, so it is not repeated. The deliveries in the
+// peers benchmark depend on it.
 type pace struct {
 	roundTrip atomic.Int64 // smoothed round-trip time of a ping, in nanoseconds
 	last      time.Time    // time of the last reply; used only by observe
