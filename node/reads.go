@@ -182,10 +182,21 @@ func (n *Node) catchUpWithLeader() error {
 	return n.await(ctx, revision)
 }
 
+// sharedQueryPause returns how long this node waits after a query that several reads have shared, so that more share the
+// next one. Only non-voters wait: they exist to take load off the leader, and there may be many of them. The leader's cost
+// in the region-verify benchmark depends on this.
+func (n *Node) sharedQueryPause(reads int) time.Duration {
+	if !n.config.Nonvoter {
+		return 0
+	}
+	return time.Duration(min(reads-1, 10)) * time.Millisecond
+}
+
 // readGate makes linearizable reads wait for a proof that the node is still the leader. A proof is valid only
 // for reads that arrived before it started. All reads that arrive during a proof share the next one.
 type readGate struct {
 	prove   func() error
+	pause   func(reads int) time.Duration // from the start of a proof for that many reads to the next; may be nil
 	wake    chan struct{}
 	stopped chan struct{} // closed when run returns
 
@@ -194,8 +205,9 @@ type readGate struct {
 }
 
 type readRound struct {
-	done chan struct{}
-	err  error // set before done is closed
+	reads int
+	done  chan struct{}
+	err   error // set before done is closed
 }
 
 func newReadGate(prove func() error) *readGate {
@@ -210,6 +222,7 @@ func (g *readGate) wait(ctx context.Context) error {
 		g.next = &readRound{done: make(chan struct{})}
 	}
 	round := g.next
+	round.reads++
 	g.mu.Unlock()
 	timing.Wake(g.wake)
 	select {
@@ -228,14 +241,14 @@ func (g *readGate) run(ctx context.Context) {
 	for {
 		select {
 		case <-g.wake:
-			g.serve()
+			g.serve(ctx)
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (g *readGate) serve() {
+func (g *readGate) serve(ctx context.Context) {
 	g.mu.Lock()
 	round := g.next
 	g.next = nil
@@ -243,6 +256,10 @@ func (g *readGate) serve() {
 	if round == nil {
 		return
 	}
+	began := time.Now()
 	round.err = g.prove()
 	close(round.done)
+	if g.pause != nil {
+		timing.Sleep(ctx, g.pause(round.reads)-time.Since(began))
+	}
 }

@@ -89,6 +89,32 @@ func TestReadGate(t *testing.T) {
 	})
 }
 
+// TestOnlyCrowdsAtNonvotersWait: a query to the leader is delayed only at a non-voter, and only after a shared one.
+func TestOnlyCrowdsAtNonvotersWait(t *testing.T) {
+	for _, c := range []struct {
+		nonvoter bool
+		reads    int
+		want     time.Duration
+	}{{false, 1, 0}, {false, 64, 0}, {true, 1, 0}, {true, 2, time.Millisecond}, {true, 64, 10 * time.Millisecond}} {
+		synctest.Test(t, func(t *testing.T) {
+			n := new(Node)
+			n.config.Nonvoter = c.nonvoter
+			gate := newReadGate(func() error { return nil })
+			gate.pause = n.sharedQueryPause
+			for range c.reads {
+				go gate.wait(t.Context())
+			}
+			synctest.Wait()
+			go gate.run(t.Context())
+			synctest.Wait()
+			began := time.Now()
+			if err := gate.wait(t.Context()); err != nil || time.Since(began) != c.want {
+				t.Errorf("%+v: the next read returned %v after %v", c, err, time.Since(began))
+			}
+		})
+	}
+}
+
 // TestGetNeedsLeadership: if a node cannot prove its leadership, linearizable reads fail in the Go API and over
 // NATS, because they could be stale.
 func TestGetNeedsLeadership(t *testing.T) {

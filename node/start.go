@@ -264,6 +264,7 @@ func (n *Node) startConsensus(ctx context.Context) error {
 	n.reads.readGate = newReadGate(n.proveLeadership)
 	n.life.Spawn("reads", n.reads.run)
 	n.reads.follower = newReadGate(n.catchUpWithLeader)
+	n.reads.follower.pause = n.sharedQueryPause
 	n.life.Spawn("follower reads", n.reads.follower.run)
 	n.startRecovery()
 	n.life.Spawn("value limit", n.reportValueLimit)
