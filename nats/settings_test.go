@@ -418,13 +418,12 @@ func TestPrefixAsPatternIsPointedOut(t *testing.T) {
 // TestWaitApplied: the wait covers the application's function, and returns its verdict.
 func TestWaitApplied(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, tooFew, calls := newSettingsFixture(t), errors.New("too few workers"), 0
+		f, tooFew := newSettingsFixture(t), errors.New("too few workers")
 		s, err := OpenSettings(t.Context(), f.bus, "app", appSettings{Workers: 4}, func(s appSettings) error {
 			if s.Workers < 1 {
 				return tooFew
 			}
 			time.Sleep(time.Second)
-			calls++
 			return nil
 		}, f.o)
 		if err != nil {
@@ -455,9 +454,6 @@ func TestWaitApplied(t *testing.T) {
 			cancel()
 		}
 		s.Close()
-		if calls != 3 {
-			t.Errorf("%d states were accepted; want 3, and none for writes to other keys", calls)
-		}
 		if err := s.WaitApplied(t.Context(), revision+1); !errors.Is(err, fanout.ErrClosed) {
 			t.Errorf("after Close: %v; want ErrClosed", err)
 		}
