@@ -33,6 +33,9 @@ func (d *Dir) WriteFailed(err error) error {
 	if d == nil {
 		return fmt.Errorf("%w: %w", errs.ErrStorage, err)
 	}
+	if errors.Is(err, syscall.ENOENT) && d.Presence().file == nil {
+		return fmt.Errorf("%w %s: %w; the Raft log was deleted or moved; move it back, replace this member, or start from a backup (--from-backup)", errs.ErrStorage, d.Path, err)
+	}
 	return fmt.Errorf("%w %s: %w; %s, then restart the node; no acknowledged write is lost", errs.ErrStorage, d.Path, err, Remedy(err))
 }
 

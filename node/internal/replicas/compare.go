@@ -108,6 +108,9 @@ func (c Comparer) currentRevision(ctx context.Context) (uint64, error) {
 		if err == nil {
 			return c.Machine.Revision(), nil
 		}
+		if errors.Is(err, errs.ErrNoLeader) {
+			err = errs.ErrNoLeader // the cause only describes the last attempt
+		}
 		if timing.Sleep(ctx, leaderPoll); ctx.Err() != nil || errors.Is(err, errs.ErrClosed) || errors.Is(err, errs.ErrRemoved) {
 			return 0, err
 		}

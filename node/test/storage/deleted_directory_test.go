@@ -62,6 +62,10 @@ func TestMovedDataDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	clustertest.Shutdown(t, others[0])
+	_, err := os.Create(filepath.Join(dir, "raft", "next.wal"))
+	if err = clustertest.Inside(n).Dir.WriteFailed(err); !strings.Contains(err.Error(), "move it back") {
+		t.Errorf("a failed write is reported as %q; want advice to move the log back", err)
+	}
 	wait.Eventually(t, "the node reports both problems", func() bool {
 		problem := n.Status().Problem
 		return strings.Contains(problem, backupAdvice) && strings.Contains(problem, "no leader")
