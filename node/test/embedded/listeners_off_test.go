@@ -40,7 +40,7 @@ func TestNATSOff(t *testing.T) {
 
 	single.NATSConfig = clustertest.NATSConfigFile(t, `websocket { listen: "127.0.0.1:-1", no_tls: true, allowed_origins: ["http://localhost"] }`)
 	n, err := node.Start(t.Context(), single)
-	defer n.Close()
+	t.Cleanup(func() { n.Close() })
 	if !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), "remove the websocket") {
 		t.Errorf("Start with a websocket = %v; want it to be rejected", err)
 	}
