@@ -92,11 +92,13 @@ var everydayRows = slices.Concat(
 	aloneAndInCrowd("batch-100", "Put a batch of 100 keys", func(ctx context.Context, s *site, a application, i int) error {
 		return a.putAll(ctx, s.keys[i*100%everydayKeys:][:100], s.noise[:peerValueBytes])
 	}),
-	[]everydayRow{{"delete-20000", "Delete 20,000 watched keys", deleteWatched}},
+	[]everydayRow{
+		{"delete-20000", "Delete 20,000 watched keys", deleteWatched},
+		{"held-idle-cpu", "Servers' CPU time per second for 2,000 held keys", holdKeys}, // before large values cause snapshots
+	},
 	aloneAndInCrowd("put-100kb", "Put 100 kB", func(ctx context.Context, s *site, a application, i int) error {
 		return a.put(ctx, "large."+strconv.Itoa(i%50), s.noise)
 	}),
-	[]everydayRow{{"held-idle-cpu", "Servers' CPU time per second for 2,000 held keys", holdKeys}}, // last, because its keys expire later
 )
 
 func aloneAndInCrowd(name, title string, o operation) []everydayRow {
@@ -306,6 +308,7 @@ func holdKeys(ctx context.Context, s *site) (time.Duration, error) {
 		}
 		<-next
 	}
+	s.rest(ctx, renewal)
 	before, err := totalsOf(s.members)
 	if err != nil {
 		return 0, err
