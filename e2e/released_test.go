@@ -262,10 +262,12 @@ func TestRollingUpgrade(t *testing.T) {
 		if i < len(nodes)-1 && release(t) <= v07 {
 			want = "n3 could not be compared: it runs an older version"
 		}
-		eventually(t, "compare prints: "+want, func() bool {
-			out, _ := exec.Command(filepath.Join(bin, "watchcast"), "compare", "--http", c.HTTP[i]).CombinedOutput()
-			return strings.Contains(string(out), want)
-		})
+		if release(t) > v01 || i == len(nodes)-1 { // a follower cannot query the revision of a 0.1 leader
+			eventually(t, "compare prints: "+want, func() bool {
+				out, _ := exec.Command(filepath.Join(bin, "watchcast"), "compare", "--http", c.HTTP[i]).CombinedOutput()
+				return strings.Contains(string(out), want)
+			})
+		}
 		if i < len(nodes)-1 && release(t) < v03 { // 0.3 added renewals
 			mustMatch(t, "a renewal while a released node is left", all.nats("req", "kv.batch", renewal), `runs an older version|give put or delete`)
 		}
