@@ -4,6 +4,7 @@ package clients_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -289,6 +290,28 @@ func TestBacklogDoesNotStarveEventLoop(t *testing.T) {
 	})
 }
 
+// TestBusyEventLoopIsShared: watches with a backlog together get about as much time as the other tasks.
+func TestBusyEventLoopIsShared(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		var puts []node.Op
+		for i := range 100 {
+			puts = append(puts, node.OpPut(fmt.Sprint("app.", i), []byte("x")))
+		}
+		batch(t, n, puts...)
+		wait.Retry(t, func() error {
+			var turns, most int
+			if _, err := fmt.Sscan(start(t, nil, l.script("share"), n.HTTPURL()).line(), &turns, &most); err != nil {
+				t.Fatal(err)
+			}
+			if turns > 80 || most > 100 {
+				return fmt.Errorf("300 events took %d turns with up to %d each, want about 15 with 25", turns, most)
+			}
+			return nil
+		})
+	})
+}
+
 // TestMirrorWithoutWaiting: a mirror can be opened during an outage, and filled later.
 func TestMirrorWithoutWaiting(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
@@ -399,5 +422,71 @@ func TestFrozenWatch(t *testing.T) {
 			}
 			return nil
 		})
+	})
+}
+
+// TestFreezeCostsNoChange: a watch and a mirror receive the changes that have waited for them, although they cannot
+// reconnect. They are stale until they can.
+func TestFreezeCostsNoChange(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		wait.Retry(t, func() error { // on a busy host, the short silence may end a healthy connection
+			n := nodetest.Start(t)
+			g := newGate(t, n)
+			g.silence = "2"
+			d := startDriver(t, l, nil, g.URL)
+			d.do("mirror", "app.n")
+			d.do("watch", "app.>", options{"staleEvents": true})
+			d.send("event")
+			time.Sleep(300 * time.Millisecond) // nothing shows when the watch has started to read
+			d.signal(syscall.SIGSTOP)
+			g.to.Store(nil)
+			time.Sleep(300 * time.Millisecond)
+			var want []event
+			for i := range 100 {
+				want = append(want, write(t, n, "app.n", fmt.Sprintf("%2000d", i)))
+			}
+			time.Sleep(2 * time.Second) // the freeze itself
+			d.signal(syscall.SIGCONT)
+			if got := d.succeeded(); !strings.Contains(string(got), "frozen") {
+				return fmt.Errorf("after the thaw, the watch yields %.100s, want stale", got)
+			}
+			reopen := time.AfterFunc(5*time.Second, func() { g.open(t, n) })
+			defer reopen.Stop()
+			d.expectEvents(want...)
+			var got mirrored
+			wait.Eventually(t, "the mirror has the last change", func() bool {
+				got = result[mirrored](d, "peek")
+				return got.Values["app.n"] == want[len(want)-1].Value
+			})
+			if !reopen.Stop() {
+				return errors.New("the changes arrived only after a reconnect")
+			}
+			if got.Stale == "" {
+				t.Error("changes that have waited made the mirror current")
+			}
+			g.open(t, n)
+			wait.Eventually(t, "the mirror is current", func() bool { return result[mirrored](d, "peek").Stale == "" })
+			return nil
+		})
+	})
+}
+
+// TestThawedMirrorRecoversUnderLoad: a connection that is never idle does not keep a mirror stale after a freeze.
+func TestThawedMirrorRecoversUnderLoad(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		g := newGate(t, n)
+		g.silence = "1"
+		d := startDriver(t, l, nil, g.URL)
+		d.do("mirror", "app.>")
+		d.signal(syscall.SIGSTOP)
+		time.Sleep(1500 * time.Millisecond) // the freeze itself
+		put(t, n, "app.n", "x")
+		d.signal(syscall.SIGCONT)
+		for ctx := wait.Bounded(t); result[mirrored](d, "peek").Stale != ""; put(t, n, "app.n", "x") {
+			if ctx.Err() != nil {
+				t.Fatal("the mirror stays stale")
+			}
+		}
 	})
 }

@@ -10,6 +10,9 @@ const firstPause = 200; // before reconnecting
 const stable = 5000; // how long a connection must last for the pauses to start over, and how long a stale one is kept
 const lastingFailures = 5; // in a row, whose pauses add up to more than an election takes
 const refreshInterval = 2000; // a node reports its revision within a second of a reconnect
+const maxLinger = 1000;
+const lateTimeout = 1000; // a timeout that is this late shows that the process was not running
+const frozen = "this process was frozen, and is catching up";
 
 /**
  * @typedef {{op: "put" | "delete" | "expire", key: string, value?: string, base64?: string, revision: number, time?: string}}
@@ -32,8 +35,10 @@ const refreshInterval = 2000; // a node reports its revision within a second of 
  * @typedef {object} Connection
  * @property {import("./nodes.js").Node} node
  * @property {Attempt} attempt
- * @property {AsyncGenerator<Update>} [updates]
- * @property {() => boolean} [isSilent] the reader has waited for data for longer than the node allows
+ * @property {AsyncGenerator<Update | undefined>} [updates]
+ * @property {() => number} overdue how much longer the reader has waited for data than the node allows
+ * @property {boolean} [thawed] a read should have timed out, so its data may be as old
+ * @property {number} linger how long reads may then wait in total
  * @property {number} [staleSince]
  * @property {boolean} [interrupted]
  */
@@ -94,7 +99,7 @@ export class Stream {
   /** Why changes may be missing, or "". Reads the clock, so it is also correct when timers are late. */
   get stale() {
     if (this.closed) return "closed";
-    const silent = performance.now() > this.#freshUntil || this.#connection?.isSilent?.();
+    const silent = performance.now() > this.#freshUntil || (this.#connection?.overdue() ?? 0) > 0;
     return this.problem || (silent ? "this process has received nothing from a node for too long" : "");
   }
 
@@ -104,8 +109,8 @@ export class Stream {
   }
 
   /**
-   * Waits for one update and applies it, or returns after a failure or when closed. Unless the stream is persistent,
-   * it throws the error of a node that rejects the watch.
+   * Waits for one update and applies it, or returns after a failure or a freeze, or when closed. Unless the stream is
+   * persistent, it throws the error of a node that rejects the watch.
    * @param {(update: Update) => void} apply may throw to reject a complete update and try another node
    */
   async step(apply) {
@@ -117,12 +122,13 @@ export class Stream {
     const connection = this.#connection ??= {
       node: this.#nodes.current,
       attempt: new Attempt(Math.min(this.#maxSilence * 2 ** rounds, defaultSilence), signal),
+      overdue: () => 0,
+      linger: maxLinger,
     };
     try {
       connection.updates ??= this.#read(connection);
       const { value: update } = await connection.updates.next();
-      if (this.closed) return;
-      if (!update) throw new Error("the node closed the watch");
+      if (this.closed || !update) return;
       if (update.cluster && update.cluster !== this.#cluster) { // the outage is over, whatever apply decides
         this.#cluster = update.cluster;
         this.#backoff.reset();
@@ -135,7 +141,7 @@ export class Stream {
       const confirmed = this.#failures > 0 && !connection.node.address; // a proxy may reject only a pinned address
       const rejected = error.status < 500 && !isOutage(error) && (confirmed || !isFromProxy(error));
       if (rejected && !this.persistent) throw error;
-      if (!this.closed && !connection.interrupted) this.#fail(connection.node, error);
+      if (!this.closed && !connection.interrupted) this.#fail(connection, error);
     }
   }
 
@@ -178,6 +184,7 @@ export class Stream {
       if (stale && this.#nodes.size > 1) throw new Error(stale);
       return;
     }
+    if (connection.thawed) return;
     this.#log?.recover();
     this.problem = "";
     this.#failures = 0;
@@ -185,12 +192,13 @@ export class Stream {
   }
 
   /**
-   * @param {import("./nodes.js").Node} node
+   * @param {Connection} connection
    * @param {unknown} error
    */
-  #fail(node, error) {
+  #fail({ node, thawed, overdue }, error) {
     if (performance.now() - this.#servedSince >= stable) this.#backoff.reset();
-    this.#backoff.fail();
+    if (thawed) error = new FellBehind(frozen);
+    else if (overdue() < lateTimeout) this.#backoff.fail();
     this.#servedSince = Infinity;
     if (!(error instanceof StillStale)) this.#warn(describe(node.endpoint.url, error));
     if (error instanceof FellBehind) { // with everyChange, resume from the node's ring, which reaches beyond the backlog
@@ -208,43 +216,57 @@ export class Stream {
   }
 
   /**
-   * Yields the body of a response, but not after a read that should have timed out: its data may be as old, and the
-   * connection dead. If the clock has merely jumped, that costs one reconnect.
+   * Yields the body of a response.
+   *
+   * After the process was frozen, the stream delivers what has arrived, but is stale until it has reconnected, because
+   * that data may be old and the connection dead. It first lingers for twice as long as it took to connect, so a process
+   * that runs too briefly to reconnect keeps its connection. If the clock has merely jumped, this costs one reconnect.
    * @param {Connection} connection
    * @param {Response} response
    */
   async *#receive(connection, response) {
-    const { attempt } = connection;
-    const listen = () => {
-      const monotonic = performance.now(), wall = Date.now(); // only the wall clock counts a suspension of the host
-      connection.isSilent = () => Math.max(performance.now() - monotonic, Date.now() - wall) > attempt.maxSilence;
-    };
-    listen();
+    const { attempt } = connection, { maxSilence } = attempt;
+    const listen = () => (connection.overdue = overdueAfter(maxSilence));
+    if (connection.overdue() <= 0) listen(); // otherwise the headers have waited as well
+    let waitingSince = 0;
     for await (const chunk of attempt.read(response)) {
-      if (connection.isSilent?.()) throw new FellBehind("this process was frozen, and is catching up");
+      if (connection.overdue() > 0) {
+        connection.thawed = true;
+        attempt.maxSilence = connection.linger;
+        this.#warn(`${connection.node.endpoint.url}: ${frozen}`);
+      } else if (connection.thawed) {
+        attempt.maxSilence -= performance.now() - waitingSince;
+      }
       listen();
       yield chunk;
+      if (attempt.maxSilence <= 0) return;
       if (this.#everyChange) listen(); // the consumer may have been busy, and needs what has arrived since
+      waitingSince = performance.now();
     }
   }
 
   /**
-   * Collects events up to each ID, which a node sends only when a revision is complete.
+   * Collects events up to each ID, which a node sends only when a revision is complete. undefined marks a freeze.
    * @param {Connection} connection
-   * @returns {AsyncGenerator<Update>}
+   * @returns {AsyncGenerator<Update | undefined>}
    */
   async *#read(connection) {
-    const { node, attempt } = connection;
+    const { node, attempt } = connection, started = performance.now();
+    connection.overdue = overdueAfter(attempt.maxSilence);
     // A proxy that compresses would hold events back. Browsers drop this header, so nodes also ask proxies not to.
     const headers = { "Accept-Encoding": "identity", ...(this.#position && { "Last-Event-ID": this.#position }) };
     const response = await this.#nodes.send(node, this.#path, { headers }, attempt);
     attempt.maxSilence = 1000 * Number(response.headers.get("Watch-Silence")) || defaultSilence;
     /** @type {Change[]} */
     let changes = [];
-    let stale = "", first = true, reset = this.#reset;
+    let stale = "", first = true, thawed = false, reset = this.#reset;
     this.replaying = Boolean(this.#position);
     for await (const { event, data, id } of events(this.#receive(connection, response))) {
       this.#freshUntil = attempt.lastReceived + attempt.maxSilence;
+      if (connection.thawed && !thawed) {
+        thawed = true;
+        yield;
+      }
       if (event === "lost") throw new FellBehind("this client was too slow, and is catching up");
       if (event === "reset" && this.#initial) {
         this.#position = "";
@@ -267,6 +289,7 @@ export class Stream {
         const [revision, cluster] = id.split("-");
         const complete = this.#initial && !this.#position;
         if (reset || !(first || changes.length)) this.replaying = false; // the node sends a bare ID when it has caught up
+        if (first) connection.linger = Math.min(2 * (performance.now() - started), maxLinger);
         yield { changes, complete, reset, revision: Number(revision), cluster, stale };
         changes = [];
         first = reset = false;
@@ -275,7 +298,17 @@ export class Stream {
         throw new StillStale();
       }
     }
+    throw new Error("the node closed the watch");
   }
+}
+
+/**
+ * Returns a function that reports by how much a time limit that starts now is exceeded.
+ * @param {number} limit
+ */
+function overdueAfter(limit) {
+  const monotonic = performance.now(), wall = Date.now(); // only the wall clock counts a suspension of the host
+  return () => Math.max(performance.now() - monotonic, Date.now() - wall) - limit;
 }
 
 /**

@@ -2,12 +2,8 @@
 
 import { decode, keyOf, storedOf, toBytes } from "./encoding.js";
 import { Unavailable, rejectUnknown } from "./errors.js";
+import { pace } from "./pace.js";
 import { Stream } from "./stream.js";
-
-const maxBurst = 1; // how long a loop may work through a backlog before timers and I/O get a turn
-
-// Browsers lack it, and their timers are no substitute, because they are throttled in background tabs.
-const { setImmediate } = /** @type {any} */ (globalThis);
 
 /**
  * A change to a key, or a notice, whose key is "".
@@ -144,7 +140,6 @@ export class Watch {
 
   /** @returns {AsyncGenerator<WatchEvent, void>} */
   async *#iterate() {
-    let burst = 0;
     while (await this.#fill()) {
       if (!this.#pending) {
         this.#toldStale = !this.#toldStale;
@@ -163,15 +158,10 @@ export class Watch {
       if (reset) events.unshift({ op: "reset", key: "", revision: 0 });
       if (complete) events.push({ op: "synced", key: "", revision });
       for (const event of events) {
+        await pace();
         if (this.#stream.closed) break;
         if (event === events.at(-1) && cluster) this.#moveTo(`${revision}-${cluster}`);
-        const yielded = performance.now();
         yield event;
-        burst += performance.now() - yielded;
-        if (burst > maxBurst && setImmediate) {
-          await new Promise(resolve => setImmediate(resolve));
-          burst = 0;
-        }
       }
     }
   }

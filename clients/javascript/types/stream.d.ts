@@ -38,8 +38,10 @@ export type Update = {
 export type Connection = {
     node: import("./nodes.js").Node;
     attempt: Attempt;
-    updates?: AsyncGenerator<Update, any, any> | undefined;
-    isSilent?: (() => boolean) | undefined;
+    updates?: AsyncGenerator<Update | undefined, any, any> | undefined;
+    overdue: () => number;
+    thawed?: boolean | undefined;
+    linger: number;
     staleSince?: number | undefined;
     interrupted?: boolean | undefined;
 };

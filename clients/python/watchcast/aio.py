@@ -11,7 +11,6 @@ import copy
 import functools
 import inspect
 import ssl
-import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, suppress
@@ -24,13 +23,11 @@ from .client import Client
 from .errors import Error
 from .lease import Hold, Lease, Lock, OnLost
 from .mirror import Apply, BaseMirror, Consumer
+from .pace import running_pace
 from .store import Check, Entry, Listing, Operation, Version
 from .watch import Event, Watch
 
 MAX_REQUESTS = 32  # in flight for one client, each with a thread and a connection
-# A watch with a backlog lets other tasks run after this many events or seconds. Doing so after each event would limit
-# it to one event per turn of a busy loop.
-BURST_EVENTS, BURST_TIME = 32, 0.001
 
 T = TypeVar("T")
 L = TypeVar("L", bound=Lease)
@@ -162,7 +159,6 @@ class AsyncWatch:
 
     def __init__(self, watch: Watch) -> None:
         self._watch = watch
-        self._start_burst()
 
     @property
     def position(self) -> str:
@@ -181,17 +177,15 @@ class AsyncWatch:
 
     async def __anext__(self) -> Event:
         feed = self._watch._feed
-        if self._burst_left <= 0 or time.monotonic() > self._burst_end:
-            await asyncio.sleep(0)  # before take, so that a cancellation loses no event
-            self._start_burst()
-        while not feed.closed:
+        while True:
+            await running_pace().wait()  # before take, so that a cancellation loses no event
+            if feed.closed:
+                raise StopAsyncIteration
             if event := feed.take():
-                self._burst_left -= 1
                 return event
             ready = asyncio.get_running_loop().create_future()
             with feed.calls(functools.partial(_wake, ready)):
                 await ready
-        raise StopAsyncIteration
 
     async def close(self) -> None:
         self._watch.close()
@@ -201,9 +195,6 @@ class AsyncWatch:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-    def _start_burst(self) -> None:
-        self._burst_left, self._burst_end = BURST_EVENTS, time.monotonic() + BURST_TIME
 
 
 class AsyncMirror(BaseMirror):

@@ -19,9 +19,7 @@ from .background import Cancelled
 
 Address = tuple[Any, ...]  # as getaddrinfo returns it
 
-
-class FellBehind(Exception):
-    """The client was too slow or frozen, which is not the node's fault."""
+MAX_LINGER = 1.0
 
 
 class Connection(io.RawIOBase):
@@ -41,6 +39,9 @@ class Connection(io.RawIOBase):
         connected.setblocking(False)
         self.last_received = -math.inf  # the host of a frozen node still accepts connections
         self.is_stream = False
+        self.thawed = False  # a read of the stream should have timed out, so its data may be as old
+        self.linger = MAX_LINGER  # how long reads may then wait in total
+        self._linger_left = math.inf
         self.listen()
 
     @property
@@ -97,9 +98,7 @@ class Connection(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:
         size = self._transfer(lambda connected: connected.recv_into(buffer), False)
         if self.is_stream and self.silence > self.max_silence:
-            # The read should have timed out, so its data may be as old, and the connection dead. If the clock has
-            # merely jumped, this costs one reconnect.
-            raise FellBehind("this process was frozen, and is catching up")
+            self.thawed, self._linger_left = True, self.linger
         self.last_received = time.monotonic()
         self.listen()
         return size
@@ -123,8 +122,10 @@ class Connection(io.RawIOBase):
         raise Cancelled
 
     def _wait(self, write: bool) -> None:
-        if not self._ready(write, max(0, min(self.max_silence, self.deadline - time.monotonic()))):
+        started = time.monotonic()
+        if not self._ready(write, max(0, min(self.max_silence, self._linger_left, self.deadline - started))):
             raise TimeoutError("timed out")
+        self._linger_left -= time.monotonic() - started
 
     def _ready(self, write: bool, timeout: float) -> bool:
         assert self._socket

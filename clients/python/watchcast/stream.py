@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from .background import Backoff, Signal, StreamLog
-from .connection import Connection, FellBehind
+from .connection import MAX_LINGER, Connection
 from .encoding import check_pattern
 from .errors import Error, describe, from_response, is_outage
 from .nodes import Nodes
@@ -21,6 +21,8 @@ MAX_SILENCE = 20.0  # how long a stream may be silent, unless the node specifies
 FIRST_PAUSE = 0.2  # before reconnecting
 STABLE = 5.0  # how long a connection must last for the pauses to start over, and how long a stale one is kept
 REFRESH_INTERVAL = 2.0  # a node reports its revision within a second of a reconnect
+LATE_TIMEOUT = 1.0  # a timeout that is this late shows that the process was not running
+FROZEN = "this process was frozen, and is catching up"
 
 
 @dataclass
@@ -46,6 +48,10 @@ class Update:
         return self.cluster and f"{self.revision}-{self.cluster}"
 
 
+class FellBehind(Exception):
+    """The client was too slow or frozen, which is not the node's fault."""
+
+
 class StillStale(ConnectionError):
     """The node has been stale for a while, and a load balancer may know a healthy one."""
 
@@ -54,6 +60,10 @@ class Stream:
     """Follows the keys that match a pattern, and resumes at the next node when one fails.
 
     It has no thread: one caller at a time drives it with step.
+
+    After the process was frozen, the stream delivers what has arrived, but is stale until it has reconnected, because
+    that data may be old and the connection dead. It first lingers for twice as long as it took to connect, so a process
+    that runs too briefly to reconnect keeps its connection. If the clock has merely jumped, this costs one reconnect.
     """
 
     def __init__(
@@ -72,7 +82,7 @@ class Stream:
         self._log = None if quiet else StreamLog(match, closed)
         self._backoff = Backoff(FIRST_PAUSE)
         self._connection: Connection | None = None
-        self._updates: Iterator[Update] | None = None
+        self._updates: Iterator[Update | None] | None = None
         self._fresh_until = 0.0  # as of the last connection
         self._served_since = self._stale_since = math.inf  # of the connection
         self._next_refresh = 0.0
@@ -83,7 +93,9 @@ class Stream:
     def stale(self) -> str:
         """Why changes may be missing, or "". Reads the clock, so it is also correct if the reader is stuck or dead."""
         connection = self._connection
-        is_silent = connection and connection.is_stream and connection.silence > connection.max_silence
+        is_silent = connection and connection.is_stream and (
+            connection.silence > connection.max_silence or connection.thawed
+        )
         if not self.problem and (is_silent or time.monotonic() > self._silent_at()):
             return "this process has received nothing from a node for too long"
         return self.problem
@@ -94,7 +106,7 @@ class Stream:
         return connection.last_received if (connection := self._connection) else -math.inf
 
     def step(self, apply: Callable[[Update], None], deadline: float = math.inf) -> None:
-        """Waits for one update and applies it, or returns after a failure, at the deadline or when closed.
+        """Waits for one update and applies it, or returns after a failure or a freeze, at the deadline or when closed.
 
         apply may raise ConnectionError to reject a complete update and try another node. Unless the stream is
         persistent, step raises the error of a node that rejects the watch.
@@ -111,9 +123,9 @@ class Stream:
                 self._connection.deadline = deadline
                 if self._every_change:  # the consumer may have been busy, and needs what has arrived since
                     self._connection.listen()
-                update = next(self._updates, None)
+                update = next(self._updates)
             if not update:
-                raise ConnectionError("the node closed the watch")
+                return
             if update.cluster and update.cluster != self._cluster:  # the outage is over, whatever apply decides
                 self._cluster = update.cluster
                 self._backoff.reset()
@@ -149,6 +161,8 @@ class Stream:
             connection.interrupt()
 
     def disconnect(self) -> None:
+        if self._connection and self._connection.thawed and not self.problem:  # before a whole event was read
+            self.problem = FROZEN
         self._fresh_until, self._stale_since = self._silent_at(), math.inf
         connection, self._connection, self._updates = self._connection, None, None
         if connection:
@@ -164,7 +178,7 @@ class Stream:
         if update.stale or update.doubt:
             self._warn(f"{url}: {update.stale or update.doubt}")
             self._stale_since = min(self._stale_since, time.monotonic())
-        else:
+        elif not (self._connection and self._connection.thawed):
             if self._log:
                 self._log.recover()
             self.problem, self.failures, self._stale_since = "", 0, math.inf
@@ -175,7 +189,10 @@ class Stream:
     def _fail(self, url: str, connection: Connection | None, error: Exception) -> None:
         if time.monotonic() - self._served_since >= STABLE:
             self._backoff.reset()
-        self._backoff.fail()
+        if connection and connection.thawed and not isinstance(error, Error):
+            error = FellBehind(FROZEN)
+        elif not connection or connection.silence < connection.max_silence + LATE_TIMEOUT:
+            self._backoff.fail()
         self._served_since = math.inf
         if not isinstance(error, StillStale):
             self._warn(describe(url, error))
@@ -190,9 +207,12 @@ class Stream:
         if self._log and not self._closed.fired:
             self._log.fail(reason)
 
-    def _connect(self, url: str, deadline: float) -> Iterator[Update]:
+    def _connect(self, url: str, deadline: float) -> Iterator[Update | None]:
+        started = time.monotonic()
         max_silence = min(self._max_silence * 2**min(self.failures // self._nodes.size, 10), MAX_SILENCE)
         connection = self._nodes.connect(url, max(0.001, min(max_silence, deadline - time.monotonic())))
+        connection.listen()
+        connection.is_stream = True
         self._connection = connection
         if self._closed.fired:  # too early for reconnect to see the connection
             connection.interrupt()
@@ -201,14 +221,16 @@ class Stream:
         if response.status != 200:
             raise from_response(url, response.status, response.read(4096))
         connection.max_silence = float(response.headers.get("Watch-Silence", MAX_SILENCE))
-        connection.is_stream = True
-        return self._parse(response)
+        return self._parse(connection, response, started)
 
-    def _parse(self, lines: Iterable[bytes]) -> Iterator[Update]:
-        """Collects events up to each ID, which a node sends only when a revision is complete."""
+    def _parse(self, connection: Connection, lines: Iterable[bytes], started: float) -> Iterator[Update | None]:
+        """Collects events up to each ID, which a node sends only when a revision is complete. None marks a freeze."""
         update = Update(complete=self._initial and not self.position, reset=self._reset)
         self.replaying, first = bool(self.position), True
         for event in _events(lines):
+            if connection.thawed and not self.problem:
+                self._warn(f"{connection.url}: {FROZEN}")
+                yield None
             name = event.get("event")
             if name == "lost":
                 raise FellBehind("this client was too slow, and is catching up")
@@ -233,11 +255,14 @@ class Stream:
                 update.revision = int(revision)
                 if update.reset or not (first or update.changes):  # the node sends a bare ID when it has caught up
                     self.replaying = False
+                if first:
+                    connection.linger = min(2 * (time.monotonic() - started), MAX_LINGER)
                 first = False
                 yield update
                 update = Update(stale=update.stale)
             if time.monotonic() - self._stale_since >= STABLE and not (update.complete or update.changes):
                 raise StillStale
+        raise ConnectionError("the node closed the watch")
 
 
 def _events(lines: Iterable[bytes]) -> Iterator[dict[str, str]]:
