@@ -1,9 +1,12 @@
 package nats
 
 import (
+	"context"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -11,6 +14,8 @@ const (
 	// frozenAfter is the time between two checks that shows that the process has not been running.
 	frozenAfter = maxSilence + 2*protocol.BeaconPeriod
 	frozenCause = "the process was suspended"
+
+	thawedEventsTimeout = time.Second // see [Watch.awaitEvents]
 )
 
 // checkFrozen makes the watches stale until they have resynced if the process has not been running, because the beacons that have
@@ -28,6 +33,24 @@ func (l *leaderMonitor) checkFrozen() {
 			w.resyncWithoutLog(resyncReason{cause: frozenCause})
 			w.leaderSilent(frozenCause)
 		})
+	}
+}
+
+// awaitEvents keeps the reply that follows a freeze from overtaking the events that have piled up. The reply contains only the
+// last change of each key, so the watch would skip the earlier ones. If an event was lost without a sign, its repair waits
+// until the deadline. It locks w.mu.
+func (w *Watch) awaitEvents(ctx context.Context, changes []Change, deadline time.Time) {
+	if _, ok := w.mode.(*healingMode); !ok { // a mirror needs only the state
+		return
+	}
+	inFlight := func() bool {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		return w.resync.thawed && w.phase == settled && slices.ContainsFunc(changes, func(c Change) bool {
+			return c.Revision >= w.origin.newest && c.Revision > max(w.keys.floor, w.keys.keys.get(c.Key).revision)
+		})
+	}
+	for inFlight() && time.Now().Before(deadline) && timing.Sleep(ctx, time.Millisecond) {
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -409,6 +410,36 @@ func TestThawedWatchResyncs(t *testing.T) {
 		l.c.monitor.checkDue.Store(new(time.Time))
 		u = l.until(Stale)
 	}
+}
+
+// TestThawedWatchSkipsNoEvent: the reply that follows a freeze waits for the events that it has overtaken, and still repairs
+// one that never arrives.
+func TestThawedWatchSkipsNoEvent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTestWatch(t, 10)
+		w.client.watches[w] = struct{}{}
+		reply := func(revision uint64, changes ...Change) {
+			task, _ := w.due()
+			p := &member{w: w, task: task, replied: time.Now(), done: !w.beginReply(task, revision, "c", "")}
+			p.apply(t.Context(), changes, revision)
+			p.finish(t.Context(), revision)
+		}
+		reply(1, putAt("k", 1))
+		w.client.monitor.checkFrozen()
+		time.Sleep(frozenAfter + time.Millisecond)
+		w.client.monitor.checkFrozen()
+		wantTaken(t, w, "k", "synced", "stale")
+
+		go reply(5, putAt("k", 4), putAt("lost", 5))
+		synctest.Wait()
+		for revision := uint64(2); revision <= 4; revision++ {
+			w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{
+				Op: fanout.Put, Key: "k", Revision: revision, PrevRevision: revision - 1, Time: time.Now(),
+			}))
+		}
+		time.Sleep(2 * thawedEventsTimeout)
+		wantTaken(t, w, "k", "k", "k", "lost")
+	})
 }
 
 // TestThawedMirrorIsStaleAtTheFirstRead: a reader may run before the goroutines that notice the freeze.

@@ -76,6 +76,7 @@ func (w *Watch) resyncWithoutLog(reason resyncReason) {
 	defer w.mu.Unlock()
 	w.silence = ""
 	w.quiet.forget()
+	w.resync.thawed = reason.cause == frozenCause || w.resync.thawed && !reason.loss
 	switch {
 	case reason.mayPredate && w.phase == settled && w.keys.floor >= reason.lostRange.To:
 	case reason.canWait:

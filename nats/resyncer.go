@@ -163,11 +163,12 @@ func (r *resyncer) withTimeout(ctx context.Context) (context.Context, context.Ca
 
 // member is one watch in a shared request.
 type member struct {
-	w      *Watch
-	task   resyncTask
-	lists  chan struct{} // semaphore held while the watch receives its own list; otherwise nil
-	healed int           // changes that were missing
-	done   bool          // the watch has what it needs, or cannot use the reply
+	w       *Watch
+	task    resyncTask
+	lists   chan struct{} // semaphore held while the watch receives its own list; otherwise nil
+	replied time.Time     // when the reply started to arrive
+	healed  int           // changes that were missing
+	done    bool          // the watch has what it needs, or cannot use the reply
 }
 
 // resyncAll resyncs watches with as few requests as possible. It returns an error if some of them must retry. The
@@ -267,7 +268,7 @@ func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 	// This happens once per watch, so the chunks that its consumer keeps alive cannot pile up.
 	l.shareValues = len(group.members) == 1 && group.members[0].task.first
 	for _, p := range group.members {
-		p.task.connection = connection
+		p.task.connection, p.replied = connection, time.Now()
 		p.done = !p.w.beginReply(p.task, l.revision, cmp.Or(l.cluster, heard), heard)
 	}
 	distribute, err := group.distributor(ctx)
@@ -292,6 +293,9 @@ func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 // apply gives the watch changes from the state at a revision. If the backlog is full, the watch's own list waits for
 // the consumer, whereas the rest of a shared reply is dropped, as in an overflow.
 func (p *member) apply(ctx context.Context, changes []Change, revision uint64) {
+	if p.task.kind == fetchChanges && !p.done {
+		p.w.awaitEvents(ctx, changes, p.replied.Add(thawedEventsTimeout))
+	}
 	for len(changes) > 0 && !p.done {
 		rest, healed, err := p.w.applyChanges(p.task, changes, revision)
 		changes, p.healed = rest, p.healed+healed

@@ -16,6 +16,7 @@ type schedule struct {
 	urgency  urgency     // of that verification
 	queued   bool        // the [resyncer] has the watch in its queue, or is resyncing it
 	paced    atomic.Bool // the first resync is over, so a pause follows each further one; needs no lock
+	thawed   bool        // the pending resync follows a freeze, and nothing suggests a loss; see [Watch.awaitEvents]
 
 	epoch   uint64    // a reply is obsolete unless it was requested in this epoch
 	staleAt time.Time // when to report Stale unless a resync succeeds first; zero if none is due
@@ -66,6 +67,7 @@ func (s *schedule) expectReply() {
 // succeeded records that the reply for a task was applied.
 func (s *schedule) succeeded(t resyncTask) {
 	s.done, s.urgency, s.staleAt, s.failure = t.wanted, routine, time.Time{}, nil
+	s.thawed = s.thawed && s.pending()
 	if s.pending() {
 		s.expectReply()
 	}
