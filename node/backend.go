@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -90,6 +91,15 @@ func (b backend) Revision() uint64 { return b.node.machine.Revision() }
 
 func (b backend) Await(ctx context.Context, revision uint64) error {
 	return b.node.machine.Await(ctx, revision)
+}
+
+// Lagging returns an error if the node is unhealthy and lacks a revision, where 0 stands for the last published one. The
+// [service.Replica] then rejects a verification instead of waiting.
+func (b backend) Lagging(revision uint64) error {
+	if v := b.node.verdict(); (v.Stale || v.Disk) && b.Revision() < cmp.Or(revision, b.node.publishing.PublishedRevision()) {
+		return &protocol.Error{Code: protocol.CodeUnavailable, Description: "use another node: " + v.Problem}
+	}
+	return nil
 }
 
 // readState calls get, unless a recovery or a restore makes the state unreadable.

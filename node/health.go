@@ -261,11 +261,16 @@ func (n *Node) checkNATS(ctx context.Context) {
 
 // natsProblem returns why the node's connections to external NATS do not work, or "". An embedded server never rejects
 // its own node.
+//
+// Requests keep arriving at a node that cannot send, so the service needs a pong. The publisher's pong may be queued behind
+// many events, so any confirmation will do, and it gets time to try another server. A link that is merely that slow costs a
+// leadership transfer, and only to a node whose own links have worked all along.
 func (n *Node) natsProblem() string {
 	if why := n.health.natsError.Load(); why != nil && *why != "" {
 		return *why
 	}
-	if natslink.Of(n.broker.Service).Silence() > health.Tolerance(n.config.ElectionTimeout)/2 {
+	tolerance := health.Tolerance(n.config.ElectionTimeout)
+	if natslink.Of(n.broker.Service).Unanswered() > tolerance/2 || natslink.Of(n.broker.Publisher).Silence() > 2*tolerance {
 		return "the NATS server at " + cmp.Or(n.NATSURL(), n.ID()) + " does not respond; check that server, and this node's link to it"
 	}
 	return ""

@@ -42,7 +42,9 @@ func (l *Link) Monitor(ctx context.Context, conn *nats.Conn, limit time.Duration
 			if current, err := url.Parse(conn.ConnectedUrl()); err == nil && current.Host != "" {
 				others.Store(new(otherServers(conn, current)))
 				attempt, cancel := context.WithTimeout(ctx, limit)
-				_ = conn.FlushWithContext(attempt) // the socket notes the reply
+				if conn.FlushWithContext(attempt) == nil {
+					l.ponged.Store(true)
+				}
 				cancel()
 			}
 			timing.Sleep(ctx, pingPeriod)
@@ -94,6 +96,7 @@ func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, log *slog.L
 	var (
 		current           *socket
 		silence, onSocket time.Duration // since anything arrived; the part of that on the current socket
+		unanswered        time.Duration // since the last pong
 		keptUp            time.Duration // since a reply was last late
 		leaving           bool          // another server has responded; the current one gets one more tick
 		raised            = limit
@@ -108,6 +111,10 @@ func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, log *slog.L
 			current, onSocket = s, 0
 		}
 		l.silence.Store(int64(max(silence-pingPeriod, 0)))
+		if unanswered += tick; l.ponged.Swap(false) {
+			unanswered = 0
+		}
+		l.unanswered.Store(int64(max(unanswered-pingPeriod, 0)))
 		if silence >= limit {
 			keptUp = 0
 		} else if keptUp > calm {
@@ -129,6 +136,9 @@ func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, log *slog.L
 // Silence returns how long a reply has been owed without anything arriving, even across reconnects, while
 // [Link.Monitor] runs. It does not block.
 func (l *Link) Silence() time.Duration { return time.Duration(l.silence.Load()) }
+
+// Unanswered is like [Link.Silence], but only a pong ends it. Other data does not show that the server receives anything.
+func (l *Link) Unanswered() time.Duration { return time.Duration(l.unanswered.Load()) }
 
 // socket is a connection that notes when data arrives.
 type socket struct {

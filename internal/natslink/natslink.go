@@ -20,6 +20,9 @@ type Link struct {
 	holders atomic.Int32
 	socket  atomic.Pointer[socket] // the latest one
 	silence atomic.Int64           // see [Link.Silence]
+
+	ponged     atomic.Bool  // a ping of [Link.Monitor] got its reply
+	unanswered atomic.Int64 // see [Link.Unanswered]
 }
 
 // Wrap returns the option that puts a Link in front of the dialer or in-process server that earlier options have set.

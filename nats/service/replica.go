@@ -42,6 +42,11 @@ type ReplicaBackend interface {
 	Lister
 }
 
+// laggard is a [ReplicaBackend] that knows when a revision is not worth waiting for. 0 stands for the current one.
+type laggard interface {
+	Lagging(revision uint64) error
+}
+
 // Replica serves stale reads. Every node, leader or not, runs one for its whole lifetime. All replicas are in
 // one queue group, so any of them may receive a request, and requests are served even without a leader. A
 // request that was sent to a node that crashes is lost.
@@ -246,6 +251,14 @@ func (r *Replica) listing(req micro.Request, op string, list bool) {
 			r.listings.serve(r.ctx, r.backend, &q)
 		})
 		return
+	}
+	// A watch becomes stale sooner than AwaitTime ends, whereas the leader could serve it now. If this node was about to catch
+	// up, the rejection costs one more request. Other reads wait, because their clients may not retry.
+	if b, ok := r.backend.(laggard); ok && !list && !r.has(q.least) {
+		if err := b.Lagging(q.least.revision); err != nil {
+			r.reject(req, err)
+			return
+		}
 	}
 	// A request needs no slot among the open lists while it waits for the state, so many clients can check for missed
 	// changes simultaneously, even if the leader is far away.

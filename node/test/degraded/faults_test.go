@@ -1,6 +1,8 @@
 package degraded_test
 
 import (
+	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -10,10 +12,14 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	natsgo "github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/micro"
 
+	"github.com/watchcast/watchcast/internal/natslink"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -166,6 +172,78 @@ func TestLeaderLosesExternalNATS(t *testing.T) {
 	wait.Eventually(t, "the leader reports NATS", func() bool { return strings.Contains(c.leader.Status().Problem, "NATS server") })
 	if _, err := clustertest.ClientOn(t, c.connect(c.leader)).Put(wait.Bounded(t), key, nil); err != nil {
 		t.Errorf("Put over NATS: %v", err)
+	}
+}
+
+// TestLeaderCannotSendToNATS: nothing that the leader sends on one of its connections arrives, although it still receives
+// requests. It steps aside without waiting for nats.go to give the connection up.
+func TestLeaderCannotSendToNATS(t *testing.T) {
+	t.Parallel()
+	for i, name := range []string{"service", "publisher"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			wait.Retry(t, func() error {
+				links := make(map[string][2]*faultnet.Link)
+				server := clustertest.ExternalBroker(t)
+				c := layout{size: 3, external: true}.start(t, func(config *node.Config) {
+					k := [2]*faultnet.Link{faultnet.NewLink(t, server.ConnectedAddr()), faultnet.NewLink(t, server.ConnectedAddr())}
+					links[config.ID], config.NATSURL, config.NATSPublisherURL = k, k[0].URL(), k[1].URL()
+				})
+				link, service := links[c.leader.ID()][i], natslink.Of(clustertest.Inside(c.leader).Broker.Service)
+				epoch := service.Epoch()
+				link.Stall(faultnet.ToServer)
+				defer link.Heal()
+				wait.Eventually(t, "another node is the leader", func() bool {
+					_, _ = server.Request("kv.get."+key, nil, 50*time.Millisecond) // it only has to reach the leader
+					return !slices.Contains([]string{"", c.leader.ID()}, c.other.Leader())
+				})
+				if service.Epoch() != epoch {
+					return errors.New("the leader stepped aside only after it had lost its connection")
+				}
+				_, err := clustertest.ClientOn(t, server).Put(wait.Bounded(t), key, nil)
+				return err
+			})
+		})
+	}
+}
+
+// TestLaggingFollowerRejectsVerifications: it does not make a watch wait for a revision that the leader could serve. It still
+// serves the revisions that it has, and other reads still wait.
+func TestLaggingFollowerRejectsVerifications(t *testing.T) {
+	t.Parallel()
+	for name, inject := range map[string]func(*cluster) func(){
+		"link": func(c *cluster) func() { return hold(c.Apart(c.follower)) },
+		"disk": func(c *cluster) func() { return hangDisk(c.follower) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startCluster(t)
+			applied := c.write()
+			if _, err := c.follower.Get(wait.Bounded(t), key, node.Stale(applied)); err != nil {
+				t.Fatal(err)
+			}
+			defer inject(c)()
+			missing, conn := c.write(), clustertest.Connect(t, c.follower.NATSURL())
+			rejection := func(subject string, minRevision any) string {
+				m := &natsgo.Msg{Subject: subject, Data: []byte(key), Header: natsgo.Header{protocol.HeaderMinRev: {fmt.Sprint(minRevision)}}}
+				reply, err := conn.RequestMsgWithContext(wait.Bounded(t), m)
+				if err != nil {
+					t.Fatal(err)
+				}
+				return reply.Header.Get(micro.ErrorHeader)
+			}
+			for _, revision := range []any{missing, protocol.Current} {
+				wait.Eventually(t, fmt.Sprint("the follower rejects a verification of revision ", revision), func() bool {
+					return strings.Contains(rejection("kv.stale.since", revision), "use another node")
+				})
+			}
+			if got := rejection("kv.stale.since", applied); got != "" {
+				t.Errorf("a verification of an applied revision was rejected: %s", got)
+			}
+			wait.Eventually(t, "a list waits for its revision", func() bool {
+				return strings.Contains(rejection("kv.stale.list", missing), "has not reached")
+			})
+		})
 	}
 }
 
