@@ -452,7 +452,11 @@ func TestFreezeCostsNoChange(t *testing.T) {
 			}
 			reopen := time.AfterFunc(5*time.Second, func() { g.open(t, n) })
 			defer reopen.Stop()
-			d.expectEvents(want...)
+			for _, e := range want {
+				if got := result[event](d, "event"); got != e {
+					return fmt.Errorf("the watch yields %s at revision %d, want the put at %d", got.Op, got.Revision, e.Revision)
+				}
+			}
 			var got mirrored
 			wait.Eventually(t, "the mirror has the last change", func() bool {
 				got = result[mirrored](d, "peek")
