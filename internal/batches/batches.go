@@ -83,6 +83,12 @@ func Unordered(operations iter.Seq2[protocol.Operation, error], send Sender) (wr
 		inFlight, window = inFlight-1, min(window+1, maxInFlight)
 	}
 	_, streamErr := Stream(operations, func(batch []protocol.Operation) (Retry, error) {
+		for len(batch) < protocol.MaxOperations && inFlight > 0 { // the history takes a short batch for the end of a write
+			collect()
+		}
+		if err != nil {
+			return Never, err
+		}
 		batch = slices.Clone(batch)
 		go func() {
 			n, err := Write(batch, send)
