@@ -103,13 +103,20 @@ func (f *restoreFlags) checkOrigin(ctx context.Context) error {
 }
 
 // hasLocalNode reports whether a node responds at --http, even with a rejection. A mistake in the login or the TLS flags must
-// not hide the node, so it sends no credentials, tries both schemes, and accepts any certificate.
+// not hide the node, so it also tries without credentials, with both schemes and any certificate.
 func (f *restoreFlags) hasLocalNode(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
+	path := "/v1/kv?match=" + url.QueryEscape(*f.Only)
+	if resp, err := f.ask(ctx, http.MethodGet, path); err == nil { // a proxy in front of the node may require the login
+		defer resp.Body.Close()
+		if fromNode(resp) {
+			return true
+		}
+	}
 	client := directClient(&tls.Config{InsecureSkipVerify: true})
 	return slices.ContainsFunc([]string{"http", "https"}, func(scheme string) bool {
-		address, err := f.url("/v1/kv?match=" + url.QueryEscape(*f.Only))
+		address, err := f.url(path)
 		if err != nil {
 			return false
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
 	"os"
 	"path/filepath"
 	"slices"
@@ -96,7 +97,16 @@ func TestRestoreOnlyStaysWithALocalNodeThatRejectsIt(t *testing.T) {
 	encrypted := nodetest.Start(t, func(c *node.Config) { c.HTTPTLS.Cert, c.HTTPTLS.Key, _ = certs.Files(filepath.Join(dir, "n1")) }).HTTPURL()
 	unrelated := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "log in", http.StatusUnauthorized) }))
 	defer unrelated.Close()
-	accepting := scratch("password: secret")
+	accepting, proxied := scratch("password: secret"), strings.TrimPrefix(scratch("password: secret"), "http://")
+	forward := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.Out.URL.Scheme, r.Out.URL.Host = "http", proxied }}
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, _, ok := r.BasicAuth(); !ok {
+			http.Error(w, "log in", http.StatusUnauthorized)
+			return
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
 	for _, c := range []struct{ name, http, output, production string }{
 		{"wrong password", scratch("password: other"), "rejected the user", "new"},
 		{"no permission", scratch("password: secret, keys: {read: other}"), "rejected the request", "new"},
@@ -104,6 +114,7 @@ func TestRestoreOnlyStaysWithALocalNodeThatRejectsIt(t *testing.T) {
 		{"TLS is required", strings.TrimPrefix(encrypted, "https://"), "requires TLS", "new"},
 		{"TLS is off", strings.Replace(accepting, "http:", "https:", 1), "does not use TLS", "new"},
 		{"production gets no password", accepting, "1 key written", "new"}, // with it, the command would find two clusters
+		{"proxy that requires the login", proxy.URL, "1 key written", "new"},
 		{"not a node", unrelated.URL, "using the cluster at", "old"},
 	} {
 		clitest.Put(t, production, "app.a", "new")
