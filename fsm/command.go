@@ -416,6 +416,7 @@ func batchSize(batch []Command) (n int) {
 }
 
 func parseBatch(data []byte) (batch []Command, err error) {
+	batch = slices.Grow(batch, countMessages(data)) // commands are large, so growing the slice cost more than parsing them
 	for len(data) > 0 {
 		message, n := protowire.ConsumeBytes(data)
 		switch {
@@ -438,4 +439,16 @@ func parseBatch(data []byte) (batch []Command, err error) {
 		batch, data = append(batch, c), data[n:]
 	}
 	return batch, nil
+}
+
+// countMessages returns how many length-prefixed messages data starts with, up to MaxBatch.
+func countMessages(data []byte) (count int) {
+	for ; count < MaxBatch; count++ {
+		_, n := protowire.ConsumeBytes(data)
+		if n < 0 {
+			break
+		}
+		data = data[n:]
+	}
+	return count
 }
