@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
@@ -51,7 +52,7 @@ type leaderTerm struct {
 	cancel       context.CancelFunc
 	over         context.Context // canceled when the node loses leadership
 	done         chan struct{}   // closed when all leader-only components have stopped
-	applied      uint64          // log index known to be applied; used only by readGate.run
+	applied      atomic.Uint64   // log index known to be applied
 	bootstrapped bool            // this term bootstrapped the cluster
 }
 
@@ -287,14 +288,19 @@ func (n *Node) proveLeadership() error {
 	if err := n.consensus.Prove(t.term, t.over.Done()); err != nil {
 		return err
 	}
-	if t.applied < committed {
-		if err := n.awaitApplied(t.over, committed); err != nil {
+	return t.awaitReadable(t.over, committed)
+}
+
+// awaitReadable waits until the state includes the entries that were committed when a read arrived.
+func (t *leaderTerm) awaitReadable(ctx context.Context, committed uint64) error {
+	if t.applied.Load() < committed {
+		if err := t.node.awaitApplied(ctx, committed); err != nil {
 			return err
 		}
-		t.applied = committed
+		t.applied.Store(committed)
 	}
 	// A restored state must not be read until a quorum has it.
-	if n.restore.gate.IsClosed() {
+	if t.node.restore.gate.IsClosed() {
 		return errs.ErrRestoring
 	}
 	return nil

@@ -152,7 +152,7 @@ func (n *Node) startPeers() {
 	mux.HandleFunc("GET "+replicas.DigestPath, n.comparer().ServeDigest)
 	n.members.RegisterHTTP(mux, n.members.Apply) // the sender has already chosen the leader, so do not forward
 	s := &peerServer{server: &http.Server{
-		Handler:           httpapi.BodyInTime(n.config.peerSecrets.Guard(n.withKeys(mux, nil))),
+		Handler:           httpapi.BodyInTime(n.config.peerSecrets.Guard(n.withWitnessedQueries(n.withKeys(mux, nil)))),
 		ConnContext:       transport.WithConn,
 		IdleTimeout:       transport.PeerIdle,
 		ReadHeaderTimeout: 5 * time.Second,

@@ -13,6 +13,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/kvapi"
 )
@@ -167,6 +168,7 @@ func (n *Node) catchUpWithLeader() error {
 	if err != nil {
 		return err
 	}
+	r.Header.Set(witnessHeader, n.consensus.Witness().String())
 	resp, err := n.askLeader(r)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errs.ErrNoLeader, err)
@@ -180,6 +182,34 @@ func (n *Node) catchUpWithLeader() error {
 		return fmt.Errorf("%w: %s", ErrBehind, v.Problem)
 	}
 	return n.await(ctx, revision)
+}
+
+// witnessHeader carries the [consensus.Witness] of a query from catchUpWithLeader. Older leaders ignore it.
+const witnessHeader = "Watchcast-Witness"
+
+// withWitnessedQueries responds to a query from catchUpWithLeader if its sender and this node make a quorum, which saves a
+// round of heartbeats. All other requests go to next.
+func (n *Node) withWitnessedQueries(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if revision, ok := n.witnessedRevision(r.Context(), r.Header.Get(witnessHeader)); ok {
+			w.Header().Set(kvapi.RevisionHeader, strconv.FormatUint(revision, 10))
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+func (n *Node) witnessedRevision(ctx context.Context, witness string) (revision uint64, ok bool) {
+	t, _ := n.currentTerm()
+	if witness == "" || t == nil || n.Err() != nil {
+		return 0, false
+	}
+	committed := n.consensus.Committed()
+	if !n.consensus.IsConfirmedBy(consensus.ParseWitness(witness), t.term) || t.awaitReadable(ctx, committed) != nil {
+		return 0, false
+	}
+	revision, err := n.backend(t).Stands()
+	return revision, err == nil
 }
 
 // sharedQueryPause returns how long this node waits after a query that several reads have shared, so that more share the

@@ -34,8 +34,12 @@ func TestNonvotersProveNothing(t *testing.T) {
 	for _, id := range []string{"n4", "n5"} {
 		c := clustertest.JoinConfig(t, leader, id)
 		c.Nonvoter = true
-		clustertest.Join(t, c)
+		nonvoter := clustertest.Join(t, c)
 		clustertest.AwaitMember(t, leader, id, false)
+		p, w := clustertest.Inside(leader).Consensus, clustertest.Inside(nonvoter).Consensus.Witness()
+		if w.Term = p.Raft.CurrentTerm(); p.IsConfirmedBy(w, w.Term) {
+			t.Errorf("the non-voter %s confirms the leader as a witness", id)
+		}
 	}
 	revision := clustertest.Put(t, leader, "k", "v")
 	clustertest.WantValue(t, leader, "k", "v", revision)

@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/consensus"
 )
 
 // TestLinearizableReadsOnAnyNode: every node serves a linearizable read with every write that was acknowledged
@@ -89,8 +90,63 @@ func TestReadIncludesWatchedChanges(t *testing.T) {
 	if _, err := leader.Get(hasty, "second"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a read while the state machine is behind = %v, want it to wait until its deadline", err)
 	}
+	hasty, cancel = context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	if err := clustertest.Inside(others[1]).Linearize(hasty); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("the same read at a follower = %v, want it to wait until its deadline", err)
+	}
 	release()
 	if _, err := leader.Get(wait.Bounded(t), "second"); errors.Is(err, fsm.ErrNotFound) || err != nil {
 		t.Errorf("the next read: %v", err)
+	}
+}
+
+// TestFollowerIsItsOwnWitness: among three voters, a follower's query and the leader make a quorum, so the leader sends no
+// heartbeats for it. A witness from another term or an unknown data directory confirms nothing.
+func TestFollowerIsItsOwnWitness(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	p := clustertest.Inside(leader).Consensus
+	sent := func() uint64 {
+		p.Heartbeats.Mu.Lock()
+		defer p.Heartbeats.Mu.Unlock()
+		return p.Heartbeats.Begun
+	}
+	wait.Eventually(t, "a read at a follower takes no heartbeat", func() bool { // the periodic ones continue
+		before := sent()
+		return clustertest.Inside(others[0]).Linearize(wait.Bounded(t)) == nil && sent() == before
+	})
+	w := clustertest.Inside(others[0]).Consensus.Witness()
+	for name, text := range map[string]string{
+		"a later term":      consensus.Witness{Directory: w.Directory, Term: w.Term + 1}.String(),
+		"an earlier term":   consensus.Witness{Directory: w.Directory, Term: w.Term - 1}.String(),
+		"another directory": consensus.Witness{Directory: "other", Term: w.Term}.String(),
+		"no directory":      consensus.Witness{Term: w.Term}.String(),
+		"the leader itself": p.Witness().String(),
+	} {
+		if p.IsConfirmedBy(consensus.ParseWitness(text), w.Term) {
+			t.Errorf("a witness with %s (%q) confirms the leader", name, text)
+		}
+	}
+	later := consensus.Witness{Directory: w.Directory, Term: p.Raft.CurrentTerm() + 1}
+	if p.IsConfirmedBy(later, later.Term) {
+		t.Error("a witness confirms the node in a term in which it is not the leader")
+	}
+}
+
+// TestWitnessWithoutQuorumProvesNothing: among five voters, a follower that can reach only the leader serves no linearizable
+// read, although the leader's lease has not expired yet.
+func TestWitnessWithoutQuorumProvesNothing(t *testing.T) {
+	t.Parallel()
+	w := clustertest.StartTransparentNetwork(t, 5)
+	_, others := clustertest.Split(t, w.Nodes)
+	read := func() error { return clustertest.Inside(others[0]).Linearize(wait.Bounded(t)) }
+	wait.Eventually(t, "the follower serves a read", func() bool { return read() == nil })
+	for _, n := range others[1:] {
+		w.Apart(n).Hold(true, true)
+		defer w.Apart(n).Heal()
+	}
+	if read() == nil {
+		t.Error("the follower served a linearizable read without a quorum")
 	}
 }
