@@ -177,7 +177,7 @@ func (c *compaction) trailing() uint64 {
 }
 
 // RunCompaction takes snapshots until ctx ends: when one is due, when a follower needs one, and
-// when the newest one is corrupt.
+// to replace corrupt data.
 func (p *Participant) RunCompaction(ctx context.Context) {
 	var damaged replacement
 	for {
@@ -265,15 +265,15 @@ type replacement struct {
 }
 
 // replaceCorrupt takes a new snapshot if the newest one is corrupt. Followers are only ever sent the newest snapshot,
-// and this node might have no usable one at its next start. It ignores [compaction.isDue], because the log may not have
-// grown.
+// and this node might have no usable one at its next start. It also takes one to cover a corrupt entry on a sole voter.
+// It ignores [compaction.isDue], because the log may not have grown.
 func (p *Participant) replaceCorrupt(r *replacement) {
 	r.retry = nil
 	id, index, damage := p.Store.NewestCorruption()
-	if damage == nil || p.Compaction.Over() != nil {
+	if damage == nil && !p.Store.AwaitsSnapshot() || p.Compaction.Over() != nil {
 		return
 	}
-	if id != r.id {
+	if damage != nil && id != r.id {
 		r.id = id
 		p.log.Error("the latest snapshot is corrupt; taking a new one; check the disk", "error", damage)
 	}
@@ -290,7 +290,11 @@ func (p *Participant) replaceCorrupt(r *replacement) {
 		r.last = time.Now()
 		return
 	}
-	if err != nil && p.Compaction.Over() == nil {
+	switch {
+	case err == nil, p.Compaction.Over() != nil:
+	case p.Store.AwaitsSnapshot():
+		p.log.Error("cannot take a snapshot to cover the corrupt entry; retrying; take a backup before this node stops", "error", err)
+	default:
 		p.log.Warn("cannot replace the corrupt snapshot yet; retrying", "error", err)
 	}
 	r.retry = time.After(replacePause)

@@ -150,7 +150,7 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	conf.BatchApplyCh = true
 	conf.NotifyCh = p.Leaders
 	conf.ShutdownOnRemove = false // a removed node keeps running with the data that it has
-	leading := &leader{self: conf.LocalID}
+	leading := &leader{self: conf.LocalID, revision: state.Revision}
 	conf.Logger = p.withLeaseGrace(logger, leading.raft.Load)
 
 	hasState, err := p.Store.HasState()
@@ -444,16 +444,24 @@ func (p *Participant) adoptKnownAddress() {
 
 // leader implements [raftstore.Leader].
 type leader struct {
-	self raft.ServerID
-	raft atomic.Pointer[raft.Raft] // nil while Raft starts
+	self     raft.ServerID
+	revision func() uint64             // of the state machine
+	raft     atomic.Pointer[raft.Raft] // nil while Raft starts
 }
 
 // HasFollowers implements [raftstore.Leader].
 func (l *leader) HasFollowers() bool {
 	r := l.raft.Load()
-	if r == nil || r.State() != raft.Leader {
-		return false
-	}
+	return r != nil && r.State() == raft.Leader && l.hasOtherVoters(r)
+}
+
+// HoldsOnlyCopy implements [raftstore.Leader].
+func (l *leader) HoldsOnlyCopy(index uint64) bool {
+	r := l.raft.Load()
+	return r != nil && !l.hasOtherVoters(r) && index <= l.revision()
+}
+
+func (l *leader) hasOtherVoters(r *raft.Raft) bool {
 	return slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool {
 		return s.Suffrage == raft.Voter && s.ID != l.self
 	})

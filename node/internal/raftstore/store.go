@@ -43,6 +43,7 @@ type Store struct {
 	snapshots *currentSnapshots
 	loading   *loading     // the layer between Log and Lean
 	disk      *writeBehind // nil if the node stores everything in memory
+	checked   *checkedLog  // above disk
 	segments  *segments    // below disk
 	metadata  *metadata    // below disk
 }
@@ -114,7 +115,8 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 	}
 	store.WAL = log
 	s.stable, s.disk = store, store
-	s.Log = &CoveredLog{LogStore: newLogCache(&checkedLog{writeBehind: store, snapshots: s.snapshots, logger: logger}), snapshots: s.snapshots}
+	s.checked = &checkedLog{writeBehind: store, snapshots: s.snapshots, logger: logger}
+	s.Log = &CoveredLog{LogStore: newLogCache(s.checked), snapshots: s.snapshots}
 	if s.Last, err = log.LastIndex(); err != nil {
 		return unreadable(err)
 	}
@@ -269,8 +271,14 @@ func (s *Store) Snapshots() raft.SnapshotStore { return s.snapshots }
 // the new state.
 func (s *Store) Restoring() (restored func()) { return s.snapshots.restoring() }
 
-// CorruptionFound returns a channel that receives a value after a corrupt snapshot was found.
+// CorruptionFound returns a channel that receives a value after a corrupt snapshot was found, or when
+// [Store.AwaitsSnapshot] becomes true.
 func (s *Store) CorruptionFound() <-chan struct{} { return s.snapshots.found }
+
+// AwaitsSnapshot reports whether the log has a corrupt entry that only a new snapshot can save; see [checkedLog].
+func (s *Store) AwaitsSnapshot() bool {
+	return s.checked != nil && s.checked.awaited.Load() > s.snapshots.newest().Index
+}
 
 // Damaged returns how many corrupt snapshots were found.
 func (s *Store) Damaged() uint64 { return s.snapshots.corruptCount() }

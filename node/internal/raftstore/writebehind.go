@@ -34,13 +34,15 @@ type writeBehind struct {
 	err     error               // the first write error; the failed entries stay in writing
 }
 
-// Leader is what [writeBehind] needs from Raft.
+// Leader is what [writeBehind] and [checkedLog] need from Raft.
 type Leader interface {
 	// HasFollowers reports whether this node is the leader and there are other voters. Raft's main goroutine calls it.
 	HasFollowers() bool
 	// StepDown is called when an entry could not be stored, although Raft assumes that it was. It
 	// must not block.
 	StepDown()
+	// HoldsOnlyCopy reports whether this node is the only voter, and its state machine has applied an entry.
+	HoldsOnlyCopy(index uint64) bool
 }
 
 // maxWaiting limits the bytes pending a write; above it, StoreLogs blocks. The last batch may exceed it.

@@ -18,8 +18,9 @@ import (
 // steadyLeader is always the leader, and records whether it was told to step down.
 type steadyLeader struct{ steppedDown atomic.Bool }
 
-func (*steadyLeader) HasFollowers() bool { return true }
-func (l *steadyLeader) StepDown()        { l.steppedDown.Store(true) }
+func (*steadyLeader) HasFollowers() bool        { return true }
+func (*steadyLeader) HoldsOnlyCopy(uint64) bool { return false }
+func (l *steadyLeader) StepDown()               { l.steppedDown.Store(true) }
 
 // gatedFiles are segments whose writes wait. Each write receives a value from gate, and fails with
 // it unless it is nil. After gate is closed, writes no longer wait.

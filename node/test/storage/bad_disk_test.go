@@ -296,6 +296,42 @@ func TestLeaderPassesOnNoCorruptEntry(t *testing.T) {
 	}
 }
 
+// TestSoleVoterSavesACorruptEntry: an entry goes bad on the only voter, which reads it for a joining node. If it stopped, it
+// would lose that write and all later ones, so it takes a snapshot and sends that.
+func TestSoleVoterSavesACorruptEntry(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{8 << 10, 100 << 10} { // as in TestLeaderPassesOnNoCorruptEntry
+		for _, olderSnapshot := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%d bytes, older snapshot %v", size, olderSnapshot), func(t *testing.T) {
+				t.Parallel()
+				log := &clustertest.Log{}
+				sole := clustertest.StartSeed(t, clustertest.NoWaitForRecord, func(c *node.Config) {
+					c.Logger = slog.New(slog.NewTextHandler(log, nil))
+				})
+				if olderSnapshot {
+					if err := clustertest.Inside(sole).Consensus.Compact(1000); err != nil {
+						t.Fatal(err)
+					}
+				}
+				value := "limit=1000" + strings.Repeat(" ", size)
+				clustertest.Put(t, sole, "k", value)
+				last := clustertest.Put(t, sole, "next", strings.Repeat("x", 200<<10))
+				flipInLog(t, sole, "1000    ")
+				joined := clustertest.Join(t, clustertest.JoinConfig(t, sole, "n2"))
+				wait.Eventually(t, "the new node catches up", func() bool { return joined.Revision() >= last || sole.Err() != nil })
+				if lines := log.Lines("no other voter has a copy"); sole.Err() != nil || len(lines) != 1 || len(log.Lines("snapshot is corrupt")) > 0 {
+					t.Fatalf("the voter's error is %v, and it logged %q; want no error and one line about the entry", sole.Err(), lines)
+				}
+				clustertest.WantEntry(t, joined, "k", value)
+				clustertest.Stop(t, sole)
+				restarted := clustertest.Restart(t, sole)
+				wait.Eventually(t, "the restarted voter has every write", func() bool { return restarted.Revision() >= last })
+				clustertest.WantEntry(t, restarted, "k", value)
+			})
+		}
+	}
+}
+
 // TestCorruptEntryIsNotApplied: an entry goes bad while a restarted node waits for a leader. The node stops without a
 // panic, and applies nothing from that entry on.
 func TestCorruptEntryIsNotApplied(t *testing.T) {
