@@ -172,7 +172,7 @@ func (n *Node) openStores() (err error) {
 	// log held.
 	known, _ := n.publishing.Record.Get()
 	if last := n.consensus.Store.Last; n.config.Raft == "" && known.Revision > last {
-		return fmt.Errorf("%w: the Raft log in %s ends at %d, but changes up to %d were published; delete %s to continue without them, or start with a new directory and restore a backup (watchcast restore)",
+		return fmt.Errorf("%w: the Raft log in %s ends at %d, but changes up to %d were published; delete %s to continue without them, or start with a new directory and a backup (--from-backup)",
 			ErrCorrupt, n.dir.Raft(), last, known.Revision, n.dir.Published())
 	}
 	return nil

@@ -41,16 +41,16 @@ func (d *Dir) WriteFailed(err error) error {
 
 // replaceAdvice tells an operator how to replace an unusable data directory. It does not suggest deleting the
 // directory, which may hold the only copy of the data. Nor does it suggest restoring an older copy, which would vote
-// without remembering what it acknowledged.
+// without remembering what it acknowledged, or restoring into an empty cluster, which clients would see.
 func (d *Dir) replaceAdvice() string {
 	if d.copied {
 		return "use another node's directory, or the latest backup"
 	}
 	if d.Standalone {
-		return "save what is left (watchcast backup --data), start the node with a new directory, and restore that or a newer backup (watchcast restore)"
+		return "save what is left (watchcast backup --data), and start the node with a new directory and that or a newer backup (--from-backup)"
 	}
 	return "if the other members have a quorum, remove this one (watchcast remove) and start it with a new directory and --join; " +
-		"otherwise save what is left on each (watchcast backup --data), start a new cluster, and restore the newest backup (watchcast restore)"
+		"otherwise save what is left on each (watchcast backup --data), and start a new cluster from the newest backup (--from-backup)"
 }
 
 // Remedy returns advice for the operator about a file system error.

@@ -212,7 +212,7 @@ func TestEachKindOfDamage(t *testing.T) {
 			for _, prefix := range []string{"first", "second"} {
 				if !c.starts {
 					_, err := node.Start(wait.Bounded(t), config)
-					errstest.OneLine(t, err, node.ErrCorrupt, "have a quorum", "watchcast remove", "backup --data")
+					errstest.OneLine(t, err, node.ErrCorrupt, "have a quorum", "watchcast remove", "backup --data", "--from-backup")
 					continue
 				}
 				n := clustertest.StartReady(t, config)

@@ -80,7 +80,7 @@ func TestCorruptLog(t *testing.T) {
 			damaged.Write(t, config.DataDir)
 			for range 2 { // the second attempt must report the same corruption
 				_, err := node.Start(wait.Bounded(t), config)
-				errstest.OneLine(t, err, node.ErrCorrupt, config.DataDir, "restore", "backup")
+				errstest.OneLine(t, err, node.ErrCorrupt, config.DataDir, "backup --data", "--from-backup")
 				damaged.WantUnchanged(t, config.DataDir, "")
 			}
 			whole.Write(t, config.DataDir)

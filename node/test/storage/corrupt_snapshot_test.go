@@ -302,7 +302,7 @@ func TestStartFailsWithGapAfterSnapshot(t *testing.T) {
 			damaged := clustertest.ReadImage(t, config.DataDir)
 			for range 2 {
 				_, err := node.Start(wait.Bounded(t), config)
-				errstest.OneLine(t, err, node.ErrCorrupt, config.DataDir, filepath.Base(dir), "restore", "backup")
+				errstest.OneLine(t, err, node.ErrCorrupt, config.DataDir, filepath.Base(dir), "backup --data", "--from-backup")
 				damaged.WantUnchanged(t, config.DataDir, rewritten)
 			}
 			if err := flip(filepath.Join(dir, raftstore.StateFile)); err != nil {
