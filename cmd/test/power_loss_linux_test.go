@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -150,4 +151,40 @@ func TestRestartAfterFailedSync(t *testing.T) {
 	v.losePower(t, c.Nodes[0])
 	c.Restart(0)
 	c.WantAll(acknowledged)
+}
+
+// TestDirectoriesAreSynced traces a node's syncs. Power cuts on ext4 do not reveal most missing syncs of a directory,
+// because it stores a new file's name with its content. Other file systems need not.
+func TestDirectoriesAreSynced(t *testing.T) {
+	data, trace := filepath.Join(t.TempDir(), "parent", "data"), filepath.Join(t.TempDir(), "trace")
+	start := func() *clitest.Process {
+		strace := []string{"strace", "-D", "-f", "-y", "-o", trace, "-e", "trace=fsync,fdatasync", os.Args[0]}
+		p := clitest.StartAs(t, strace, nil, clitest.NodeArgs(data, "--max-log-bytes", "1MiB")...)
+		p.AwaitReady()
+		return p
+	}
+	wantInARow := func(suffixes ...string) {
+		t.Helper()
+		wait.Eventually(t, fmt.Sprintf("the node syncs %q in a row", suffixes), func() bool {
+			var paths strings.Builder
+			for _, call := range regexp.MustCompile(`sync\(\d+<(.*?)>`).FindAllStringSubmatch(clitest.ReadFile(trace), -1) {
+				fmt.Fprintln(&paths, call[1])
+			}
+			return regexp.MustCompile(strings.Join(suffixes, `\n.*`) + `\n`).MatchString(paths.String())
+		})
+	}
+	p := start()
+	wantInARow("/parent")
+	wantInARow("/wal-meta.db", "/raft") // a new segment, before its first entry
+	conn := clitest.Dial(t, p.NATSURL())
+	for range 2 {
+		putKey(t, conn, "k", strings.Repeat("x", 600<<10))
+	}
+	wantInARow(`/snapshots/[^/]*\.tmp`, "/data")
+	wantInARow("/snapshots") // the snapshot is complete
+	p.Stop()
+
+	start()
+	wantInARow("/snapshots")
+	wantInARow(`\.wal`, "/raft")
 }

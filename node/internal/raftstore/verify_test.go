@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
 
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
@@ -292,5 +293,19 @@ func TestSalvageSkipsReplacedEntries(t *testing.T) {
 			t.Errorf("%s metadata, the state ends in term %d, %v; want term 2", with, term, err)
 		}
 		must(t, os.RemoveAll(filepath.Join(dir.Raft(), metadb.FileName)))
+	}
+}
+
+// TestSalvageSkipsALogThatASnapshotReplaced: a former leader has received a snapshot, and crashed before it deleted its
+// log. The entries after the snapshot are of an earlier term, so they were never committed.
+func TestSalvageSkipsALogThatASnapshotReplaced(t *testing.T) {
+	t.Parallel()
+	dir, s, sink := receiveSnapshot(t, func(err error) { t.Error(err) })
+	must(t, s.disk.StoreLog(&raft.Log{Index: 101, Term: 1, Type: raft.LogNoop}))
+	state, err := fsm.New(fsm.Options{}).Snapshot()
+	must(t, err)
+	must(t, state.Persist(sink))
+	if _, term, err := Salvage(t.Context(), dir); term != 2 || err != nil {
+		t.Errorf("the state ends in term %d, %v; want the snapshot's term 2", term, err)
 	}
 }
