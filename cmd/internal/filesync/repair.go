@@ -16,8 +16,7 @@ const repairWindow = 10 * time.Minute
 //
 // A repair guesses that the change was a mistake. But an operator edits a file on purpose when the store is down, so nothing
 // is repaired while the keys are stale. And a program, the check or the command may rewrite a file each time it is written,
-// so a repair that did not last is not repeated. A wrong guess therefore costs one run of the command. A file that is
-// left alone counts as current, because the command may have moved it into place.
+// so a repair that did not last is not repeated. A wrong guess therefore costs one run of the command.
 type repairer struct {
 	stale  func() bool
 	warn   func(format string, args ...any)
