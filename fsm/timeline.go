@@ -49,11 +49,41 @@ func (f *FSM) Timeline(filter fanout.Filter) (Timeline, error) {
 	return Timeline{s.revision, s.history.floorUnder(filter.Prefix()), filter, s.entries.tree.Copy(), s.history.copy().trails, s.gaps}, nil
 }
 
-// ScanAll calls visit for the versions of every key that has changed at or after a revision, whether or not it matches the
-// filter. The versions of a key are consecutive, newest first.
-func (t Timeline) ScanAll(from uint64, turn Turn, visit func(KeyVersion)) error {
+// ScanAll calls visit for the versions of every key that has changed at one of the revisions, whether or not it matches the
+// filter. The revisions must be in ascending order. The versions of a key are consecutive, newest first.
+//
+// There is no index by revision, so it passes over the entries and the trails separately, and looks up only the keys that it
+// visits.
+func (t Timeline) ScanAll(revisions []uint64, turn Turn, visit func(KeyVersion)) error {
+	if len(revisions) == 0 {
+		return nil
+	}
+	wanted := func(e *Entry) bool {
+		_, found := slices.BinarySearch(revisions, e.Revision)
+		return found
+	}
 	everyKey, _ := fanout.PatternFilter(">")
-	return t.scan(everyKey, &from, turn, visit)
+	err := walk(&t.entries, everyKey, &revisions[0], turn, func(key string, e *Entry) {
+		if e.permanent() && wanted(e.original()) {
+			t.versionsOf(key, e, visit)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	return walk(&t.trails, everyKey, new(uint64), turn, func(key string, past trail) { // the revision of a trail may lag
+		for _, v := range slices.Backward(past.versions) {
+			if wanted(v.entry) {
+				if e := t.entries.Get(key); !e.permanent() || !wanted(e.original()) {
+					t.versionsOf(key, e, visit)
+				}
+				return
+			}
+			if v.entry.Revision < revisions[0] {
+				return
+			}
+		}
+	})
 }
 
 // scan calls visit for each version of the keys that match filter. It skips keys that have no version at or above

@@ -79,6 +79,16 @@ func TestUndoABadImport(t *testing.T) {
 	}
 }
 
+func TestLargePutsAreSeparateWrites(t *testing.T) {
+	n, ctx := open(t)
+	for _, key := range []string{"shop.a", "shop.b"} {
+		putBy(t, n, key, strings.Repeat("v", 200<<10), "ann")
+	}
+	visit(t, ctx, "#history/shop.>")
+	awaitText(t, ctx, "#timeline article:first-child", "may be part of one import")
+	awaitText(t, ctx, "#timeline article:nth-child(2)", "shop.a")
+}
+
 func TestPrefixRevertChangesNothingItHasNotShown(t *testing.T) {
 	n, ctx := open(t)
 	putBy(t, n, "shop.busy", "good", "ann")

@@ -22,6 +22,19 @@ func IsFull(count, size, next int) bool {
 	return count == protocol.MaxOperations || size+next > maxBytes
 }
 
+// LooksFull reports whether a batch with that largest operation shows by itself that its write went on. [IsFull] holds for any
+// write that is followed by a large enough one.
+func LooksFull(count, size, largest int) bool {
+	return count == protocol.MaxOperations || count > 1 && size > maxBytes*2/3 && IsFull(count, size, largest)
+}
+
+// Values of [protocol.TimelineRevision].Continued.
+const (
+	Continued      = "yes"
+	MaybeContinued = "maybe"
+	NotContinued   = "no"
+)
+
 // A Sender applies one batch, which it must not retain. With an error, it returns how to retry the batch.
 type Sender func(batch []protocol.Operation) (Retry, error)
 

@@ -102,9 +102,9 @@ type TimelineRevision struct {
 	// NoUndo means that the matching keys cannot be reverted to the revision before this one, because a version is gone.
 	NoUndo bool `json:"no_undo,omitempty"`
 	// Continued reports whether this revision and the next newer one, or [TimelineQuery].Before for the first of a page, appear
-	// to be batches of one large write. If it is nil, as from nodes up to version 0.7, a client can assume so for
-	// [MaxOperations] changes by the same author within 2 s.
-	Continued *bool `json:"continued,omitempty"`
+	// to be batches of one large write: "yes", "no", or "maybe" if separate writes of large values would look the same. If it is
+	// empty, as from nodes up to version 0.7, a client can assume "yes" for [MaxOperations] changes by the same author within 2 s.
+	Continued string `json:"continued,omitempty"`
 }
 
 // TimelineChange is one version of a key, with only the start of its value.

@@ -28,13 +28,14 @@ type write struct {
 	shown       []change
 	changes     int
 	partial     bool // it may have earlier batches, which were not read
+	uncertain   bool // it may belong to one import with the next older write
 }
 
 // continues reports whether an earlier revision is a batch of w. Older nodes do not report that, but only the last batch
 // of a write is not full.
 func (w *write) continues(earlier protocol.TimelineRevision) bool {
-	if earlier.Continued != nil {
-		return *earlier.Continued
+	if earlier.Continued != "" {
+		return earlier.Continued == batches.Continued
 	}
 	return len(earlier.Changes) == nats.MaxOperations && earlier.Author == w.first.Author && w.first.Time.Sub(earlier.Time) < batches.MaxPause
 }
@@ -106,8 +107,24 @@ func (f *historyFlags) timeline(ctx context.Context, c *nats.Client, stdout io.W
 		reporter.Printf("the node runs an older version, which does not report missing changes; to check an undo, run revert with --dry-run")
 	case f.Before == 0 && !newest.NoUndo && !l.writes[0].partial:
 		reporter.Printf("to undo the newest of these: %s", f.revertCommand(f.Key, fmt.Sprint(newest.Revision-1)))
+		f.printUndoOfPossibleImport(reporter, l.writes)
 	}
 	return nil
+}
+
+// printUndoOfPossibleImport warns if the newest write may be only the end of an import.
+func (f *historyFlags) printUndoOfPossibleImport(reporter *connect.Reporter, writes []*write) {
+	switch i := slices.IndexFunc(writes, func(w *write) bool { return !w.uncertain }); {
+	case i == 0:
+	case i < 0:
+		reporter.Printf("it may be only the end of an import of large values; to find the start, pass a higher --limit")
+	case writes[i].partial || writes[i].first.NoUndo:
+		reporter.Printf("it may be only the end of an import of large values, whose start is too far back to undo")
+	default:
+		first := writes[i].first.Revision
+		reporter.Printf("revisions %d to %d may be one import of large values; to undo them all: %s",
+			first, writes[0].last.Revision, f.revertCommand(f.Key, fmt.Sprint(first-1)))
+	}
 }
 
 // takeGapsAbove describes the gaps that start above a revision, each only once.
@@ -148,6 +165,9 @@ func (f *historyFlags) readListing(ctx context.Context, c *nats.Client) (*listin
 		}
 		for _, r := range page.Revisions {
 			if n := len(l.writes); n == 0 || f.JSON || !l.writes[n-1].continues(r) {
+				if n > 0 {
+					l.writes[n-1].uncertain = r.Continued == batches.MaybeContinued
+				}
 				if n == f.Limit {
 					return l, nil
 				}
@@ -186,6 +206,8 @@ func (w *write) print(out io.Writer, withDiff, withUndo bool) {
 		undo = "  (no undo: a needed version is gone)"
 	case w.partial:
 		undo = "  (may start earlier)"
+	case w.uncertain:
+		undo = fmt.Sprintf("  (undo with --to %d; may start earlier)", w.first.Revision-1)
 	case withUndo:
 		undo = fmt.Sprintf("  (undo with --to %d)", w.first.Revision-1)
 	}

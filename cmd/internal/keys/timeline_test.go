@@ -83,7 +83,7 @@ func TestHistoryOffersNoUndoForPartOfAWrite(t *testing.T) {
 	n := clitest.StartNode(t)
 	conn := clitest.Dial(t, n.NATSURL())
 	_, err := conn.Subscribe("huge.since.>", func(m *natsgo.Msg) {
-		m.Respond([]byte(`{"more":true,"gaps":[],"revisions":[{"revision":9}` + strings.Repeat(`,{"revision":8,"continued":true}`, maxRevisions) + `]}`))
+		m.Respond([]byte(`{"more":true,"gaps":[],"revisions":[{"revision":9}` + strings.Repeat(`,{"revision":8,"continued":"yes"}`, maxRevisions) + `]}`))
 	})
 	if err != nil || conn.Flush() != nil {
 		t.Fatal("cannot subscribe: ", err)

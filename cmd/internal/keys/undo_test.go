@@ -169,6 +169,7 @@ func TestHistoryUndoesAWholeImport(t *testing.T) {
 		{"batches without a match", 1000, 1, "1"}, // a route is the largest value, which is written first
 		{"only full batches", 192, 1, "20"},
 		{"large values", 20, 10_000, "1"},
+		{"two values per batch", 3, 33_000, "20"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			wait.Retry(t, func() error { // a busy host may pause too long between two batches
@@ -195,6 +196,49 @@ func TestHistorySeparatesAPutFromAnImport(t *testing.T) {
 	term.run(cli.OK, "import", yamlSections(t, 100, "flags", "v", "routes", "v"), "--prefix", "gw")
 	term.run(cli.OK, "put", "gw.flags.new", "v")
 	term.want(term.run(cli.OK, "history", "gw.flags.>"), `^revision \d+ .*\n  put  gw.flags.new  v\nrevision `)
+}
+
+// TestHistoryDoesNotJoinLargePuts: the undo of the newest write leaves the earlier ones alone.
+func TestHistoryDoesNotJoinLargePuts(t *testing.T) {
+	t.Parallel()
+	put := func(key string, size int) []string { return []string{"put", key, strings.Repeat("v", size)} }
+	for name, writes := range map[string][][]string{
+		"two puts":                 {put("gw.a", 200<<10), put("gw.last", 200<<10)},
+		"a small put after a huge": {put("gw.a", 300<<10), put("gw.last", 1)},
+		"a huge put in between":    {put("gw.a", 1), put("other", 300<<10), put("gw.last", 1)},
+		"a put after an import":    {{"import", yamlSections(t, 20, "a", strings.Repeat("v", 10<<10)), "--prefix", "gw"}, put("gw.last", 100<<10)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+			for _, args := range writes {
+				term.run(cli.OK, args...)
+			}
+			term.want(term.undo(term.run(cli.OK, "history", "gw.>")), `^deleted gw.last\nwatchcast revert: `)
+		})
+	}
+}
+
+// TestHistoryWarnsOfAnImportThatLooksLikePuts: it also suggests an undo for all of them, which spares the import before.
+func TestHistoryWarnsOfAnImportThatLooksLikePuts(t *testing.T) {
+	t.Parallel()
+	wait.Retry(t, func() error { // a busy host may pause too long between two batches
+		n := clitest.StartNode(t)
+		term := terminal{t, []string{"-s", n.NATSURL()}}
+		for _, value := range []string{"good", "evil"} {
+			term.run(cli.OK, "import", yamlSections(t, 3, "routes", strings.Repeat("v", 200<<10)+value), "--prefix", "gw")
+		}
+		out := term.run(cli.OK, "history", "gw.>")
+		if strings.Count(out, "may start earlier") != 4 {
+			return fmt.Errorf("history printed:\n%s", out)
+		}
+		term.want(term.run(cli.OK, "history", "gw.>", "--limit", "2"), `only the end of an import.*--limit\n$`)
+		_, all, _ := strings.Cut(out, "may be one import")
+		term.undo(all)
+		if good := strings.Count(values(t, n), "good"); good != 3 {
+			t.Errorf("%d of 3 routes are good again", good)
+		}
+		return nil
+	})
 }
 
 func TestWritesSayThatTheyAreTooLargeToUndo(t *testing.T) {

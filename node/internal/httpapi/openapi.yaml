@@ -397,7 +397,7 @@ components:
         author: {type: string}
         verified: {type: boolean, description: A node authenticated the author}
         no_undo: {type: boolean, description: "The keys cannot be reverted to just before this revision, because a version is gone"}
-        continued: {type: boolean, description: This revision and the next newer one appear to be batches of one write}
+        continued: {type: string, enum: ["yes", "no", maybe], description: Whether this revision and the next newer one appear to be batches of one write}
         changes:
           type: array
           items:

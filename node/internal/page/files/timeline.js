@@ -24,8 +24,8 @@ function note(text, state = "") {
 // A write is one revision, or the consecutive batches of a large import. Older nodes do not mark those, but only the last
 // one is not full.
 function continues(write, earlier) {
-  return earlier.continued ??
-    (earlier.changes.length === fullBatch && earlier.author === write.author && Date.parse(write.time) - Date.parse(earlier.time) < batchGap);
+  if (earlier.continued) return earlier.continued === "yes";
+  return earlier.changes.length === fullBatch && earlier.author === write.author && Date.parse(write.time) - Date.parse(earlier.time) < batchGap;
 }
 
 // load adds the next writes to a timeline.
@@ -39,6 +39,7 @@ async function load(timeline) {
     for (const gap of page.gaps ?? []) timeline.gaps.set(gap.key, gap.before); // version 0.5 reports none
     for (const r of page.revisions) {
       if (!writes.length || !continues(writes.at(-1), r)) {
+        if (r.continued === "maybe" && writes.length) writes.at(-1).uncertain = true;
         if (writes.length === wanted) {
           timeline.partial = false;
           return;
@@ -96,6 +97,7 @@ function changeRow(change) {
 function card(timeline, write) {
   const title = write.first === write.revision ? "Revision " + write.revision : `Revisions ${write.first} to ${write.revision}`;
   const facts = [write.time && new Date(write.time).toLocaleString("en-GB"), write.author && write.author + (write.verified ? " (verified)" : "")];
+  if (write.uncertain) facts.push("may be part of one import with the write below");
   const button = make("button", { type: "button" }, "Revert to before this");
   button.onclick = async () => {
     const result = await revertTo(timeline.pattern, write.first - 1);
