@@ -263,14 +263,15 @@ func (n *Node) checkNATS(ctx context.Context) {
 // its own node.
 //
 // Requests keep arriving at a node that cannot send, so the service needs a pong. The publisher's pong may be queued behind
-// many events, so any confirmation will do, and it gets time to try another server. A link that is merely that slow costs a
-// leadership transfer, and only to a node whose own links have worked all along.
+// many events, so any confirmation will do, and it gets time to try another server. Neither counts the time in which a slow link
+// moves data, because the next leader would get the same load.
 func (n *Node) natsProblem() string {
 	if why := n.health.natsError.Load(); why != nil && *why != "" {
 		return *why
 	}
 	tolerance := health.Tolerance(n.config.ElectionTimeout)
-	if natslink.Of(n.broker.Service).Unanswered() > tolerance/2 || natslink.Of(n.broker.Publisher).Silence() > 2*tolerance {
+	service, publisher := natslink.Of(n.broker.Service), natslink.Of(n.broker.Publisher)
+	if max(service.Silence(), service.Unanswered()) > tolerance/2 || min(publisher.Silence(), publisher.Unanswered()) > 2*tolerance {
 		return "the NATS server at " + cmp.Or(n.NATSURL(), n.ID()) + " does not respond; check that server, and this node's link to it"
 	}
 	return ""

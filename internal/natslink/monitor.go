@@ -21,6 +21,7 @@ const (
 
 	tick         = 250 * time.Millisecond
 	pingPeriod   = 2 * tick
+	pongTimeout  = 20 * time.Second
 	probeTimeout = time.Second
 	calm         = time.Minute // without a late reply, after which a raised limit is lowered again
 )
@@ -41,11 +42,7 @@ func (l *Link) Monitor(ctx context.Context, conn *nats.Conn, limit time.Duration
 		for ctx.Err() == nil {
 			if current, err := url.Parse(conn.ConnectedUrl()); err == nil && current.Host != "" {
 				others.Store(new(otherServers(conn, current)))
-				attempt, cancel := context.WithTimeout(ctx, limit)
-				if conn.FlushWithContext(attempt) == nil {
-					l.ponged.Store(true)
-				}
-				cancel()
+				wg.Go(func() { l.ping(ctx, conn) }) // on a slow link, pongs are late but keep arriving
 			}
 			timing.Sleep(ctx, pingPeriod)
 		}
@@ -63,6 +60,16 @@ func (l *Link) Monitor(ctx context.Context, conn *nats.Conn, limit time.Duration
 		}
 		return false
 	})
+}
+
+func (l *Link) ping(ctx context.Context, conn *nats.Conn) {
+	ctx, cancel := context.WithTimeout(ctx, pongTimeout)
+	defer cancel()
+	s := l.socket.Load()
+	if written := s.written.Load(); conn.FlushWithContext(ctx) == nil {
+		s.confirmed.Store(written)
+		l.ponged.Store(true)
+	}
 }
 
 func otherServers(conn *nats.Conn, current *url.URL) (others []*url.URL) {
@@ -96,7 +103,7 @@ func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, log *slog.L
 	var (
 		current           *socket
 		silence, onSocket time.Duration // since anything arrived; the part of that on the current socket
-		unanswered        time.Duration // since the last pong
+		pongs             pongTimer
 		keptUp            time.Duration // since a reply was last late
 		leaving           bool          // another server has responded; the current one gets one more tick
 		raised            = limit
@@ -109,12 +116,10 @@ func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, log *slog.L
 		}
 		if s != current {
 			current, onSocket = s, 0
+			pongs.last = traffic{}
 		}
-		l.silence.Store(int64(max(silence-pingPeriod, 0)))
-		if unanswered += tick; l.ponged.Swap(false) {
-			unanswered = 0
-		}
-		l.unanswered.Store(int64(max(unanswered-pingPeriod, 0)))
+		l.unanswered.Store(int64(max(pongs.tick(l.ponged.Swap(false), s.traffic())-pingPeriod, 0)))
+		l.silence.Store(int64(max(min(silence, pongs.still)-pingPeriod, 0))) // nats.go may stop reading during a slow write
 		if silence >= limit {
 			keptUp = 0
 		} else if keptUp > calm {
@@ -137,7 +142,8 @@ func (l *Link) leaveSilent(ctx context.Context, limit time.Duration, log *slog.L
 // [Link.Monitor] runs. It does not block.
 func (l *Link) Silence() time.Duration { return time.Duration(l.silence.Load()) }
 
-// Unanswered is like [Link.Silence], but only a pong ends it. Other data does not show that the server receives anything.
+// Unanswered is like [Link.Silence], but for a pong, because other data does not show that the server receives anything. It
+// omits the time that a slow link explains; see [pongTimer].
 func (l *Link) Unanswered() time.Duration { return time.Duration(l.unanswered.Load()) }
 
 // socket is a connection that notes when data arrives.
@@ -146,14 +152,31 @@ type socket struct {
 	address       string // as dialed
 	heard, closed atomic.Bool
 	skip          atomic.Bool // the next attempt to dial address fails; see [Link.Dial]
+
+	received, written atomic.Int64 // bytes
+	confirmed         atomic.Int64 // written before the last ping that got its pong
 }
 
 func (s *socket) Read(p []byte) (int, error) {
 	n, err := s.Conn.Read(p)
 	if n > 0 {
 		s.heard.Store(true)
+		s.received.Add(int64(n))
 	}
 	return n, err
+}
+
+func (s *socket) Write(p []byte) (int, error) {
+	s.written.Add(int64(len(p)))
+	return s.Conn.Write(p)
+}
+
+func (s *socket) traffic() (t traffic) {
+	if s != nil {
+		t.received, t.unconfirmed = s.received.Load(), s.written.Load()-s.confirmed.Load()
+		t.acknowledged, t.queued = sendProgress(s.Conn)
+	}
+	return t
 }
 
 func (s *socket) Close() error {

@@ -1,7 +1,9 @@
 package protocol
 
 import (
+	"errors"
 	"net"
+	"syscall"
 
 	"github.com/nats-io/nats.go"
 )
@@ -28,6 +30,14 @@ func (c failStopConn) SetLinger(seconds int) error {
 		return tcp.SetLinger(seconds)
 	}
 	return nil
+}
+
+// SyscallConn implements [syscall.Conn], which shows how much the server has received.
+func (c failStopConn) SyscallConn() (syscall.RawConn, error) {
+	if conn, ok := c.Conn.(syscall.Conn); ok {
+		return conn.SyscallConn()
+	}
+	return nil, errors.ErrUnsupported
 }
 
 // FailStopDialer dials with Dialer and returns connections that close themselves when a write

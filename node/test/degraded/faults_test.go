@@ -207,6 +207,50 @@ func TestLeaderCannotSendToNATS(t *testing.T) {
 	}
 }
 
+// TestSlowLinkToNATSKeepsTheLeader: its pings or their pongs wait for several seconds behind large values.
+func TestSlowLinkToNATSKeepsTheLeader(t *testing.T) {
+	t.Parallel()
+	const size = 900 << 10
+	for name, c := range map[string]struct {
+		link, toServer, toClient, requests int
+		subject                            string
+		payload                            int
+	}{
+		"replies":  {toServer: size, requests: 6, subject: "kv.get.large"},
+		"requests": {toClient: size, requests: 6, subject: "kv.put.large", payload: size},
+		"event":    {link: 1, toServer: size / 7, requests: 1, subject: "kv.put.large", payload: size},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			wait.Retry(t, func() error {
+				links := make(map[string][2]*faultnet.Link)
+				server := clustertest.ExternalBroker(t)
+				cluster := layout{size: 3, external: true}.start(t, func(config *node.Config) {
+					k := [2]*faultnet.Link{faultnet.NewLink(t, server.ConnectedAddr()), faultnet.NewLink(t, server.ConnectedAddr())}
+					links[config.ID], config.NATSURL, config.NATSPublisherURL = k, k[0].URL(), k[1].URL()
+				})
+				if _, err := clustertest.ClientOn(t, server).Put(wait.Bounded(t), "large", make([]byte, size)); err != nil {
+					return err
+				}
+				term := cluster.leader.Status().Term
+				links[cluster.leader.ID()][c.link].Slow(c.toServer, c.toClient)
+				// The last of these messages ends the load.
+				arrivals, err := server.SubscribeSync([]string{"replies", "watch.large"}[c.link])
+				for range c.requests {
+					err = errors.Join(err, server.PublishRequest(c.subject, "replies", make([]byte, c.payload)))
+				}
+				for i := 0; i < c.requests && err == nil; i++ {
+					_, err = arrivals.NextMsg(20 * time.Second)
+				}
+				if now := cluster.leader.Status().Term; now != term {
+					return fmt.Errorf("the term changed from %d to %d", term, now)
+				}
+				return err
+			})
+		})
+	}
+}
+
 // TestLaggingFollowerRejectsVerifications: it does not make a watch wait for a revision that the leader could serve. It still
 // serves the revisions that it has, and other reads still wait.
 func TestLaggingFollowerRejectsVerifications(t *testing.T) {
