@@ -51,7 +51,7 @@ type snapshotContents interface {
 // names of all. A snapshot with corrupt metadata is either missing from list or has values that contradict its name. It
 // is listed by name with version 0, and never opened.
 func newKnownSnapshots(store snapshotContents, list []*raft.SnapshotMeta, names []string) *knownSnapshots {
-	list = slices.DeleteFunc(list, func(m *raft.SnapshotMeta) bool { return !matchesName(m.ID, m) })
+	list = slices.DeleteFunc(list, func(m *raft.SnapshotMeta) bool { return !matchesName(m.ID, m) || !slices.Contains(names, m.ID) })
 	k := &knownSnapshots{contents: store, found: make(chan struct{}, 1), list: list, corrupt: make(map[string]error)}
 	for _, name := range names {
 		var ms int64

@@ -309,3 +309,14 @@ func TestSalvageSkipsALogThatASnapshotReplaced(t *testing.T) {
 		t.Errorf("the state ends in term %d, %v; want the snapshot's term 2", term, err)
 	}
 }
+
+// TestCorruptIDInSnapshotMetadata: errors must name the snapshot's directory, not the one that its metadata claims.
+func TestCorruptIDInSnapshotMetadata(t *testing.T) {
+	t.Parallel()
+	const name = "2-44-1500"
+	claimed := &raft.SnapshotMeta{Version: 1, ID: "2-44-1700", Term: 2, Index: 44}
+	list := newKnownSnapshots(nil, []*raft.SnapshotMeta{claimed}, []string{name}).all()
+	if len(list) != 1 || list[0].ID != name {
+		t.Errorf("listed %d snapshots, starting with %s; want only %s", len(list), list[0].ID, name)
+	}
+}
