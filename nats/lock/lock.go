@@ -156,7 +156,6 @@ func enqueue(ctx context.Context, client *nats.Client, name string, value []byte
 		}
 	}
 	l.renewing.Go(func() { l.keepAlive(renew, sent.Add(l.lease())) })
-	l.renewing.Go(l.watch)
 	return l, nil
 }
 
@@ -234,13 +233,9 @@ func (l *Lock) keepAlive(renew func(context.Context) error, until time.Time) {
 	}
 }
 
-// watchAfter is how long a key exists before it is watched. Starting a watch costs a third of a lock that is held only for a
-// write or two; see the everyday-own-locks-crowd benchmark. The watch also finds a deletion that came before its start.
-const watchAfter = 20 * time.Millisecond
-
 // watch ends the context when the key is deleted.
 func (l *Lock) watch() {
-	if timing.Sleep(l.ctx, watchAfter) && l.awaitDeletion(l.ctx, l.key) == nil { // after an error the next renewal notices
+	if l.awaitDeletion(l.ctx, l.key) == nil { // after an error the next renewal notices
 		l.end(fmt.Errorf("%w: its key was deleted", ErrLost))
 	}
 }
@@ -257,6 +252,7 @@ func (l *Lock) awaitTurn(ctx context.Context, name string, wait bool) error {
 			if err := <-l.checked; err != nil {
 				return err
 			}
+			l.renewing.Go(l.watch) // any earlier, and the watch's start would delay the list
 		}
 		if err == nil && before == "" {
 			return context.Cause(waiting)
