@@ -54,6 +54,7 @@ type applier struct {
 	behind   atomic.Pointer[error]  // why the application does not use the mirror's state; nil if it does
 	fromFile atomic.Pointer[string] // describes the cached keys while the application uses them
 	result   atomic.Pointer[applyResult]
+	asked    chan struct{} // one slot: WaitApplied needs a result for the mirror's current revision
 	done     chan struct{} // closed when apply has returned for the last time
 
 	pattern  string
@@ -146,7 +147,7 @@ func (a *applier) open(ctx context.Context, source fanout.Source, o MirrorOption
 	} else if first.Len() == 0 {
 		a.suggestPattern(ctx, source)
 	}
-	a.done = make(chan struct{})
+	a.asked, a.done = make(chan struct{}, 1), make(chan struct{})
 	go a.follow()
 	return &ReportingMirror{a.mirror.Mirror, a}, nil
 }
@@ -303,6 +304,11 @@ func (a *applier) follow() {
 		case <-a.mirror.Done:
 			ended = true
 		case <-a.mirror.Changed:
+		case <-a.asked: // apply is not called for writes to other keys, so its last result may also hold for later revisions
+			if keys := a.mirror.Keys(); a.last.Confirmed && (keys.State == a.last.State || sameKeys(a.last.State, keys.State)) {
+				a.setResult(keys, a.result.Load().rejection)
+				continue
+			}
 		case <-retry:
 			retry = nil
 			a.offer(a.mirror.Keys())
@@ -340,17 +346,21 @@ func (a *applier) offer(keys *lastgood.Snapshot) {
 	}
 	a.last, a.failure, a.identified = keys, err, a.identified || keys.Cluster != ""
 	a.reporter.Applied(a.pattern, keys.State, err)
-	result := &applyResult{keys: keys, replaced: make(chan struct{})}
+	var rejection error
 	if err == nil {
 		if keys.Cluster != "" || !a.identified { // otherwise they are the keys of two clusters; see Client.Mirror
 			a.file.Save(keys.State, keys.Cluster)
 		}
 		a.fromFile.Store(nil)
 		a.behind.Store(nil)
-	} else if result.rejection = a.rejection(); !a.lenient {
-		a.behind.Store(&result.rejection)
+	} else if rejection = a.rejection(); !a.lenient {
+		a.behind.Store(&rejection)
 	}
-	close(a.result.Swap(result).replaced)
+	a.setResult(keys, rejection)
+}
+
+func (a *applier) setResult(keys *lastgood.Snapshot, rejection error) {
+	close(a.result.Swap(&applyResult{keys, rejection, make(chan struct{})}).replaced)
 }
 
 // warnIfEmptied only warns, because deleting the last key is also how an operator returns to the defaults.
@@ -410,9 +420,10 @@ func (m *ReportingMirror) WaitApplied(ctx context.Context, revision uint64) erro
 	if err := m.Wait(ctx, revision); err != nil || a == nil {
 		return err
 	}
+	timing.Wake(a.asked)
 	for {
 		r := a.result.Load()
-		if r.covers(revision, a.mirror.Keys()) {
+		if r.keys != nil && r.keys.Revision() >= revision && r.keys.Cluster == a.mirror.Keys().Cluster {
 			return r.rejection
 		}
 		select {
@@ -425,15 +436,6 @@ func (m *ReportingMirror) WaitApplied(ctx context.Context, revision uint64) erro
 			}
 		}
 	}
-}
-
-// covers reports whether the result holds for a revision that the mirror's current keys include. apply is not called for
-// writes to other keys, so a result from before the revision holds if nothing has changed since.
-func (r *applyResult) covers(revision uint64, current *lastgood.Snapshot) bool {
-	if r.keys == nil {
-		return false
-	}
-	return r.keys.Cluster == current.Cluster && r.keys.Revision() >= revision || sameKeys(r.keys.State, current.State)
 }
 
 // Close stops the mirror, waits for apply to return, saves the last accepted state, and deletes the report. It is idempotent,

@@ -459,3 +459,27 @@ func TestWaitApplied(t *testing.T) {
 		}
 	})
 }
+
+// TestWaitAppliedAfterUndo: a delete restores keys that were applied before, but the put that it undoes is still being applied.
+func TestWaitAppliedAfterUndo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newSettingsFixture(t)
+		s, err := OpenSettings(t.Context(), f.bus, "app", appSettings{Workers: 4}, func(appSettings) error {
+			time.Sleep(time.Second)
+			return nil
+		}, f.o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		time.Sleep(time.Minute) // the first keys may be offered twice
+		f.put("app.workers", "5")
+		revision, err := f.bus.Delete("app.workers")
+		if err == nil {
+			err = s.WaitApplied(t.Context(), revision)
+		}
+		if time.Sleep(time.Second); err != nil || s.Get().Workers != 4 {
+			t.Errorf("after the delete: %d workers, %v; want the default", s.Get().Workers, err)
+		}
+	})
+}
