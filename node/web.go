@@ -18,16 +18,20 @@ import (
 // startWeb starts the HTTP server. Until serveWeb is called, it responds that the node is starting.
 func (n *Node) startWeb() (err error) {
 	n.life.Spawn("startup", n.reportStartup)
-	if n.config.HTTP == Off {
-		return nil
+	options := n.webOptions()
+	if n.admin, err = httpapi.Admin(options, webBackend{n}, n.routeMembers); err != nil || n.config.HTTP == Off {
+		return err
 	}
-	if n.web, err = httpapi.Start(n.webOptions(), webBackend{n}); err != nil {
+	if n.web, err = httpapi.Start(options, webBackend{n}); err != nil {
 		return err
 	}
 	n.life.OnClose("http", n.web.Stop) // only matters if the start fails; see serveWeb
 	return nil
 }
 
+func (n *Node) routeMembers(mux *http.ServeMux) { n.members.RegisterHTTP(mux, n.members.Ask) }
+
+// webOptions must be called before the users are first reloaded, because it resets them to those of the configuration.
 func (n *Node) webOptions() httpapi.Options {
 	return httpapi.Options{
 		ID:             n.config.ID,
@@ -50,17 +54,16 @@ func (n *Node) webOptions() httpapi.Options {
 }
 
 // serveWeb serves all routes over HTTP, once all parts are running.
-func (n *Node) serveWeb() (err error) {
+func (n *Node) serveWeb() error {
 	defer n.startup.done() // last, so that /readyz reports the startup until all routes are served
-	members := func(mux *http.ServeMux) { n.members.RegisterHTTP(mux, n.members.Ask) }
-	if n.admin, err = httpapi.Admin(n.webOptions(), webBackend{n}, members); err != nil || n.web == nil {
-		return err
+	if n.web == nil {
+		return nil
 	}
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(n.Collector())
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	n.web.Serve(registry, func(mux *http.ServeMux) http.Handler {
-		members(mux)
+		n.routeMembers(mux)
 		mux.HandleFunc("GET /v1/compare", n.comparer().ServeComparison)
 		return n.withKeys(httpapi.Routes(mux), n.askLeader)
 	})

@@ -2,9 +2,13 @@ package embedded_test
 
 import (
 	"errors"
+	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -74,6 +78,38 @@ func TestAdminHandler(t *testing.T) {
 	clustertest.Stop(t, others[0])
 	if ready() {
 		t.Error("a closed node is ready")
+	}
+}
+
+// TestUsersReloadedDuringStart: a password that is changed while Raft starts is revoked, on the node's port and in AdminHandler.
+func TestUsersReloadedDuringStart(t *testing.T) {
+	t.Parallel()
+	c := clustertest.SingleWithHTTP(t)
+	c.NATSConfig, c.HTTPUsersOnly = clustertest.NATSConfigFile(t, clustertest.OneUser), true
+	var reloaded atomic.Bool
+	onLog := func(_ []string, a slog.Attr) slog.Attr {
+		switch text := a.Value.String(); {
+		case strings.Contains(text, "reloaded the NATS users"):
+			reloaded.Store(true)
+		case strings.Contains(text, "initial configuration"): // Start waits for this call
+			if err := os.WriteFile(c.NATSConfig, []byte(strings.Replace(clustertest.OneUser, "secret", "changed", 1)), 0o600); err != nil {
+				t.Error(err)
+			}
+			wait.Eventually(t, "the file is reloaded", reloaded.Load)
+		}
+		return a
+	}
+	c.Logger = slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{Level: slog.LevelDebug, ReplaceAttr: onLog}))
+	n := clustertest.Start(t, c)
+	admin := httptest.NewServer(n.AdminHandler())
+	defer admin.Close()
+	for _, url := range []string{n.HTTPURL(), admin.URL} {
+		for password, want := range map[string]int{"secret": http.StatusUnauthorized, "changed": http.StatusOK} {
+			at := strings.Replace(url, "//", "//app:"+password+"@", 1) + "/v1/status"
+			if got := clustertest.Do(t, "GET", at, "").Code; got != want {
+				t.Errorf("GET %s = %d; want %d", at, got, want)
+			}
+		}
 	}
 }
 
