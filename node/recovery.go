@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -32,6 +31,9 @@ func (r *recovery) end() { r.once.Do(func() { close(r.over) }) }
 
 // recoveryTimeout is how long a stale read waits for recovery while there is no leader.
 const recoveryTimeout = 2 * time.Second
+
+// errRemovedBehind is why a removed node does not catch up.
+var errRemovedBehind = fmt.Errorf("%w: %w", errs.ErrBehind, errs.ErrRemoved)
 
 // startRecovery waits in the background for recovery to end, unless there is nothing to apply.
 func (n *Node) startRecovery() {
@@ -92,7 +94,7 @@ func (n *Node) recovering() error {
 		return nil
 	}
 	if n.members.Removed.Load() {
-		return fmt.Errorf("%w: %w", errs.ErrBehind, errs.ErrRemoved)
+		return errRemovedBehind
 	}
 	if _, bootstrapped := n.machine.Cluster(); !bootstrapped && n.consensus.Store.Last == 0 {
 		return fmt.Errorf("%w: it has not applied anything yet, so there is nothing to back up or to read", errs.ErrBehind)
@@ -112,8 +114,8 @@ func (n *Node) awaitRecovery(ctx context.Context, timeout time.Duration) error {
 	for led := time.Now(); ; {
 		err := n.recovering()
 		switch {
-		case err == nil, errors.Is(err, errs.ErrRemoved):
-			return err
+		case err == nil:
+			return nil
 		case ctx.Err() != nil:
 			return fmt.Errorf("%w: %w", err, context.Cause(ctx))
 		case n.Leader() != "":
@@ -131,6 +133,9 @@ func (n *Node) awaitRecovery(ctx context.Context, timeout time.Duration) error {
 
 // catchingUp is like recovering, but also requires what was committed when a leader first contacted this node.
 func (n *Node) catchingUp() error {
+	if n.members.Removed.Load() {
+		return errRemovedBehind
+	}
 	if err := n.recovering(); err != nil || n.reads.recovery.caughtUp.Load() {
 		return err
 	}
@@ -146,12 +151,15 @@ func (n *Node) catchingUp() error {
 
 // awaitCatchUp waits until the node has applied the writes that it missed while it was down. If it cannot get them, because
 // it has no leader or its disk hangs, its recovered state will do, once its watchers report that they are stale.
+//
+// A node that was added again finds its removal in the log, until the leader has sent the rest. The log alone therefore proves a
+// removal only if no leader contacts the node.
 func (n *Node) awaitCatchUp(ctx context.Context) error {
 	for {
 		switch behind, v := n.catchingUp(), n.verdict(); {
 		case n.life.Closing():
 			return errWatchClosed
-		case n.members.Removed.Load():
+		case behind == errRemovedBehind && (v.Leaderless || n.members.HasLeft()):
 			return errs.ErrRemoved
 		case behind == nil, v.Stale && (v.Disk || n.Leader() == "") && n.hasServedReads():
 			return nil

@@ -16,6 +16,9 @@ var (
 	ErrQuotaExceeded = newOutcome("watchcast: the store is full")
 )
 
+// ErrRemoved is the error of an embedded node that is no longer a member, and so will not get the current keys.
+var ErrRemoved = errors.New("node: this node was removed from its cluster; stop it; to rejoin, add it (watchcast add) and restart it, or start it with a new data directory and --join")
+
 // New returns an error with the given text that [errors.Is] matches with is.
 func New(text string, is error) error { return &named{text, is} }
 

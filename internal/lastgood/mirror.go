@@ -63,7 +63,7 @@ func Progress(ctx context.Context) func() {
 // Source is where [Source.Mirror] gets the current keys. Open, Fallback, Timeout and Log are required.
 type Source struct {
 	// Open returns a mirror once its keys are loaded. At the start, only an error that matches [kverr.ErrUnavailable] is
-	// retried. Later every error is, unless it matches [fanout.ErrClosed] or Closed.
+	// retried, or [kverr.ErrRemoved] if there are saved keys. Later every error is, unless it matches [fanout.ErrClosed] or Closed.
 	Open   func(context.Context) (*fanout.Mirror, error)
 	Closed func(error) bool
 	// ClusterID is for a source whose states do not name their cluster.
@@ -252,6 +252,7 @@ func (m *Mirror) follow(ctx context.Context, w *fanout.MirrorWriter) error {
 			pause = 0
 		case errors.Is(err, kverr.ErrUnavailable):
 			why, pause = ErrNoNode, RetryPause
+		case errors.Is(err, kverr.ErrRemoved) && m.last != nil: // an outage of this node, which the saved keys are for
 		case m.starting.Err() == nil:
 			final = true
 			m.endStart()

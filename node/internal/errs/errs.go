@@ -58,7 +58,7 @@ var (
 	ErrOtherCluster    = errors.New("node: data from another cluster")
 	ErrSmallPayload    = errors.New("node: maximum payload too small")
 	ErrNotCaughtUp     = errors.New("node: not caught up")
-	ErrRemoved         = errors.New("node: this node was removed from its cluster; stop it; to rejoin, add it (watchcast add) and restart it, or start it with a new data directory and --join")
+	ErrRemoved         = kverr.ErrRemoved
 	ErrJoin            = errors.New("node: cannot join")
 )
 

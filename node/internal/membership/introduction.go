@@ -80,7 +80,7 @@ func (m *Members) Introduce() Introduction {
 		Format:         fsm.LatestFormat,
 		Run:            m.Consensus.Auth.Run,
 		Joined:         directories,
-		Left:           m.hasLeft(),
+		Left:           m.HasLeft(),
 		Serves:         m.host.Serves(),
 
 		ChecksSecret: new(m.Consensus.Auth.Secrets.Any()),

@@ -42,8 +42,8 @@ func (m *Members) Left() {
 	}
 }
 
-// hasLeft reports whether [Members.Left] was called.
-func (m *Members) hasLeft() bool {
+// HasLeft reports whether [Members.Left] was called.
+func (m *Members) HasLeft() bool {
 	m.removalMu.Lock()
 	defer m.removalMu.Unlock()
 	return m.removalKnown

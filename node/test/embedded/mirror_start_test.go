@@ -3,11 +3,13 @@ package embedded_test
 import (
 	"context"
 	"errors"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -79,5 +81,55 @@ func TestMirrorOnRemovedNode(t *testing.T) {
 	n = clustertest.Restart(t, n, func(c *node.Config) { c.ElectionTimeout = 250 * time.Millisecond })
 	if _, err := n.Mirror(wait.Bounded(t), ">"); !errors.Is(err, node.ErrRemoved) {
 		t.Errorf("Mirror after a restart = %v; want ErrRemoved", err)
+	}
+}
+
+// TestCacheOnRemovedNode: an application starts from its cache file on a removed node, and fails only without one.
+func TestCacheOnRemovedNode(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	n, cached := others[0], nats.MirrorOptions{Cache: filepath.Join(t.TempDir(), "keys")}
+	revision := clustertest.Put(t, leader, "flag", "saved")
+	m, err := nats.OpenMirror(wait.Bounded(t), n, "flag", nil, cached)
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = errors.Join(m.WaitApplied(wait.Bounded(t), revision), n.Leave(wait.Bounded(t)))
+	if m.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := nats.OpenMirror(wait.Bounded(t), n, "flag", nil, nats.MirrorOptions{Cache: cached.Cache + ".absent"}); !errors.Is(err, node.ErrRemoved) {
+		t.Errorf("without a file: %v; want ErrRemoved", err)
+	}
+	if m, err = nats.OpenMirror(wait.Bounded(t), n, "flag", nil, cached); err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	if got, _ := m.Get("flag"); string(got) != "saved" {
+		t.Errorf("the mirror starts with %q; want the saved value", got)
+	}
+	wait.Eventually(t, "Stale reports the removal", func() bool { return errors.Is(m.Stale(), node.ErrRemoved) })
+}
+
+// TestMirrorOnNodeAddedAgain: a member whose log still ends with its removal waits for the rest, and so do its stale reads.
+func TestMirrorOnNodeAddedAgain(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	n := others[0]
+	if err := n.Leave(wait.Bounded(t)); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.PutLarge(t, leader)
+	clustertest.Put(t, leader, "flag", "new")
+	if err := leader.AddNonvoter(wait.Bounded(t), n.ID(), clustertest.ConfigOf(n).Raft); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Stop(t, n)
+	n = clustertest.Restart(t, n)
+	read := make(chan error, 1)
+	go func() { _, err := n.List(wait.Bounded(t), "flag", node.Stale(0)); read <- err }()
+	wantMirror(t, n, "new")
+	if err := <-read; err != nil {
+		t.Errorf("a stale read failed: %v", err)
 	}
 }
