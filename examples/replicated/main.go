@@ -99,23 +99,33 @@ func routes(n *node.Node, client *nats.Client, settings *nats.Settings[limits]) 
 	mux.HandleFunc("GET /settings", func(w http.ResponseWriter, _ *http.Request) {
 		json.NewEncoder(w).Encode(settings.Get())
 	})
-	// A real service would authenticate this request.
+	// A real service would authenticate these requests. With the node's ports off, they are the only way to correct a bad key.
 	mux.HandleFunc("PUT /settings/{name}", func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
-		defer cancel()
 		value, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1024))
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		revision, err := client.Put(ctx, "gateway."+r.PathValue("name"), value)
-		if err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-		} else if err := settings.WaitApplied(ctx, revision); err != nil {
-			http.Error(w, "stored, but not in use: "+err.Error(), http.StatusConflict)
-		}
+		write(w, r, settings, func(ctx context.Context, key string) (uint64, error) { return client.Put(ctx, key, value) })
+	})
+	mux.HandleFunc("DELETE /settings/{name}", func(w http.ResponseWriter, r *http.Request) {
+		write(w, r, settings, func(ctx context.Context, key string) (uint64, error) { return client.Delete(ctx, key) })
 	})
 	return mux
+}
+
+// write changes the request's key, and responds once this replica uses the result.
+func write(w http.ResponseWriter, r *http.Request, settings *nats.Settings[limits], change func(context.Context, string) (uint64, error)) {
+	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+	defer cancel()
+	revision, err := change(ctx, "gateway."+r.PathValue("name"))
+	if errors.Is(err, nats.ErrNotFound) {
+		http.NotFound(w, r)
+	} else if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+	} else if err := settings.WaitApplied(ctx, revision); err != nil {
+		http.Error(w, "stored, but not in use: "+err.Error(), http.StatusConflict)
+	}
 }
 
 // serve runs the server until ctx ends or the node fails, and then lets the requests in flight finish.

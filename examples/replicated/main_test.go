@@ -131,4 +131,8 @@ func TestReplicated(t *testing.T) {
 	a.set("4")
 	c.await("GET", "/settings", "", `{"limit":4}`)
 	c.set("5")
+
+	a.await("PUT", "/settings/limit.x", "1", "were rejected") // no other value for either key can correct this
+	a.await("DELETE", "/settings/limit.x", "", "404 Not Found") // deletes it, and then finds it gone
+	a.set("6")
 }
