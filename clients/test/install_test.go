@@ -14,7 +14,7 @@ import (
 // repository returns a new git repository with the files from which the packages are installed.
 func repository(t *testing.T) string {
 	dir := t.TempDir()
-	run(t, "../..", []string{"cp", "-r", "--parents", "package.json", "go.mod", "clients", "tools/client-packages", dir})
+	run(t, "../..", []string{"cp", "-r", "--parents", "package.json", "go.mod", "clients", "tools/client-packages", "tools/release", dir})
 	git := []string{"git", "-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"}
 	run(t, dir, git, "init")
 	run(t, dir, git, "add", ".")
@@ -22,11 +22,14 @@ func repository(t *testing.T) string {
 	return dir
 }
 
-// releasePackage builds the packages as make release does, and returns the one that matches pattern.
+// releasePackage makes a release without platforms or an image, and returns the package that matches pattern.
 func releasePackage(t *testing.T, repository, pattern string) string {
-	dist := t.TempDir()
-	run(t, repository, []string{"env", "PYTHON=" + debianPython, "tools/client-packages", dist})
-	files, _ := filepath.Glob(filepath.Join(dist, pattern))
+	if err := os.Symlink(filepath.Dir(watchcast(t)[0]), filepath.Join(repository, "bin")); err != nil {
+		t.Fatal(err)
+	}
+	noEngine := "DOCKER_HOST=unix://" + filepath.Join(repository, "absent")
+	run(t, repository, []string{"env", "PYTHON=" + debianPython, noEngine, "tools/release"})
+	files, _ := filepath.Glob(filepath.Join(repository, "dist", pattern))
 	if len(files) != 1 {
 		t.Fatalf("%s matches %q; want one package", pattern, files)
 	}
