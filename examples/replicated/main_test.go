@@ -1,18 +1,24 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 )
 
 const token = "sixteen-or-more-bytes"
@@ -132,7 +138,30 @@ func TestReplicated(t *testing.T) {
 	c.await("GET", "/settings", "", `{"limit":4}`)
 	c.set("5")
 
-	a.await("PUT", "/settings/limit.x", "1", "were rejected") // no other value for either key can correct this
+	a.await("PUT", "/settings/limit.x", "1", "were rejected")   // no other value for either key can correct this
 	a.await("DELETE", "/settings/limit.x", "", "404 Not Found") // deletes it, and then finds it gone
 	a.set("6")
+}
+
+// TestWriteWaits: a write responds only when the replica uses the value, however long that takes.
+func TestWriteWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		bus, err := fanout.NewBus(fanout.BusOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer bus.Close()
+		slow := func(limits) error { time.Sleep(time.Second); return nil }
+		settings, err := nats.OpenSettings(t.Context(), bus, "gateway", limits{}, slow, nats.MirrorOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer settings.Close()
+		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), "PUT", "/", nil)
+		r.SetPathValue("name", "limit")
+		write(w, r, settings, func(_ context.Context, key string) (uint64, error) { return bus.Put(key, []byte("7")) })
+		if w.Code != http.StatusOK || settings.Get().Limit != 7 {
+			t.Errorf("the response is %d %s, and the limit %d; want 200 and 7", w.Code, w.Body, settings.Get().Limit)
+		}
+	})
 }

@@ -1,6 +1,8 @@
 package embedded_test
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
 	"log/slog"
@@ -81,6 +83,36 @@ func TestAdminHandler(t *testing.T) {
 	}
 }
 
+// TestAdminHandlerAccess: users keep their permissions, and the host name and client certificates are the application's concern.
+func TestAdminHandlerAccess(t *testing.T) {
+	t.Parallel()
+	open := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)) // its own port accepts only local names
+	c := clustertest.SingleInMemory(t)
+	off(&c)
+	c.HTTPTokenFile = clustertest.TokenFile(t, "sixteen-or-more-bytes")
+	c.NATSConfig = clustertest.NATSConfigFile(t, `authorization { users = [{user: app, password: secret, permissions: {publish: ["kv.node.status"]}}] }`)
+	private := clustertest.StartReady(t, c)
+	asUser := func(r *http.Request) { r.SetBasicAuth("app", "secret") }
+	certified := func(r *http.Request) { r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{}}}} }
+	for name, c := range map[string]struct {
+		n            *node.Node
+		method, path string
+		adjust       func(*http.Request)
+		want         int
+	}{
+		"any host name":      {open, "GET", "/v1/members", func(r *http.Request) { r.Host = "gateway.example" }, http.StatusOK},
+		"permitted":          {private, "GET", "/v1/status", asUser, http.StatusOK},
+		"not permitted":      {private, "DELETE", "/v1/members/other", asUser, http.StatusForbidden},
+		"client certificate": {private, "GET", "/v1/status", certified, http.StatusUnauthorized},
+	} {
+		r, w := httptest.NewRequestWithContext(t.Context(), c.method, c.path, nil), httptest.NewRecorder()
+		c.adjust(r)
+		if c.n.AdminHandler().ServeHTTP(w, r); w.Code != c.want {
+			t.Errorf("%s: %d %s; want %d", name, w.Code, w.Body, c.want)
+		}
+	}
+}
+
 // TestUsersReloadedDuringStart: a password that is changed while Raft starts is revoked, on the node's port and in AdminHandler.
 func TestUsersReloadedDuringStart(t *testing.T) {
 	t.Parallel()
@@ -130,7 +162,7 @@ func TestCollector(t *testing.T) {
 	for _, f := range families {
 		series[f.GetName()] = len(f.GetMetric())
 	}
-	for name, want := range map[string]int{"watchcast_ready": 3, "watchcast_dispatch_read_events": 3, "go_goroutines": 0} {
+	for name, want := range map[string]int{"watchcast_ready": 3, "watchcast_apply_seconds": 3, "watchcast_dispatch_read_events": 3, "go_goroutines": 0} {
 		if series[name] != want {
 			t.Errorf("%s has %d series; want %d", name, series[name], want)
 		}
