@@ -158,8 +158,8 @@ func (n *Node) linearize(ctx context.Context) error {
 }
 
 // catchUpWithLeader fetches the leader's revision, and waits until this node has applied it. The leader
-// confirms its leadership before it responds. Reads that arrive during a query share the next one, so the leader
-// serves one query per follower at a time, however many clients read.
+// confirms its leadership before it responds; see withWitnessedQueries. Reads that arrive during a query share the next
+// one, so the leader serves one query per follower at a time, however many clients read.
 func (n *Node) catchUpWithLeader() error {
 	ctx, cancel := context.WithTimeout(n.life.Context(), catchUpTimeout)
 	defer cancel()
@@ -191,9 +191,11 @@ const witnessHeader = "Watchcast-Witness"
 // round of heartbeats. All other requests go to next.
 func (n *Node) withWitnessedQueries(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if revision, ok := n.witnessedRevision(r.Context(), r.Header.Get(witnessHeader)); ok {
-			w.Header().Set(kvapi.RevisionHeader, strconv.FormatUint(revision, 10))
-			return
+		if r.Method == http.MethodHead && r.URL.Path == kvapi.KVPath { // forwarded requests keep their clients' headers
+			if revision, ok := n.witnessedRevision(r.Context(), r.Header.Get(witnessHeader)); ok {
+				w.Header().Set(kvapi.RevisionHeader, strconv.FormatUint(revision, 10))
+				return
+			}
 		}
 		next.ServeHTTP(w, r)
 	})

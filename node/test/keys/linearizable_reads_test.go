@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"testing"
 	"time"
 
@@ -131,6 +132,21 @@ func TestFollowerIsItsOwnWitness(t *testing.T) {
 	later := consensus.Witness{Directory: w.Directory, Term: p.Raft.CurrentTerm() + 1}
 	if p.IsConfirmedBy(later, later.Term) {
 		t.Error("a witness confirms the node in a term in which it is not the leader")
+	}
+}
+
+// TestWitnessHeaderOfAClientIsIgnored: a follower forwards a client's headers, and the leader must not take such a request for
+// the follower's own query. It would report success without applying a write.
+func TestWitnessHeaderOfAClientIsIgnored(t *testing.T) {
+	t.Parallel()
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.InMemory, clustertest.WithHTTP))
+	url, witness := others[0].HTTPURL()+"/v1/kv/k", clustertest.Inside(others[0]).Consensus.Witness().String()
+	if r := clustertest.Do(t, http.MethodPut, url, "v", "Watchcast-Witness", witness); r.Code >= 300 {
+		t.Fatalf("the put got %+v", r)
+	}
+	clustertest.WantEntry(t, leader, "k", "v")
+	if r := clustertest.Do(t, http.MethodHead, url+"2", "", "Watchcast-Witness", witness); r.Code != http.StatusNotFound {
+		t.Errorf("HEAD of a missing key got %d, want 404", r.Code)
 	}
 }
 
