@@ -55,7 +55,7 @@ func (l *load) client(ctx context.Context, id int, seed uint64, a api) {
 		revision, known := last[in.key]
 		switch p := rng.IntN(100); {
 		case p < 40:
-			in.operation = get
+			in.operation, in.anyNode = get, p < 20
 		case p < 55:
 			in.operation = put
 		case p < 80 && known:
@@ -114,7 +114,7 @@ func (l *load) reader(ctx context.Context, id int, seed uint64, a api) {
 		default:
 			continue
 		}
-		in := input{operation: get, key: l.key(rng)}
+		in := input{operation: get, key: l.key(rng), anyNode: rng.IntN(2) == 0}
 		wg.Go(func() {
 			l.request(ctx, id, a, in)
 			<-ahead
@@ -257,6 +257,10 @@ func (c *natsClient) do(ctx context.Context, in input) (output, bool) {
 	defer cancel()
 	m := natsgo.NewMsg([]string{"kv.put.", "kv.delete.", "kv.get."}[in.operation] + in.key)
 	m.Data = []byte(in.value)
+	if in.anyNode {
+		m.Subject = "kv.stale.get." + in.key
+		m.Header.Set(protocol.HeaderMinRev, protocol.Current)
+	}
 	if in.condition {
 		m.Header.Set(protocol.HeaderIfRev, strconv.FormatUint(in.ifRevision, 10))
 	}

@@ -1,7 +1,7 @@
 // Package linear tests that three real nodes are linearizable. Clients write and read a few keys
 // through both APIs, while links are cut, leaders are paused and nodes are killed. Then a checker
 // searches for an order of all requests that a single copy of the state could have produced, and that
-// respects real time.
+// respects real time. Half of the reads over NATS are served by any node, including followers.
 //
 // The nodes run in this process, for the Go API ([TestLinearizable]), or in one process each, so that
 // they can be killed and paused ([TestLinearizableProcesses]). The faults and requests come from a

@@ -22,6 +22,7 @@ type input struct {
 	value      string // value of a put; each put has a different one
 	condition  bool   // the request has ifRevision
 	ifRevision uint64 // required revision; 0: the key must not exist
+	anyNode    bool   // a get over NATS goes to the client's own node, which queries the leader if it is a follower
 }
 
 // result is the outcome of a request, as the client knows it.
