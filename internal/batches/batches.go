@@ -78,7 +78,8 @@ func Stream(operations iter.Seq2[protocol.Operation, error], send Sender, progre
 	return written, err
 }
 
-// maxInFlight is how many batches [Unordered] sends at a time. They share disk syncs and round trips.
+// maxInFlight is how many batches [Unordered] sends at a time. They share disk syncs and round trips. The cost is
+// that they can overflow the backlog of an HTTP watch, which then reports a loss.
 const maxInFlight = 8
 
 // Unordered is like [Stream] for operations whose order does not matter, and calls send concurrently. Once it has seen an
