@@ -218,7 +218,7 @@ func TestSlowLinkToNATSKeepsTheLeader(t *testing.T) {
 	}{
 		"replies":  {toServer: size, requests: 6, subject: "kv.get.large"},
 		"requests": {toClient: size, requests: 6, subject: "kv.put.large", payload: size},
-		"event":    {link: 1, toServer: size / 7, requests: 1, subject: "kv.put.large", payload: size},
+		"event":    {link: 1, toServer: size / 9, requests: 1, subject: "kv.put.event", payload: size},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -228,14 +228,14 @@ func TestSlowLinkToNATSKeepsTheLeader(t *testing.T) {
 				cluster := layout{size: 3, external: true}.start(t, func(config *node.Config) {
 					k := [2]*faultnet.Link{faultnet.NewLink(t, server.ConnectedAddr()), faultnet.NewLink(t, server.ConnectedAddr())}
 					links[config.ID], config.NATSURL, config.NATSPublisherURL = k, k[0].URL(), k[1].URL()
+					config.ElectionTimeout = 750 * time.Millisecond // the longest that does not raise the tolerance
 				})
 				if _, err := clustertest.ClientOn(t, server).Put(wait.Bounded(t), "large", make([]byte, size)); err != nil {
 					return err
 				}
-				term := cluster.leader.Status().Term
+				term, began := cluster.leader.Status().Term, time.Now()
 				links[cluster.leader.ID()][c.link].Slow(c.toServer, c.toClient)
-				// The last of these messages ends the load.
-				arrivals, err := server.SubscribeSync([]string{"replies", "watch.large"}[c.link])
+				arrivals, err := server.SubscribeSync([]string{"replies", "watch.event"}[c.link])
 				for range c.requests {
 					err = errors.Join(err, server.PublishRequest(c.subject, "replies", make([]byte, c.payload)))
 				}
@@ -244,6 +244,9 @@ func TestSlowLinkToNATSKeepsTheLeader(t *testing.T) {
 				}
 				if now := cluster.leader.Status().Term; now != term {
 					return fmt.Errorf("the term changed from %d to %d", term, now)
+				}
+				if err == nil && time.Since(began) < 5*time.Second {
+					return errors.New("the load did not use the slow link, so the leader had changed before")
 				}
 				return err
 			})
