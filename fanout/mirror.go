@@ -95,7 +95,8 @@ func (m *Mirror) State() *State {
 	return new(State) // of the zero Mirror
 }
 
-// refreshDelay is how long [Mirror.Wait] waits before it requests the current revision.
+// refreshDelay is how long [Mirror.Wait] waits before it requests the current revision. Without it, each wait for a
+// write would cost a request although the event is on its way; see TestMirrorWaitExpectsAnEvent.
 const refreshDelay = 20 * time.Millisecond
 
 // Wait blocks until the mirror includes every change up to a revision, such as one returned by a write. If

@@ -252,6 +252,28 @@ func TestMirrorWaitNeedsNoTick(t *testing.T) {
 	})
 }
 
+// TestMirrorWaitExpectsAnEvent checks that Wait requests nothing from the source if the write arrives promptly.
+func TestMirrorWaitExpectsAnEvent(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		m, err := fanout.NewMirror(t.Context(), func(ctx context.Context, w *fanout.MirrorWriter) error {
+			w.OnWait(func() { t.Error("Wait requested the current revision") })
+			w.Commit(1)
+			time.Sleep(5 * time.Millisecond) // of the test's own clock
+			w.Commit(2)
+			<-ctx.Done()
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer m.Close()
+		if err := m.Wait(t.Context(), 2); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 // TestChangesWithCanceledContext: a loop whose context has ended does not run at all.
 func TestChangesWithCanceledContext(t *testing.T) {
 	t.Parallel()

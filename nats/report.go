@@ -24,7 +24,7 @@ import (
 
 const (
 	reportTTL        = 30 * time.Second
-	reportInterval   = time.Second      // the shortest time between two puts of a report
+	reportInterval   = time.Second      // the shortest time between two puts of a report, as in the other clients; see TestReportsAreBounded
 	reportTimeout    = 20 * time.Second // for one put or renewal: the rest of the TTL; see patient
 	maxReportBackoff = 8 * time.Second
 

@@ -173,7 +173,7 @@ func (l *Lock) lease() time.Duration { return l.ttl / 4 * 3 }
 
 // Context is canceled when the lock is released or lost. If no node replies, that happens a quarter of ttl
 // before another process can hold the lock. If the lock's key is deleted, it happens at about the time that
-// the next waiter gets the lock, but no earlier than 20 ms after the key was created.
+// the next waiter gets the lock.
 func (l *Lock) Context() context.Context { return l.ctx }
 
 // Key returns the key that represents this holder in the store.

@@ -27,7 +27,7 @@ const (
 
 	confirmTimeout   = 10 * time.Second // for the reply to a ping
 	retryPause       = 50 * time.Millisecond
-	pingPause        = 2 * time.Millisecond   // between two pings, because each ping flushes the connection's write buffer; delays no event
+	pingPause        = 2 * time.Millisecond   // between two pings, because each ping flushes the connection's write buffer; delays no event; see TestPingsArePaced
 	progressPeriod   = 100 * time.Millisecond // minimum time between progress messages to the other nodes
 	publishBatch     = 256                    // maximum number of events per read from the ring
 	maxResetRequests = 64

@@ -235,7 +235,7 @@ export class Mirror {
         const keys = new Set(unseen);
         unseen.clear();
         yield keys;
-        await sleep(0); // lets other tasks run, and more changes arrive
+        await sleep(0); // lets other tasks run, and more changes arrive; see TestBusyLoop
       } while (await until(() => unseen.size));
     } finally {
       this.#unseen.delete(unseen);

@@ -2,6 +2,7 @@
 //
 // Watches work in bursts, which last as long as the other tasks took, so neither side starves. All watches share one
 // burst. Otherwise each would count the others as tasks, and their bursts would keep growing.
+// See TestBacklogDoesNotStarveEventLoop and TestBusyEventLoopIsShared.
 
 const minBurst = 1, maxBurst = 250;
 const slack = 150; // the lead that lengthens no burst, because it may be due to garbage collection or a busy host

@@ -5,7 +5,7 @@ import { subjectForm, toBytes } from "./encoding.js";
 import { Store, defaultSilence, uniqueId } from "./store.js";
 
 const ttl = 30_000;
-const minInterval = 1000; // between writes, so that a burst of changes does not multiply into writes
+const minInterval = 1000; // between writes, so that a burst of changes costs few; see TestReportsAreBounded
 const renewInterval = 10_000;
 const closeTimeout = 2000;
 const maxName = 63, maxReason = 300; // characters

@@ -14,6 +14,7 @@ class Pace:
     """Lets watches work in bursts, which last as long as the other tasks took, so neither side starves.
 
     All watches of a loop share one. Otherwise each would count the others as tasks, and the bursts would keep growing.
+    See TestBacklogDoesNotStarveEventLoop and TestBusyEventLoopIsShared.
     """
 
     def __init__(self) -> None:

@@ -23,7 +23,7 @@ from .nodes import Limits, Nodes
 from .store import Renew, Store
 
 TTL = 30.0
-MIN_INTERVAL = 1.0  # between writes, so that a burst of changes does not multiply into writes
+MIN_INTERVAL = 1.0  # between writes, so that a burst of changes costs few; see TestReportsAreBounded
 RENEW_INTERVAL = 10.0
 CLOSE_TIMEOUT = 2.0
 MAX_NAME, MAX_REASON = 63, 300  # characters
