@@ -78,9 +78,10 @@ func Stream(operations iter.Seq2[protocol.Operation, error], send Sender, progre
 	return written, err
 }
 
-// maxInFlight is how many batches [Unordered] sends at a time. They share disk syncs and round trips. The cost is
+// maxInFlight is how many batches [Unordered] sends at a time. They share disk syncs and round trips. Twice as many would
+// fill the backlog of an HTTP watch with one commit. The cost is
 // that they can overflow the backlog of an HTTP watch, which then reports a loss.
-const maxInFlight = 8
+const maxInFlight = 4
 
 // Unordered is like [Stream] for operations whose order does not matter, and calls send concurrently. Once it has seen an
 // error it starts no more batches. It waits for those in flight, and counts all operations that were written.
