@@ -47,7 +47,7 @@ func (w *Watch) awaitEvents(ctx context.Context, changes []Change, deadline time
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		return w.resync.thawed && w.phase == settled && slices.ContainsFunc(changes, func(c Change) bool {
-			return c.Revision >= w.origin.newest && c.Revision > max(w.keys.floor, w.keys.keys.get(c.Key).revision)
+			return c.Revision >= w.origin.newest && c.Revision > max(w.keys.Floor, w.keys.Revision(c.Key))
 		})
 	}
 	for inFlight() && time.Now().Before(deadline) && timing.Sleep(ctx, time.Millisecond) {

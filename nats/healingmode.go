@@ -6,6 +6,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/nats/internal/keytracker"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -15,7 +16,7 @@ const verifySoon = 2*protocol.BeaconPeriod + protocol.BeaconPeriod/4
 
 // healingMode is the [watchMode] of a self-healing watch. It starts with a list, and passes each new event on
 // immediately. When events may be missing, and periodically as a verification, it requests the changes since
-// keyTracker.floor and passes on those that it had missed.
+// keys.Floor and passes on those that it had missed.
 type healingMode struct {
 	w *Watch
 	// awaited holds the changes above the floor that a verification has left to their events: the revision, by key. Such
@@ -24,7 +25,7 @@ type healingMode struct {
 }
 
 func newHealingMode(w *Watch) watchMode {
-	w.keys = newKeyTracker(false)
+	w.keys = keytracker.New(false)
 	return &healingMode{w: w, awaited: make(map[string]uint64)}
 }
 
@@ -36,13 +37,13 @@ func (h *healingMode) handle(e *fanout.Event) {
 	case w.backlog.full():
 		w.overflow()
 		return
-	case w.keys.countLive()-w.o.MaxKeys > w.o.MaxKeys:
+	case w.keys.CountLive()-w.o.MaxKeys > w.o.MaxKeys:
 		// Many of these keys may have been deleted by changes that the watch has missed. Only the
 		// leader knows how many exist.
 		w.scheduleResync()
 		return
 	}
-	isNew, lost, _ := w.keys.applyEvent(e)
+	isNew, lost, _ := w.keys.ApplyEvent(e)
 	if !isNew {
 		w.stats.Repeats++
 		return
@@ -67,9 +68,9 @@ func (h *healingMode) keysChanged() {
 // limitKeys enforces the limits for the number of remembered keys.
 func (h *healingMode) limitKeys() {
 	w := h.w
-	living, dead := w.keys.countLive(), len(w.keys.deleted)
+	living, dead := w.keys.CountLive(), w.keys.CountDeleted()
 	switch {
-	case w.keys.existing-w.o.MaxKeys > w.o.MaxKeys:
+	case w.keys.Existing-w.o.MaxKeys > w.o.MaxKeys:
 		w.endWith(ErrTooManyKeys)
 	case living > w.o.MaxKeys:
 		// Deletions may have been lost, or may arrive after the new keys. A resync will show that.
@@ -78,7 +79,7 @@ func (h *healingMode) limitKeys() {
 		}
 	case dead <= keptDeleted:
 	case dead > max(2*keptDeleted, w.o.MaxKeys-living):
-		w.keys.forgetDeleted()
+		w.keys.ForgetDeleted()
 		w.resync.needList()
 		w.resync.discardReplies()
 		w.scheduleResync()
@@ -95,7 +96,7 @@ func (h *healingMode) suspect(reason resyncReason) {
 	switch {
 	case reason.upTo > 0 && w.resync.pending():
 		w.resync.mayLack = max(w.resync.mayLack, reason.upTo)
-	case reason.upTo > 0 && w.keys.floor >= reason.upTo:
+	case reason.upTo > 0 && w.keys.Floor >= reason.upTo:
 	default:
 		if reason.loss {
 			w.stats.Losses++
@@ -107,59 +108,59 @@ func (h *healingMode) suspect(reason resyncReason) {
 func (h *healingMode) resubscribed() {}
 
 func (h *healingMode) restart() {
-	h.w.keys.restart()
+	h.w.keys.Restart()
 	h.w.resync.needList()
 }
 
 func (h *healingMode) planVerification(published uint64, heard bool) (until uint64, needed bool) {
 	w := h.w
 	skippable := heard && w.resync.urgency == routine
-	if skippable && w.resync.kind == fetchChanges && w.resync.failure == nil && published > w.keys.floor && w.quiet.covers(w.keys.floor, published) {
-		w.keys.settle(published) // as an empty reply would; otherwise the store might forget the deletions since the floor
+	if skippable && w.resync.kind == fetchChanges && w.resync.failure == nil && published > w.keys.Floor && w.quiet.covers(w.keys.Floor, published) {
+		w.keys.Settle(published) // as an empty reply would; otherwise the store might forget the deletions since the floor
 	}
 	switch {
-	case skippable && published <= w.keys.floor && len(w.keys.deleted) == 0:
+	case skippable && published <= w.keys.Floor && w.keys.CountDeleted() == 0:
 		w.resync.verifyAt = w.client.resyncer.nextVerification()
 		return 0, false // the watch has every published change
-	case heard && len(w.keys.deleted) <= keptDeleted && w.resync.urgency != overdue:
-		return max(published, w.keys.floor), true
+	case heard && w.keys.CountDeleted() <= keptDeleted && w.resync.urgency != overdue:
+		return max(published, w.keys.Floor), true
 	}
 	return 0, true
 }
 
 func (h *healingMode) beginReply(t resyncTask, revision uint64) {
-	h.w.keys.existing = 0
+	h.w.keys.Existing = 0
 	if t.kind == fetchList {
-		h.w.keys.beginList(revision)
+		h.w.keys.BeginList(revision)
 	}
 }
 
-func (h *healingMode) track(t resyncTask, c Change, revision uint64) (isNew bool, before keyState) {
+func (h *healingMode) track(t resyncTask, c Change, revision uint64) (isNew bool, previous uint64) {
 	if t.inFlight(c) {
 		// Applying it now would skip earlier changes that are also in flight. If its event is lost, the next
 		// verification finds it.
-		if h.w.keys.keys.get(c.Key).revision <= t.until {
+		if h.w.keys.Revision(c.Key) <= t.until {
 			h.awaited[c.Key] = c.Revision
 		}
 		h.limitKeys()
-		return false, keyState{}
+		return false, 0
 	}
 	return h.apply(t, c, revision)
 }
 
-// apply passes a change of a reply to the keyTracker, and reports whether it is new.
-func (h *healingMode) apply(t resyncTask, c Change, revision uint64) (isNew bool, before keyState) {
+// apply passes a change of a reply to the tracker, and reports whether it is new.
+func (h *healingMode) apply(t resyncTask, c Change, revision uint64) (isNew bool, previous uint64) {
 	keys := h.w.keys
 	switch {
 	case t.kind == fetchChanges:
-		isNew, before = keys.applyChange(c)
+		isNew, previous = keys.ApplyChange(c)
 	case c.Op == fanout.Delete:
-		isNew, before = keys.applyUnlisted(c.Key, revision)
+		isNew, previous = keys.ApplyUnlisted(c.Key, revision)
 	default:
-		isNew, before = keys.applyListed(c, revision)
+		isNew, previous = keys.ApplyListed(c, revision)
 	}
 	h.limitKeys()
-	return isNew, before
+	return isNew, previous
 }
 
 func (h *healingMode) finishReply(t resyncTask, revision uint64, healed int) {
@@ -186,7 +187,7 @@ func (h *healingMode) settle(t resyncTask, revision uint64, healed int) {
 		spread := min(w.client.congestion.slack(), w.client.o.Verify) // others may still be starting
 		w.resync.verifyAt = time.Now().Add(verifySoon + w.client.monitor.extraLag() + timing.Between(0, protocol.BeaconPeriod/4+spread))
 	}
-	if !w.keys.settle(revision) || revision < w.resync.mayLack {
+	if !w.keys.Settle(revision) || revision < w.resync.mayLack {
 		w.scheduleResync()
 	}
 	w.resync.mayLack = 0
@@ -201,8 +202,8 @@ func (h *healingMode) settle(t resyncTask, revision uint64, healed int) {
 func (h *healingMode) checkKeyLimit(revision uint64) {
 	w := h.w
 	switch {
-	case w.keys.countLive() <= w.o.MaxKeys, w.origin.keepsKeys && w.keys.existing <= w.o.MaxKeys:
-	case w.keys.countLiveAt(revision) > w.o.MaxKeys:
+	case w.keys.CountLive() <= w.o.MaxKeys, w.origin.keepsKeys && w.keys.Existing <= w.o.MaxKeys:
+	case w.keys.CountLiveAt(revision) > w.o.MaxKeys:
 		w.endWith(ErrTooManyKeys)
 	default:
 		w.scheduleResync()
@@ -214,10 +215,10 @@ func (h *healingMode) roomFreed() {}
 func (h *healingMode) fresh() (revision uint64, ok bool) {
 	w := h.w
 	for key := range h.awaited {
-		if w.keys.keys.get(key).revision <= w.keys.floor {
+		if w.keys.Revision(key) <= w.keys.Floor {
 			w.scheduleResync()
 			return 0, false
 		}
 	}
-	return w.keys.floor, w.phase == settled
+	return w.keys.Floor, w.phase == settled
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/internal/keytracker"
 )
 
 // batchTimeout is how long the gate waits for the next event of a batch before the watch catches up instead.
@@ -42,7 +43,7 @@ type mirrorMode struct {
 }
 
 func newMirrorMode(w *Watch) watchMode {
-	w.keys = newKeyTracker(false)
+	w.keys = keytracker.New(false)
 	return &mirrorMode{
 		healingMode: healingMode{w: w}, oneKey: !strings.ContainsAny(w.pattern, "*>"),
 		held: backlog{maxItems: w.o.MaxPending, maxBytes: w.o.MaxPendingBytes},
@@ -85,7 +86,7 @@ func (m *mirrorMode) isDuplicate(e *fanout.Event) bool {
 		return false
 	}
 	newest := m.held.newest().Event
-	return e.Revision == newest.Revision && e.Batch <= newest.Batch || e.Revision < newest.Revision && m.w.keys.knows(e)
+	return e.Revision == newest.Revision && e.Batch <= newest.Batch || e.Revision < newest.Revision && m.w.keys.Knows(e)
 }
 
 func (m *mirrorMode) handle(e *fanout.Event) {
@@ -118,7 +119,7 @@ func (m *mirrorMode) admit() {
 		}
 		complete := held >= size && m.isOneRevision(size)
 		switch {
-		case w.keys.knows(first):
+		case w.keys.Knows(first):
 			w.stats.Repeats++
 			m.held.pop()
 		case w.backlog.full():
@@ -170,7 +171,7 @@ func (m *mirrorMode) continues(n int) bool {
 		if i == n {
 			break
 		}
-		if !w.keys.follows(u.Event) {
+		if !w.keys.Follows(u.Event) {
 			w.stats.Losses++
 			return false
 		}
@@ -183,7 +184,7 @@ func (m *mirrorMode) continues(n int) bool {
 func (m *mirrorMode) admitRevision(n int) {
 	for i := range n {
 		u, _ := m.held.pop()
-		m.w.keys.applyEvent(u.Event)
+		m.w.keys.ApplyEvent(u.Event)
 		if i == n-1 {
 			u.Revision, m.admitted = u.Event.Revision, u.Event.Revision
 		}
@@ -222,13 +223,13 @@ func (m *mirrorMode) restart() {
 }
 
 func (m *mirrorMode) planVerification(published uint64, heard bool) (until uint64, needed bool) {
-	w, floor := m.w, m.w.keys.floor
+	w, floor := m.w, m.w.keys.Floor
 	until, needed = m.healingMode.planVerification(published, heard)
 	if !needed {
 		m.verified()
 	}
-	if w.keys.floor > floor && !m.replying { // the same keys are also the state at the new floor
-		m.reach(w.keys.floor)
+	if w.keys.Floor > floor && !m.replying { // the same keys are also the state at the new floor
+		m.reach(w.keys.Floor)
 	}
 	return until, needed
 }
@@ -244,8 +245,8 @@ func (m *mirrorMode) beginReply(t resyncTask, revision uint64) {
 }
 
 // track also applies the changes whose events may still arrive, because a mirror needs the complete state.
-func (m *mirrorMode) track(t resyncTask, c Change, revision uint64) (isNew bool, before keyState) {
-	m.w.keys.mustReach = max(m.w.keys.mustReach, revision) // a resumed list may continue at a later revision
+func (m *mirrorMode) track(t resyncTask, c Change, revision uint64) (isNew bool, previous uint64) {
+	m.w.keys.MustReach = max(m.w.keys.MustReach, revision) // a resumed list may continue at a later revision
 	return m.apply(t, c, revision)
 }
 
@@ -257,7 +258,7 @@ func (m *mirrorMode) finishReply(t resyncTask, revision uint64, healed int) {
 	if t.verification {
 		m.verified()
 	}
-	if w.keys.mustReach <= revision { // otherwise a resumed list has mixed two states, and a catch-up follows
+	if w.keys.MustReach <= revision { // otherwise a resumed list has mixed two states, and a catch-up follows
 		m.reach(revision)
 	}
 	w.resyncSucceeded(t)

@@ -73,8 +73,8 @@ func TestVerificationWithoutRequest(t *testing.T) {
 			if c.request {
 				wantFloor = 10
 			}
-			if due != c.request || w.keys.floor != wantFloor {
-				t.Errorf("a request is due: %v, with the floor at %d; want %v and %d", due, w.keys.floor, c.request, wantFloor)
+			if due != c.request || w.keys.Floor != wantFloor {
+				t.Errorf("a request is due: %v, with the floor at %d; want %v and %d", due, w.keys.Floor, c.request, wantFloor)
 			}
 			if c.current {
 				wantMin = 0

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/internal/keytracker"
 )
 
 // rawMode is the [watchMode] for [WatchOptions.Raw]. It reports losses instead of recovering from them, so its resyncs
@@ -15,7 +16,7 @@ type rawMode struct {
 }
 
 func newRawMode(w *Watch) watchMode {
-	w.keys = newKeyTracker(true)
+	w.keys = keytracker.New(true)
 	w.resync.kind = fetchRevision
 	w.sub.bundleSubject = "" // it would lose changes when the bundles stop
 	return &rawMode{w: w}
@@ -29,21 +30,21 @@ func (r *rawMode) handle(e *fanout.Event) {
 		r.lossUnreported = true
 		return
 	}
-	isNew, lost, before := w.keys.applyEvent(e)
+	isNew, lost, previous := w.keys.ApplyEvent(e)
 	if !isNew {
 		w.stats.Repeats++
 		return
 	}
-	if lost != nil && (w.phase == settled || before.revision > 0) {
+	if lost != nil && (w.phase == settled || previous > 0) {
 		w.stats.Losses++
 		w.push(Update{Kind: Lost, Key: e.Key, Range: *lost, Cause: "the previous change of the key did not arrive"})
 	}
 	w.push(Update{Kind: Changed, Event: e})
 	switch {
-	case w.keys.countLive() > w.o.MaxKeys:
+	case w.keys.CountLive() > w.o.MaxKeys:
 		w.endWith(ErrTooManyKeys)
-	case len(w.keys.deleted) > keptDeleted:
-		w.keys.forgetDeleted()
+	case w.keys.CountDeleted() > keptDeleted:
+		w.keys.ForgetDeleted()
 	}
 }
 
@@ -78,21 +79,21 @@ func (r *rawMode) suspect(reason resyncReason) {
 func (r *rawMode) resubscribed() {}
 
 func (r *rawMode) restart() {
-	r.w.keys = newKeyTracker(true)
+	r.w.keys = keytracker.New(true)
 	r.reportLoss(Range{}, "the store was replaced, or restored from older files")
 }
 
 func (r *rawMode) planVerification(uint64, bool) (until uint64, needed bool) { return 0, true }
 
 // The reply contains no changes.
-func (r *rawMode) beginReply(resyncTask, uint64)                     {}
-func (r *rawMode) track(resyncTask, Change, uint64) (bool, keyState) { return false, keyState{} }
+func (r *rawMode) beginReply(resyncTask, uint64)                   {}
+func (r *rawMode) track(resyncTask, Change, uint64) (bool, uint64) { return false, 0 }
 
 // finishReply gets revision 0 if the user may not request it. The watch then stays unsettled.
 func (r *rawMode) finishReply(t resyncTask, revision uint64, _ int) {
 	w := r.w
 	if w.phase != settled && revision > 0 {
-		w.keys.settle(revision)
+		w.keys.Settle(revision)
 		w.phase = settled
 	}
 	w.resync.verifyAt = time.Time{}

@@ -78,7 +78,7 @@ func (w *Watch) resyncWithoutLog(reason resyncReason) {
 	w.quiet.forget()
 	w.resync.thawed = reason.cause == frozenCause || w.resync.thawed && !reason.loss
 	switch {
-	case reason.mayPredate && w.phase == settled && w.keys.floor >= reason.lostRange.To:
+	case reason.mayPredate && w.phase == settled && w.keys.Floor >= reason.lostRange.To:
 	case reason.canWait:
 		w.resync.urgency = max(w.resync.urgency, required)
 		if w.resync.verifyAt.IsZero() {
@@ -103,7 +103,7 @@ func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due boo
 	s := &w.resync
 	t = resyncTask{
 		kind: s.kind, wanted: s.wanted, epoch: s.epoch, first: s.done == 0, verification: !s.pending(),
-		floor: w.keys.floor, newest: max(w.origin.newest, w.keys.floor),
+		floor: w.keys.Floor, newest: max(w.origin.newest, w.keys.Floor),
 	}
 	switch {
 	case w.resyncBlocked():
@@ -111,7 +111,7 @@ func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due boo
 		due = true
 	case !s.verifyAt.IsZero() && !time.Now().Before(s.verifyAt):
 		t.until, due = w.mode.planVerification(published, heard)
-		t.floor, t.routine = w.keys.floor, t.until > 0 && t.kind == fetchChanges && s.urgency == routine
+		t.floor, t.routine = w.keys.Floor, t.until > 0 && t.kind == fetchChanges && s.urgency == routine
 	}
 	if !due {
 		return t, false
@@ -184,14 +184,14 @@ func (w *Watch) applyChanges(t resyncTask, changes []Change, revision uint64) (r
 		case i == 0:
 			w.resync.staleAt = time.Now().Add(maxSilence)
 		}
-		if isNew, before := w.mode.track(t, c, revision); isNew {
+		if isNew, previous := w.mode.track(t, c, revision); isNew {
 			var e *fanout.Event
 			if events != nil {
 				e = &events[i]
 			} else {
 				e = new(fanout.Event)
 			}
-			setEvent(e, c, before)
+			setEvent(e, c, previous)
 			w.push(Update{Kind: Changed, Event: e, Asked: true})
 			if !t.inFlight(c) {
 				healed++
@@ -201,11 +201,11 @@ func (w *Watch) applyChanges(t resyncTask, changes []Change, revision uint64) (r
 	return nil, healed, nil
 }
 
-// setEvent fills a zero event with a change. before is the last known state of the key.
-func setEvent(e *fanout.Event, c Change, before keyState) {
+// setEvent fills a zero event with a change. previous is the last known revision of the key.
+func setEvent(e *fanout.Event, c Change, previous uint64) {
 	e.Op, e.Key, e.Value, e.Revision, e.Time = c.Op, c.Key, c.Value, c.Revision, c.Time
-	if before.revision < c.Revision {
-		e.PrevRevision = before.revision
+	if previous < c.Revision {
+		e.PrevRevision = previous
 	}
 }
 
@@ -219,10 +219,10 @@ func (w *Watch) unlisted(t resyncTask, revision uint64) []string {
 	}
 	// Ignore late events for keys that were deleted again before the list, because those deletions may be dropped if
 	// the backlog is full.
-	w.keys.floor = revision
-	missing := w.keys.missingFromList(revision)
+	w.keys.Floor = revision
+	missing := w.keys.MissingFromList(revision)
 	keptBefore := w.origin.keepsKeys
-	w.origin.judgeList(len(missing), w.keys.countLive()-len(missing))
+	w.origin.judgeList(len(missing), w.keys.CountLive()-len(missing))
 	if !w.origin.keepsKeys {
 		return missing
 	}

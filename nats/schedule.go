@@ -28,7 +28,7 @@ type resyncKind uint8
 
 const (
 	fetchList     resyncKind = iota // all keys
-	fetchChanges                    // the changes since keyTracker.floor, which are enough after a complete list
+	fetchChanges                    // the changes since keys.Floor, which are enough after a complete list
 	fetchRevision                   // only the store's revision; a raw watch never requests anything else
 )
 

@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/keysummary"
 	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/nats/internal/keytracker"
 )
 
 // Defaults of [WatchOptions].
@@ -159,7 +160,7 @@ type Watch struct {
 	resync schedule
 	origin origin
 	quiet  quietRange
-	keys   *keyTracker
+	keys   *keytracker.Tracker
 	stats  WatchStats
 
 	silence string // why beacons have stopped; empty while they arrive
@@ -178,7 +179,7 @@ type Watch struct {
 //   - [healingMode] passes events on, and requests the changes that were lost.
 //   - [mirrorMode] is a healingMode that holds events back until they lead to a complete state.
 //
-// All of them get events from a [subscription], keep revisions in a [keyTracker], resync on a [schedule], and queue
+// All of them get events from a [subscription], keep revisions in a [keytracker.Tracker], resync on a [schedule], and queue
 // updates in a [backlog]. Watch.mu guards these and the mode, and is held during every call except lockForEvents. The
 // other methods must not block, because they run on the goroutines of nats.go and the leaderMonitor.
 type watchMode interface {
@@ -201,7 +202,7 @@ type watchMode interface {
 	// beginReply is called before the first change of a reply with the state at a revision.
 	beginReply(t resyncTask, revision uint64)
 	// track records a change of that reply, and reports whether the consumer gets it.
-	track(t resyncTask, c Change, revision uint64) (isNew bool, before keyState)
+	track(t resyncTask, c Change, revision uint64) (isNew bool, previous uint64)
 	// finishReply is called after the last change. healed counts those that the watch had missed. It must call
 	// [Watch.resyncSucceeded].
 	finishReply(t resyncTask, revision uint64, healed int)
@@ -222,8 +223,8 @@ type watchMode interface {
 type watchPhase uint8
 
 const (
-	unsettled  watchPhase = iota // changes below keyTracker.floor may be unknown, so a gap before an event is no loss
-	settled                      // all changes up to keyTracker.floor are known
+	unsettled  watchPhase = iota // changes below keys.Floor may be unknown, so a gap before an event is no loss
+	settled                      // all changes up to keys.Floor are known
 	overflowed                   // events are dropped
 )
 
@@ -423,7 +424,7 @@ func (w *Watch) Stats() WatchStats {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := w.stats
-	s.Keys, s.Pending = w.keys.keys.len(), w.backlog.len()
+	s.Keys, s.Pending = w.keys.Len(), w.backlog.len()
 	return s
 }
 
@@ -486,7 +487,7 @@ func (w *Watch) notifyState() {
 		return
 	}
 	if !w.synced && (w.phase == settled || w.resync.kind == fetchChanges) {
-		w.notify(Update{Kind: Synced, Revision: w.keys.floor})
+		w.notify(Update{Kind: Synced, Revision: w.keys.Floor})
 	}
 	switch {
 	case w.silence != "":

@@ -230,7 +230,7 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 		}))
 	}
 	for i := range uint64(2 * keptDeleted) {
-		w.keys.set(key(i), keyState{revision: 2*i + 2})
+		w.keys.ApplyEvent(&fanout.Event{Op: fanout.Delete, Key: key(i), Revision: 2*i + 2})
 	}
 	const last = 2 * keptDeleted
 	event(fanout.Put, last, 2*last+1, 0)
@@ -239,7 +239,7 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 	if w.err != nil {
 		t.Fatalf("Err() = %v, want nil", w.err)
 	}
-	if n := len(w.keys.deleted); n > 2*keptDeleted {
+	if n := w.keys.CountDeleted(); n > 2*keptDeleted {
 		t.Errorf("the watch remembers %d deleted keys, want at most %d", n, 2*keptDeleted)
 	}
 	event(fanout.Put, 0, 1, 0)
@@ -309,31 +309,6 @@ func TestLateEventDuringAList(t *testing.T) {
 	}
 	if !slices.Equal(got, []string{"restored", "after"}) {
 		t.Errorf("take() returned the values %q, want restored and after", got)
-	}
-}
-
-// TestReplacedStore checks that a key that is unchanged in a replacement store is not returned again.
-func TestReplacedStore(t *testing.T) {
-	k := newKeyTracker(false)
-	same := Change{Op: fanout.Put, Key: "same", Revision: 5}
-	value := Change{Op: fanout.Put, Key: "value", Revision: 6}
-	revision := Change{Op: fanout.Put, Key: "revision", Revision: 7}
-	list := func() (got []string) {
-		k.beginList(10)
-		for _, c := range []Change{same, value, revision} {
-			if isNew, _ := k.applyListed(c, 10); isNew {
-				got = append(got, c.Key)
-			}
-		}
-		return got
-	}
-	if got := list(); len(got) != 3 {
-		t.Errorf("applyListed() reported %q as new in the first list, want all three keys", got)
-	}
-	k.restart()
-	value.Value, revision.Revision = []byte("another"), 8
-	if got := list(); !slices.Equal(got, []string{"value", "revision"}) {
-		t.Errorf("applyListed() reported %q as new after restart(), want value and revision", got)
 	}
 }
 

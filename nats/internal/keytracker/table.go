@@ -1,8 +1,8 @@
-package nats
+package keytracker
 
 import "sort"
 
-// keyTable maps keys to their states, for a [keyTracker].
+// keyTable maps keys to their states, for a [Tracker].
 //
 // Most keys of a large watch are listed once and rarely change. A list arrives in key order, so the table appends its
 // keys to sorted segments. That takes about a third of the memory of a map, needs no rehashing, and leaves the garbage

@@ -1,4 +1,4 @@
-package nats
+package keytracker
 
 import (
 	"bytes"
@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // TestRestoredValueAtTheSameRevision: after a restore, a key can have another value at the revision that the watch knows.
@@ -18,11 +19,11 @@ import (
 func TestRestoredValueAtTheSameRevision(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1, 4<<10 - 1, 4 << 10, 200_000} {
-		keys, entry := newKeyTracker(false), Change{Op: fanout.Put, Key: "k", Value: make([]byte, size), Revision: 5}
+		keys, entry := New(false), protocol.Change{Op: fanout.Put, Key: "k", Value: make([]byte, size), Revision: 5}
 		isNew := func() bool {
-			keys.restart()
-			keys.beginList(9)
-			isNew, _ := keys.applyListed(entry, 9)
+			keys.Restart()
+			keys.BeginList(9)
+			isNew, _ := keys.ApplyListed(entry, 9)
 			return isNew
 		}
 		isNew()
@@ -40,16 +41,16 @@ func TestRestoredValueAtTheSameRevision(t *testing.T) {
 func TestListedWithoutTime(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1, 4 << 10} {
-		exact := func(revision uint64, value string) Change {
-			return Change{Op: fanout.Put, Key: "k", Value: bytes.Repeat([]byte(value), size), Revision: revision, Time: time.Unix(int64(revision), 0)}
+		exact := func(revision uint64, value string) protocol.Change {
+			return protocol.Change{Op: fanout.Put, Key: "k", Value: bytes.Repeat([]byte(value), size), Revision: revision, Time: time.Unix(int64(revision), 0)}
 		}
-		estimated := func(revision uint64, value string) Change {
+		estimated := func(revision uint64, value string) protocol.Change {
 			c := exact(revision, value)
 			c.Time = time.Time{}
 			return c
 		}
 		for name, test := range map[string]struct {
-			known, listed Change
+			known, listed protocol.Change
 			want          bool
 		}{
 			"restored":                {exact(5, "a"), estimated(8, "a"), false},
@@ -59,10 +60,10 @@ func TestListedWithoutTime(t *testing.T) {
 			"put after the snapshot":  {estimated(5, "a"), exact(8, "a"), true},
 			"put again":               {exact(5, "a"), exact(8, "a"), true},
 		} {
-			keys := newKeyTracker(false)
-			keys.applyChange(test.known)
-			keys.beginList(9)
-			if isNew, _ := keys.applyListed(test.listed, 9); isNew != test.want {
+			keys := New(false)
+			keys.ApplyChange(test.known)
+			keys.BeginList(9)
+			if isNew, _ := keys.ApplyListed(test.listed, 9); isNew != test.want {
 				t.Errorf("%s, %d bytes: new = %v, want %v", name, size, isNew, test.want)
 			}
 		}
@@ -73,17 +74,42 @@ func TestListedWithoutTime(t *testing.T) {
 // a later put of the same value is new.
 func TestRepeatedPutWithTheSameSum(t *testing.T) {
 	t.Parallel()
-	keys := newKeyTracker(false)
-	put := Change{Op: fanout.Put, Key: "k", Revision: 5, Time: time.Unix(1, 0)}
-	keys.applyChange(put)
+	keys := New(false)
+	put := protocol.Change{Op: fanout.Put, Key: "k", Revision: 5, Time: time.Unix(1, 0)}
+	keys.ApplyChange(put)
 	known := keys.keys.get("k").sum
 	put.Revision++
 	for keys.sumOf(put.Value, put.Revision, put.Time) != known {
 		put.Revision++
 	}
-	keys.beginList(put.Revision)
-	if isNew, _ := keys.applyListed(put, put.Revision); !isNew {
+	keys.BeginList(put.Revision)
+	if isNew, _ := keys.ApplyListed(put, put.Revision); !isNew {
 		t.Errorf("the put at revision %d was taken for the one at 5", put.Revision)
+	}
+}
+
+// TestReplacedStore checks that a key that is unchanged in a replacement store is not returned again.
+func TestReplacedStore(t *testing.T) {
+	k := New(false)
+	same := protocol.Change{Op: fanout.Put, Key: "same", Revision: 5}
+	value := protocol.Change{Op: fanout.Put, Key: "value", Revision: 6}
+	revision := protocol.Change{Op: fanout.Put, Key: "revision", Revision: 7}
+	list := func() (got []string) {
+		k.BeginList(10)
+		for _, c := range []protocol.Change{same, value, revision} {
+			if isNew, _ := k.ApplyListed(c, 10); isNew {
+				got = append(got, c.Key)
+			}
+		}
+		return got
+	}
+	if got := list(); len(got) != 3 {
+		t.Errorf("ApplyListed() reported %q as new in the first list, want all three keys", got)
+	}
+	k.Restart()
+	value.Value, revision.Revision = []byte("another"), 8
+	if got := list(); !slices.Equal(got, []string{"value", "revision"}) {
+		t.Errorf("ApplyListed() reported %q as new after Restart(), want value and revision", got)
 	}
 }
 
@@ -159,24 +185,24 @@ func (s *modelStore) restoreElsewhere(revisions map[string]uint64) {
 type modelReply struct {
 	list     bool
 	revision uint64
-	changes  []Change
+	changes  []protocol.Change
 }
 
 // since returns the reply to a since request, or false if the changes since floor are no longer
 // known.
-func (s *modelStore) since(floor uint64) ([]Change, bool) {
+func (s *modelStore) since(floor uint64) ([]protocol.Change, bool) {
 	if floor < s.forgotten {
 		return nil, false
 	}
-	var all []Change
+	var all []protocol.Change
 	for key, e := range s.keys {
 		if e.Revision > floor {
-			all = append(all, Change{Op: fanout.Put, Key: key, Value: e.Value, Revision: e.Revision})
+			all = append(all, protocol.Change{Op: fanout.Put, Key: key, Value: e.Value, Revision: e.Revision})
 		}
 	}
 	for key, r := range s.deleted {
 		if r > floor {
-			all = append(all, Change{Op: fanout.Delete, Key: key, Revision: r})
+			all = append(all, protocol.Change{Op: fanout.Delete, Key: key, Revision: r})
 		}
 	}
 	return all, true
@@ -191,8 +217,8 @@ func TestKeyTrackerModel(t *testing.T) {
 		mayRestore := rapid.Bool().Draw(t, "backups are restored")
 		keep := rapid.IntRange(1, 4).Draw(t, "remembered deletions")
 		s := &modelStore{keys: make(map[string]*fanout.Event), deleted: make(map[string]uint64)}
-		v := newKeyTracker(false)
-		b := backlog{maxItems: 1 << 20, maxBytes: 1 << 20}
+		v := New(false)
+		var backlog []*fanout.Event
 		given := make(map[string]string) // values that the consumer has received, by key
 		last := make(map[string]uint64)  // revisions of the last changes that it has received, including deletions
 		settled, restored := false, false
@@ -200,27 +226,28 @@ func TestKeyTrackerModel(t *testing.T) {
 		var flight []*fanout.Event
 
 		pushChange := func(op fanout.Op, key string, value []byte, revision uint64) {
-			b.push(Update{Kind: Changed, Event: &fanout.Event{Op: op, Key: key, Value: value, Revision: revision}})
+			backlog = append(backlog, &fanout.Event{Op: op, Key: key, Value: value, Revision: revision})
 		}
 		take := func() {
-			u, ok := b.pop()
-			if !ok {
+			if len(backlog) == 0 {
 				return
 			}
-			if u.Event.Revision <= last[u.Event.Key] && !restored {
-				t.Fatalf("key %s: revision %d was returned after revision %d", u.Event.Key, u.Event.Revision, last[u.Event.Key])
+			e := backlog[0]
+			backlog = backlog[1:]
+			if e.Revision <= last[e.Key] && !restored {
+				t.Fatalf("key %s: revision %d was returned after revision %d", e.Key, e.Revision, last[e.Key])
 			}
-			last[u.Event.Key] = u.Event.Revision
-			if u.Event.Op == fanout.Put {
-				given[u.Event.Key] = string(u.Event.Value)
+			last[e.Key] = e.Revision
+			if e.Op == fanout.Put {
+				given[e.Key] = string(e.Value)
 			} else {
-				delete(given, u.Event.Key)
+				delete(given, e.Key)
 			}
 		}
 		arrive := func(t *rapid.T, e *fanout.Event) {
 			k := v.keys.get(e.Key)
-			base := max(k.revision, v.floor)
-			isNew, lost, _ := v.applyEvent(e)
+			base := max(k.revision, v.Floor)
+			isNew, lost, _ := v.ApplyEvent(e)
 			var missing []*fanout.Event
 			found := false // a change in the lost range; until the next list it may be below the floor, which has risen over forgotten deletions
 			for _, old := range s.history {
@@ -252,36 +279,36 @@ func TestKeyTrackerModel(t *testing.T) {
 		// processed.
 		ask := func() {
 			asked = &modelReply{revision: s.revision}
-			if changes, ok := s.since(v.floor); settled && ok {
+			if changes, ok := s.since(v.Floor); settled && ok {
 				asked.changes = changes
 				return
 			}
 			asked.list = true
 			for key, e := range s.keys {
-				asked.changes = append(asked.changes, Change{Op: fanout.Put, Key: key, Value: e.Value, Revision: e.Revision})
+				asked.changes = append(asked.changes, protocol.Change{Op: fanout.Put, Key: key, Value: e.Value, Revision: e.Revision})
 			}
-			v.beginList(asked.revision)
+			v.BeginList(asked.revision)
 		}
 		answer := func() (enough bool) {
 			a := asked
 			asked = nil
 			for _, c := range a.changes {
-				take := v.applyChange
+				take := v.ApplyChange
 				if a.list {
-					take = func(c Change) (bool, keyState) { return v.applyListed(c, a.revision) }
+					take = func(c protocol.Change) (bool, uint64) { return v.ApplyListed(c, a.revision) }
 				}
 				if isNew, _ := take(c); isNew {
 					pushChange(c.Op, c.Key, c.Value, c.Revision)
 				}
 			}
 			if a.list {
-				for _, key := range v.missingFromList(a.revision) {
+				for _, key := range v.MissingFromList(a.revision) {
 					v.set(key, keyState{revision: a.revision})
 					pushChange(fanout.Delete, key, nil, a.revision)
 				}
 			}
 			settled = true
-			return v.settle(a.revision)
+			return v.Settle(a.revision)
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"write": func(t *rapid.T) {
@@ -320,7 +347,7 @@ func TestKeyTrackerModel(t *testing.T) {
 			"take": func(*rapid.T) { take() },
 			"forget": func(*rapid.T) {
 				if len(v.deleted) > 0 {
-					v.forgetDeleted()
+					v.ForgetDeleted()
 					settled, asked = false, nil
 				}
 			},
@@ -340,12 +367,12 @@ func TestKeyTrackerModel(t *testing.T) {
 		})
 		ask()
 		if !answer() {
-			t.Fatal("settle() = false after a reply with the store's current state, want true")
+			t.Fatal("Settle() = false after a reply with the store's current state, want true")
 		}
-		for b.len() > 0 {
+		for len(backlog) > 0 {
 			take()
 		}
-		v.settle(s.revision)
+		v.Settle(s.revision)
 		want := make(map[string]string)
 		for key, e := range s.keys {
 			want[key] = string(e.Value)
@@ -368,20 +395,20 @@ func TestKeyTrackerModel(t *testing.T) {
 // than that of the last published event. Earlier events that arrive afterwards are new, and do
 // not indicate a loss.
 func TestKeyTrackerRaw(t *testing.T) {
-	v := newKeyTracker(true)
-	v.settle(10)
+	v := New(true)
+	v.Settle(10)
 	for _, c := range []struct {
 		revision, previous uint64
 		isNew              bool
-		lost               *Range
+		lost               *protocol.Range
 	}{
 		{9, 4, true, nil},
 		{9, 4, false, nil},
 		{10, 9, true, nil},
 		{12, 10, true, nil},
-		{20, 15, true, &Range{From: 13, To: 15}},
+		{20, 15, true, &protocol.Range{From: 13, To: 15}},
 	} {
-		isNew, lost, _ := v.applyEvent(&fanout.Event{Op: fanout.Put, Key: "k", Revision: c.revision, PrevRevision: c.previous})
+		isNew, lost, _ := v.ApplyEvent(&fanout.Event{Op: fanout.Put, Key: "k", Revision: c.revision, PrevRevision: c.previous})
 		if isNew != c.isNew || (lost == nil) != (c.lost == nil) || lost != nil && *lost != *c.lost {
 			t.Errorf("revision %d with previous revision %d: new %v, lost %v; want %v, %v", c.revision, c.previous, isNew, lost, c.isNew, c.lost)
 		}
