@@ -17,6 +17,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/authorname"
+	"github.com/watchcast/watchcast/nats/internal/congestion"
 )
 
 // Defaults of [ClientOptions].
@@ -77,7 +78,7 @@ type Client struct {
 	reconnecting    sync.Mutex                // held while deciding to reconnect, so that a new connection is not dropped as well
 	servers         knownServers
 	deadEnd         deadEnd
-	congestion      congestion
+	congestion      congestion.Estimator
 	permissionCheck chan struct{} // serializes probePermission, because nats.go keeps only the last error
 	resyncer        *resyncer
 	readLatency     movingAverage // of reads

@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/congestion"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -116,7 +117,7 @@ func TestTimeoutsFollowCongestion(t *testing.T) {
 		c := new(Client)
 		check := func(when string, ping, list time.Duration) {
 			t.Helper()
-			if got := c.congestion.pingTimeout(t.Context()); got < ping || got > ping*5/4 {
+			if got := c.congestion.PingTimeout(t.Context()); got < ping || got > ping*5/4 {
 				t.Errorf("%s: the ping timeout is %v; want %v, plus jitter", when, got, ping)
 			}
 			if got := (&attempts{client: c, bulk: true}).nextTimeout(); got != list {
@@ -124,25 +125,25 @@ func TestTimeoutsFollowCongestion(t *testing.T) {
 			}
 			for _, deadline := range []time.Duration{time.Second, 6 * time.Second, 12 * time.Second} {
 				ctx, cancel := context.WithTimeout(t.Context(), deadline)
-				if got := c.congestion.pingTimeout(ctx); got > max(minPingTimeout, deadline/3) {
+				if got := c.congestion.PingTimeout(ctx); got > max(congestion.MinPingTimeout, deadline/3) {
 					t.Errorf("%s: the ping timeout is %v, too long for a deadline of %v", when, got, deadline)
 				}
 				cancel()
 			}
 		}
 		check("when idle", 2*time.Second, 2*time.Second)
-		c.congestion.expectBurst()
+		c.congestion.ExpectBurst()
 		check("in a burst", 15*time.Second, 2*time.Second)
-		c.congestion.observe(3 * time.Second)
-		c.congestion.observe(time.Millisecond)
+		c.congestion.Observe(3 * time.Second)
+		c.congestion.Observe(time.Millisecond)
 		check("after a late reply", 15*time.Second, 12*time.Second)
-		c.congestion.observe(time.Hour)
+		c.congestion.Observe(time.Hour)
 		check("after a very late reply", 16*time.Second, 16*time.Second)
 		time.Sleep(31 * time.Second)
 		check("half a minute later", 2*time.Second, 2*time.Second)
-		c.congestion.observe(time.Hour)
+		c.congestion.Observe(time.Hour)
 		for _, delay := range []time.Duration{2 * time.Second, -time.Second, 0} {
-			c.congestion.observeBeacon(delay)
+			c.congestion.ObserveBeacon(delay)
 		}
 		check("after one punctual beacon", 15*time.Second, 8*time.Second)
 	})
@@ -184,7 +185,7 @@ func TestWatchOutwaitsSlowServer(t *testing.T) {
 	}
 	t.Cleanup(c.Close)
 	link.Stall(faultnet.ToClient)
-	defer time.AfterFunc(2*minPingTimeout, link.Heal).Stop()
+	defer time.AfterFunc(2*congestion.MinPingTimeout, link.Heal).Stop()
 	w, err := c.Watch(t.Context(), ">", WatchOptions{}) // no deadline, so that Timeout counts
 	if err != nil {
 		t.Fatal(err)
@@ -237,7 +238,7 @@ func TestRenewalLeavesFrozenServerUnderLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	freeze()
-	c.congestion.observe(time.Hour)
+	c.congestion.Observe(time.Hour)
 	c.suspectServer(time.Hour)
 	wait.Eventually(t, "the client reconnects", func() bool {
 		ctx, cancel := context.WithTimeout(k.Ctx, minAttemptTimeout/2)
@@ -283,31 +284,4 @@ func TestLateVerificationIsEnough(t *testing.T) {
 	if _, due := w.due(); due {
 		t.Error("another resync is due")
 	}
-}
-
-// TestLateBeaconUnderLoadCausesNoPing: a client that expects load waits before it pings, but leaves a frozen server as early.
-func TestLateBeaconUnderLoadCausesNoPing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var idle, busy congestion
-		busy.expectBurst()
-		silent, never := time.Now(), time.Time{}
-		time.Sleep(time.Millisecond)
-		if timeout, due := idle.pingDue(silent, never); !due || timeout != minPingTimeout {
-			t.Errorf("without load, pingDue = %v, %v; want an immediate ping with %v", timeout, due, minPingTimeout)
-		}
-		time.Sleep(4 * time.Second)
-		if _, due := busy.pingDue(silent, never); due {
-			t.Error("under load, a ping is due after 4 s, want none yet")
-		}
-		time.Sleep(2 * time.Second)
-		timeout, due := busy.pingDue(silent, never)
-		if total := time.Since(silent) + timeout; !due || total < burstPingTimeout || total > burstPingTimeout*5/4 {
-			t.Errorf("after 6 s, due = %v and the client gives up after %v in all; want a ping, and %v plus jitter", due, total, burstPingTimeout)
-		}
-		pinged := time.Now()
-		time.Sleep(probeInterval + time.Millisecond)
-		if timeout, due := busy.pingDue(silent, pinged); !due || timeout < burstPingTimeout {
-			t.Errorf("for the second ping, pingDue = %v, %v; want the full %v", timeout, due, burstPingTimeout)
-		}
-	})
 }

@@ -125,8 +125,11 @@ func withSlowDialer(o *nats.Options) error {
 	return nil
 }
 
-// minDialTimeout is the least time that a host gets to accept a connection.
-const minDialTimeout = 250 * time.Millisecond
+// Just after a connection is lost, a host gets dialFactor times as long as the last dial took, but at least minDialTimeout.
+const (
+	dialFactor     = 4
+	minDialTimeout = 250 * time.Millisecond
+)
 
 // slowDialer dials the successive connections of one client.
 type slowDialer struct {
@@ -191,7 +194,7 @@ func (d *slowDialer) timeout(now time.Time) time.Duration {
 		d.hurryUntil = now.Add(nats.DefaultTimeout)
 	}
 	if now.Before(d.hurryUntil) {
-		return min(max(slackFactor*d.took, minDialTimeout), nats.DefaultTimeout)
+		return min(max(dialFactor*d.took, minDialTimeout), nats.DefaultTimeout)
 	}
 	return nats.DefaultTimeout
 }

@@ -219,7 +219,7 @@ func (c *Client) findInbox(ctx context.Context) error {
 // watch's subscriptions, so each of them would need a probe.
 func (c *Client) findInboxEarly(ctx context.Context) {
 	if !c.inboxAllowed.Load() {
-		c.congestion.expectBurst()
+		c.congestion.ExpectBurst()
 		_ = c.ready(ctx) // the watch's first request tries again, and reports the error
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/nats/internal/congestion"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -24,7 +25,6 @@ const (
 	restoredAfter = 10 * protocol.BeaconPeriod
 
 	minCheckInterval = protocol.BeaconPeriod / 4 // between two checks without a beacon
-	probeInterval    = 5 * time.Second           // between two pings while beacons are missing
 
 	// maxQueuedBeacons covers the six minutes after which a NATS server disconnects a suspended process.
 	maxQueuedBeacons = 512
@@ -80,7 +80,7 @@ func (l *leaderMonitor) start() error {
 	if err := l.subscribe(); err != nil {
 		return subscribeError(l.c.o.Subjects.Beacon(), err)
 	}
-	l.c.congestion.expectBurst()
+	l.c.congestion.ExpectBurst()
 	ctx, cancel := context.WithCancel(context.Background())
 	l.cancel = cancel
 	l.wg.Go(func() { l.watchConnection(ctx) })
@@ -150,8 +150,8 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 	accepted := l.lastBeaconAt.Equal(now)
 	if accepted && !replaced && b.Term == before.Term && reason.cause == "" && b.Age > before.Age {
 		// Only a delay that has made the watches stale counts, because a longer timeout also keeps the client on a frozen server.
-		if delay := termStart(b, now).Sub(termStart(before, previous)); delay <= burstDelay || !heard && !process.pausedSince(previous) {
-			l.c.congestion.observeBeacon(delay)
+		if delay := termStart(b, now).Sub(termStart(before, previous)); delay <= congestion.BurstDelay || !heard && !process.pausedSince(previous) {
+			l.c.congestion.ObserveBeacon(delay)
 		}
 	}
 	switch {
@@ -300,7 +300,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 		} else {
 			l.c.leavePartition()
 		}
-		if timeout, due := l.c.congestion.pingDue(l.silentAt(), probed); due {
+		if timeout, due := l.c.congestion.PingDue(l.silentAt(), probed); due {
 			l.c.suspectServer(timeout)
 			probed = time.Now()
 		}
@@ -329,7 +329,7 @@ func (l *leaderMonitor) checkWatches() {
 		}
 	}
 	checkAt(l.slowDeadline())                   // when watchConnection returns to ordinary beacons
-	checkAt(silent.Add(l.c.congestion.slack())) // when watchConnection may ping
+	checkAt(silent.Add(l.c.congestion.Slack())) // when watchConnection may ping
 	l.c.eachWatch(func(w *Watch) {
 		verifyAt, staleAt := w.check()
 		checkAt(verifyAt)
@@ -354,7 +354,7 @@ func (l *leaderMonitor) recovery() <-chan struct{} {
 }
 
 func (l *leaderMonitor) announceRecovery() {
-	l.c.congestion.expectBurst() // every other client resyncs now as well
+	l.c.congestion.ExpectBurst() // every other client resyncs now as well
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.recovered != nil {

@@ -480,7 +480,7 @@ func TestOverloadIsNotAFreeze(t *testing.T) {
 		if got := late.thaws.Load(); got != 0 {
 			t.Fatalf("a late client counted %d freezes while the process was running, want 0", got)
 		}
-		late.c.congestion.observe(time.Hour) // as after an earlier freeze, which must not hide this one
+		late.c.congestion.Observe(time.Hour) // as after an earlier freeze, which must not hide this one
 		late.checkFrozen()
 		time.Sleep(frozenAfter + time.Millisecond)
 		for i, m := range []*leaderMonitor{punctual, late, punctual} {

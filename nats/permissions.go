@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/nats/internal/congestion"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -205,7 +206,7 @@ func (t *revokedSubs) examine(ctx context.Context, c *Client, subject string) {
 // deniedSubjects returns the subjects that the user may not subscribe to. An error means that the server did not
 // reply.
 func (c *Client) deniedSubjects(ctx context.Context, subjects []string) (refused []string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, minPingTimeout)
+	ctx, cancel := context.WithTimeout(ctx, congestion.MinPingTimeout)
 	defer cancel()
 	if !acquire(ctx, c.permissionCheck) {
 		return nil, context.Cause(ctx)

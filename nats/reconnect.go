@@ -15,14 +15,9 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-const (
-	// minPingTimeout is how long the NATS server may take to reply to a ping, unless there is [congestion].
-	minPingTimeout = 2 * time.Second
-
-	// minLinkRate is the lowest rate at which a link has to carry requests, in bytes per second. The operating
-	// system accepts a large request immediately, and does not report how much of it has been sent.
-	minLinkRate = 32 << 10
-)
+// minLinkRate is the lowest rate at which a link has to carry requests, in bytes per second. The operating
+// system accepts a large request immediately, and does not report how much of it has been sent.
+const minLinkRate = 32 << 10
 
 // connection returns the number of the current connection.
 func (c *Client) connection() uint64 { return c.o.Conn.Stats().Reconnects + 1 }
@@ -50,7 +45,7 @@ func (c *Client) probe(timeout time.Duration) <-chan struct{} {
 		defer cancel()
 		err := conn.FlushWithContext(ctx)
 		if err == nil {
-			c.congestion.observe(time.Since(began))
+			c.congestion.Observe(time.Since(began))
 		}
 		if err == nil || ctx.Err() == nil {
 			return
@@ -61,7 +56,7 @@ func (c *Client) probe(timeout time.Duration) <-chan struct{} {
 			time.Sleep(graceTick)
 			runtime.Gosched()
 			if linkProgress(conn) != before {
-				c.congestion.observe(time.Since(began))
+				c.congestion.Observe(time.Since(began))
 				return
 			}
 		}
@@ -84,7 +79,7 @@ func (c *Client) probingUntil(deadline time.Time) bool {
 // awaitProbe starts a probe and waits until it or ctx ends.
 func (c *Client) awaitProbe(ctx context.Context) {
 	select {
-	case <-c.probe(c.congestion.pingTimeout(ctx)):
+	case <-c.probe(c.congestion.PingTimeout(ctx)):
 	case <-ctx.Done():
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/congestion"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -45,7 +46,7 @@ func TestWriterLeavesVanishedHost(t *testing.T) {
 	vanished.Stall(faultnet.ToServer)
 	vanished.Stall(faultnet.ToClient)
 	put()
-	if noticed := firstAttemptTimeout + minPingTimeout; noticed > 3*time.Second {
+	if noticed := firstAttemptTimeout + congestion.MinPingTimeout; noticed > 3*time.Second {
 		t.Errorf("a client waits %v for a vanished host, want 3s at most", noticed)
 	}
 	if n := len(k.Backend.Writes()); n != 2 {
@@ -68,7 +69,7 @@ func frozenClient(t *testing.T, target string) (c *Client, freeze func()) {
 // TestShortDeadlinesLeaveFrozenServer checks that a client moves even if each request ends before a probe does.
 func TestShortDeadlinesLeaveFrozenServer(t *testing.T) {
 	t.Parallel()
-	for _, timeout := range []time.Duration{firstAttemptTimeout / 2, minPingTimeout / 2} {
+	for _, timeout := range []time.Duration{firstAttemptTimeout / 2, congestion.MinPingTimeout / 2} {
 		t.Run(timeout.String(), func(t *testing.T) {
 			t.Parallel()
 			k := kvtest.Start(t, kvtest.NewBackend())

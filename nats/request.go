@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/nats/internal/congestion"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -124,7 +125,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 	}
 	a.any = a.any && c.leaderOnly.Load() != c.connection()
 	a.connError = c.o.Conn.LastError()
-	pingTimeout := c.congestion.pingTimeout(ctx)
+	pingTimeout := c.congestion.PingTimeout(ctx)
 	c.outstanding.Add(int64(len(m.Data)))
 	defer func() {
 		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) { // perhaps too early for await to start a probe
@@ -163,7 +164,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 			if first, err = a.await(ctx, o, recovered); err == nil {
 				a.latency().add(time.Since(began))
 				if !a.writes { // a write also waits for disks
-					c.congestion.observe(time.Since(waitingSince))
+					c.congestion.Observe(time.Since(waitingSince))
 				}
 				c.rememberServers()
 				c.deadEnd.served()
@@ -175,9 +176,9 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 		}
 		if isBusy(err) {
 			recovered = nil // beacons come and go during an overload
-			c.congestion.expectBurst()
+			c.congestion.ExpectBurst()
 			if a.background { // the next attempt waits in the node's queue for as long as possible
-				a.timeout = maxSlack
+				a.timeout = congestion.MaxSlack
 			}
 		} else {
 			c.leavePartition()
@@ -359,11 +360,11 @@ func (a *attempts) nextTimeout() time.Duration {
 	}
 	limit := maxAttemptTimeout
 	if a.bulk { // a duplicate costs a node as much as the original
-		first = max(maxAttemptTimeout, a.client.congestion.slack())
+		first = max(maxAttemptTimeout, a.client.congestion.Slack())
 		limit = first
 	}
 	if a.background {
-		first, limit = max(first, a.client.congestion.slack()), maxSlack
+		first, limit = max(first, a.client.congestion.Slack()), congestion.MaxSlack
 	}
 	a.timeout = min(max(2*a.timeout, first), limit)
 	return a.timeout
@@ -559,7 +560,7 @@ func (a *attempts) unavailable(cause error, coded *Error) error {
 // flush waits until the NATS server has processed everything sent so far, in particular subscriptions. If the
 // connection is lost, flush retries on the next one, where nats.go has resubscribed.
 func (c *Client) flush(ctx context.Context) error {
-	timeout := c.congestion.pingTimeout(ctx)
+	timeout := c.congestion.PingTimeout(ctx)
 	ctx, cancel := c.withTimeout(ctx)
 	defer cancel()
 	// The flush is itself a ping, so the probe needs to cover only the second half of the timeout.
@@ -574,7 +575,7 @@ func (c *Client) flush(ctx context.Context) error {
 		err := c.o.Conn.FlushWithContext(ctx)
 		switch {
 		case err == nil:
-			c.congestion.observe(time.Since(began))
+			c.congestion.Observe(time.Since(began))
 			return nil
 		case ctx.Err() != nil && !c.o.Conn.IsConnected():
 			return notSent(fmt.Errorf("%w: %w", nats.ErrConnectionReconnecting, context.Cause(ctx)))

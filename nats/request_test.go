@@ -18,6 +18,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/congestion"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -289,7 +290,7 @@ func TestAbandonedListIsEnded(t *testing.T) {
 
 	short, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if got := queueTime(short, maxSlack); got <= 0 || got > time.Second {
+	if got := queueTime(short, congestion.MaxSlack); got <= 0 || got > time.Second {
 		t.Errorf("queueTime with a deadline in 1s = %v, want at most 1s", got)
 	}
 }
