@@ -19,7 +19,7 @@ var layers = []string{
 	// The library.
 	"fanout",
 	"fsm nats/protocol internal/keysummary internal/lastgood",
-	"nats/publisher nats/service nats/internal/congestion nats/internal/keytracker internal/archive internal/batches",
+	"nats/publisher nats/service nats/internal/congestion nats/internal/dial nats/internal/keytracker internal/archive internal/batches",
 	"nats",
 	"nats/lock",
 

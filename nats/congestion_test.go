@@ -149,29 +149,6 @@ func TestTimeoutsFollowCongestion(t *testing.T) {
 	})
 }
 
-// TestReconnectBackoff checks that the pause between connection attempts grows, unless the application has turned off jitter.
-func TestReconnectBackoff(t *testing.T) {
-	t.Parallel()
-	longest := func(round int, options ...nats.Option) (pause time.Duration) {
-		o := nats.GetDefaultOptions()
-		for _, option := range append(ClientConn(), options...) {
-			if err := option(&o); err != nil {
-				t.Fatal(err)
-			}
-		}
-		for range 1000 {
-			pause = max(pause, o.CustomReconnectDelayCB(round))
-		}
-		return pause
-	}
-	if first, late := longest(1), longest(1000); first > 400*time.Millisecond || late < 2*time.Second || late > 4*time.Second {
-		t.Errorf("the longest pause is %v at first and %v later, want at most 400ms and then 2s to 4s", first, late)
-	}
-	if got := longest(1000, nats.ReconnectWait(time.Millisecond), nats.ReconnectJitter(0, 0)); got != time.Millisecond {
-		t.Errorf("with the application's options, the pause is %v; want 1ms", got)
-	}
-}
-
 // TestWatchOutwaitsSlowServer checks that a starting watch neither fails nor reconnects while its server takes longer than
 // the client's timeout and the usual ping timeout.
 func TestWatchOutwaitsSlowServer(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/natserr"
+	"github.com/watchcast/watchcast/nats/internal/dial"
 )
 
 // Dial connects to one of the NATS servers that url lists, separated by commas, and returns a client. It reconnects
@@ -40,7 +41,7 @@ func Dial(ctx context.Context, url string, options ...nats.Option) (*Client, err
 		err = RedactError(url, err)
 		if errors.Is(err, nats.ErrNoServers) {
 			err = fmt.Errorf("%w; is a node running there?", err)
-		} else if isHTTP(url) {
+		} else if dial.IsHTTP(url) {
 			err = fmt.Errorf("%w; use the node's NATS address, not its HTTP address", err)
 		}
 		return nil, fmt.Errorf("nats: cannot connect to %s: %w", Redact(url), err)
@@ -80,9 +81,9 @@ type dialing struct {
 
 	// Used only with allowOffline.
 	servers   int
-	dialer    *slowDialer // nil if the application has replaced it
-	attempts  chan error  // the results of the first attempts to connect
-	connected atomic.Bool // there has been a connection
+	dialer    *dial.Dialer // nil if the application has replaced it
+	attempts  chan error   // the results of the first attempts to connect
+	connected atomic.Bool  // there has been a connection
 }
 
 func (d *dialing) connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn, error) {
@@ -100,7 +101,7 @@ func (d *dialing) connect(ctx context.Context, url string, options []nats.Option
 			return err
 		})
 	}
-	conn, err := connect(ctx, url, append(all, d.inBackground))
+	conn, err := dial.Connect(ctx, url, append(all, d.inBackground))
 	if err != nil || !d.allowOffline {
 		return conn, err
 	}
@@ -110,9 +111,6 @@ func (d *dialing) connect(ctx context.Context, url string, options []nats.Option
 	}
 	return conn, nil
 }
-
-// errPostponed fails the attempts that nats.Connect makes before it returns, each of which a frozen node would block for 2 s.
-var errPostponed = errors.New("nats: the connection is made in the background")
 
 // inBackground is the last option. With allowOffline, it leaves all attempts to the reconnect loop of nats.go.
 func (d *dialing) inBackground(o *nats.Options) error {
@@ -137,7 +135,7 @@ func (d *dialing) inBackground(o *nats.Options) error {
 		}
 	}
 	o.ReconnectErrCB = func(conn *nats.Conn, err error) {
-		if errors.Is(err, errPostponed) {
+		if errors.Is(err, dial.ErrPostponed) {
 			return
 		}
 		note(err)
@@ -145,15 +143,15 @@ func (d *dialing) inBackground(o *nats.Options) error {
 			onError(conn, err)
 		}
 	}
-	d.dialer = slowDialerOf(o)
+	d.dialer = dial.DialerOf(o)
 	if d.dialer != nil && delay != nil {
-		d.dialer.postpone.Store(true)
+		d.dialer.Postpone(true) // a frozen node would block each attempt of nats.Connect for 2 s
 		var paused atomic.Bool
 		o.CustomReconnectDelayCB = func(rounds int) time.Duration {
 			if paused.Swap(true) {
 				return delay(rounds)
 			}
-			d.dialer.postpone.Store(false)
+			d.dialer.Postpone(false)
 			return 0 // no server has been tried yet
 		}
 	}
@@ -164,7 +162,7 @@ func (d *dialing) inBackground(o *nats.Options) error {
 // error only if a server has rejected this client and none has accepted it.
 func (d *dialing) awaitFirstRound(ctx context.Context) (rejection error) {
 	if d.dialer != nil {
-		d.dialer.postpone.Store(false)
+		d.dialer.Postpone(false)
 	}
 	timeout := time.After(lastgood.StartTimeoutFor(ctx))
 	for range d.servers {

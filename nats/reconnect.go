@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/nats/internal/dial"
 )
 
 // minLinkRate is the lowest rate at which a link has to carry requests, in bytes per second. The operating
@@ -40,7 +42,7 @@ func (c *Client) probe(timeout time.Duration) <-chan struct{} {
 		defer close(done)
 		defer c.probeDeadline.CompareAndSwap(&deadline, nil)
 		conn := c.o.Conn
-		connection, before := c.connection(), linkProgress(conn)
+		connection, before := c.connection(), dial.Progress(conn)
 		ctx, cancel := context.WithTimeout(context.Background(), timeout+upload)
 		defer cancel()
 		err := conn.FlushWithContext(ctx)
@@ -55,7 +57,7 @@ func (c *Client) probe(timeout time.Duration) <-chan struct{} {
 		for range graceTicks {
 			time.Sleep(graceTick)
 			runtime.Gosched()
-			if linkProgress(conn) != before {
+			if dial.Progress(conn) != before {
 				c.congestion.Observe(time.Since(began))
 				return
 			}

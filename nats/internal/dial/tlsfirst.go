@@ -1,4 +1,4 @@
-package nats
+package dial
 
 import (
 	"bytes"
@@ -13,9 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// TLSFirst returns the option for a load balancer that terminates TLS. Like [nats.TLSHandshakeFirst], it starts TLS before
-// the server's greeting, but it also accepts a NATS server that has no TLS of its own. [nats.RootCAs], [nats.ClientCert] and
-// [nats.Secure] apply as usual. Pass it after [ClientConn], because it wraps the dialer.
+// TLSFirst returns the option that wraps the dialer in TLS, for a load balancer that terminates it.
 func TLSFirst() nats.Option {
 	return func(o *nats.Options) error {
 		dialer := o.CustomDialer

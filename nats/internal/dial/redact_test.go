@@ -1,4 +1,4 @@
-package nats
+package dial
 
 import (
 	"crypto/tls"

@@ -1,4 +1,4 @@
-package nats
+package dial
 
 import (
 	"errors"
@@ -8,12 +8,8 @@ import (
 	"strings"
 )
 
-// Redact removes the credentials from a comma-separated list of server URLs, so that the list
-// can be shown. It works on the text, because an invalid URL may also contain credentials.
-//
-// A comma ends a URL, even if it is part of a password, where it should be written as %2C. So
-// Redact also removes pieces that do not look like a server, if the next credentials come
-// without a scheme.
+// Redact removes the credentials from a comma-separated list of URLs, which may be invalid. A comma may also be part of a
+// password, so a piece that does not look like a server is removed if the next credentials have no scheme.
 func Redact(urls string) string {
 	var shown []string
 	doubtful, scheme := 0, "" // number of such pieces at the end of shown, and the scheme of the first one
@@ -43,8 +39,7 @@ func Redact(urls string) string {
 
 var withPort = regexp.MustCompile(`:[0-9]+$`)
 
-// RedactError removes from a connection error what may be credentials. If a URL is invalid, the
-// errors of package net/url quote all of it.
+// RedactError removes what may be credentials from the error of a connection to urls.
 func RedactError(urls string, err error) error {
 	quoted, ok := errors.AsType[*url.Error](err)
 	if !ok {

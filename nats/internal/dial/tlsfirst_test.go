@@ -1,4 +1,4 @@
-package nats
+package dial
 
 import (
 	"crypto/tls"
@@ -39,7 +39,7 @@ func TestTLSFirstSkipsAFrozenServer(t *testing.T) {
 				io.Copy(io.Discard, secure)
 			}()
 			o := nats.Options{
-				CustomDialer: connectedDialer{&slowConn{Conn: client, dialer: new(slowDialer)}},
+				CustomDialer: connectedDialer{&slowConn{Conn: client, dialer: new(Dialer)}},
 				TLSConfig:    &tls.Config{InsecureSkipVerify: true}, // the fake clock predates the certificate
 			}
 			if err := TLSFirst()(&o); err != nil {

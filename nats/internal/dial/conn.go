@@ -1,0 +1,309 @@
+// Package dial creates the NATS connections of clients. They tolerate slow links and busy servers, but skip frozen ones. The
+// package also keeps credentials out of messages about them.
+package dial
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/nats/protocol"
+)
+
+// Options returns the options of a client's connection. ClientConn in package nats documents them.
+func Options() []nats.Option {
+	return []nats.Option{
+		withDialer,
+		nats.MaxReconnects(-1),
+		nats.IgnoreAuthErrorAbort(), // the server may accept the credentials again later
+		nats.ReconnectBufSize(-1),
+		nats.ReconnectWait(200 * time.Millisecond),
+		nats.ReconnectJitter(200*time.Millisecond, 500*time.Millisecond),
+		withReconnectBackoff,
+		nats.PingInterval(15 * time.Second),
+		nats.MaxPingsOutstanding(4), // on a slow link, a pong is queued behind other messages
+		nats.FlusherTimeout(5 * time.Second),
+		quiet,
+	}
+}
+
+// maxHangUps is how often a first connection is retried after a server has closed it without a reason. A node does that
+// when it reloads its users, or has too many passwords to check. So does a proxy without a backend, which should not take
+// long to report.
+const maxHangUps = 2
+
+// Connect is nats.Connect, but retries while a server may only be busy.
+func Connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn, error) {
+	web := IsHTTP(url) // an HTTP server never speaks first
+	var timeout time.Duration
+	var dialer *Dialer
+	options = append(options, func(o *nats.Options) error {
+		timeout, dialer = cmp.Or(o.Timeout, nats.DefaultTimeout), DialerOf(o)
+		return nil
+	})
+	for began, hangUps := time.Now(), 0; ; {
+		conn, err := nats.Connect(url, options...)
+		switch failed, _ := errors.AsType[*net.OpError](err); {
+		case web, time.Since(began)+timeout > busyTimeout(timeout):
+			return conn, err
+		case errors.Is(err, nats.ErrNoServers) && dialer != nil && dialer.timedOut.Load(): // only the last server is down
+		case errors.Is(err, io.EOF) && hangUps < maxHangUps:
+			hangUps++
+		case failed == nil || !failed.Timeout():
+			return conn, err
+		}
+		if !timing.Sleep(ctx, timing.Between(0, timeout/2)) {
+			return nil, err
+		}
+	}
+}
+
+// IsHTTP reports whether url is an HTTP address, as opposed to that of a NATS server.
+func IsHTTP(url string) bool {
+	return strings.HasPrefix(url, "http://") || strings.HasPrefix(url, "https://")
+}
+
+// maxReconnectJitter limits the random part of the pause between two rounds of connection attempts.
+const maxReconnectJitter = 3 * time.Second
+
+// withReconnectBackoff doubles the reconnect jitter after each round of failed attempts, so that a fleet does not swamp
+// the nodes while they restart. It reads o late, to honor the options that the application adds after [Options].
+func withReconnectBackoff(o *nats.Options) error {
+	if o.CustomReconnectDelayCB != nil {
+		return nil
+	}
+	o.CustomReconnectDelayCB = func(rounds int) time.Duration {
+		spread := o.ReconnectJitter
+		if o.Secure || o.TLSConfig != nil {
+			spread = o.ReconnectJitterTLS
+		}
+		grown := min(spread<<min(max(rounds-1, 0), 8), maxReconnectJitter)
+		return o.ReconnectWait + timing.Between(0, max(spread, grown))
+	}
+	return nil
+}
+
+// quiet keeps nats.go from printing errors that the client already handles or returns. It does not replace the
+// application's own [nats.ErrorHandler].
+func quiet(o *nats.Options) error {
+	if o.AsyncErrorCB == nil {
+		o.AsyncErrorCB = func(*nats.Conn, *nats.Subscription, error) {}
+	}
+	return nil
+}
+
+// withDialer is the option that sets the dialer. Each connection gets its own, even if several share the same
+// options.
+func withDialer(o *nats.Options) error {
+	o.CustomDialer = protocol.FailStopDialer{Dialer: new(Dialer)}
+	return nil
+}
+
+// Just after a connection is lost, a host gets dialFactor times as long as the last dial took, but at least minDialTimeout.
+const (
+	dialFactor     = 4
+	minDialTimeout = 250 * time.Millisecond
+)
+
+// Dialer dials the successive connections of one client.
+type Dialer struct {
+	progress atomic.Uint64 // shared by the connections
+	worked   atomic.Bool   // the last connection has received data after its handshake
+	timedOut atomic.Bool   // a dial or a read has timed out
+	postpone atomic.Bool   // dials fail with ErrPostponed
+
+	mu         sync.Mutex
+	took       time.Duration // by the last successful dial
+	hurryUntil time.Time
+}
+
+// Dial implements [nats.CustomDialer].
+func (d *Dialer) Dial(network, address string) (net.Conn, error) {
+	if d.postpone.Load() {
+		return nil, ErrPostponed
+	}
+	began := time.Now()
+	c, err := dialWithin(d.timeout(began), network, address)
+	if err != nil {
+		d.noteTimeout(err)
+		return nil, err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.took = time.Since(began)
+	return &slowConn{Conn: c, dialer: d}, nil
+}
+
+// ErrPostponed is the error of a dial during [Dialer.Postpone].
+var ErrPostponed = errors.New("nats: the connection is made in the background")
+
+// Postpone sets whether dials fail immediately.
+func (d *Dialer) Postpone(on bool) { d.postpone.Store(on) }
+
+func (d *Dialer) noteTimeout(err error) {
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		d.timedOut.Store(true)
+	}
+}
+
+// dialWithin is [net.DialTimeout], except that it keeps a connection that was established in time while this process was
+// too busy to notice.
+func dialWithin(timeout time.Duration, network, address string) (net.Conn, error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	defer time.AfterFunc(timeout, func() {
+		for range 10 {
+			runtime.Gosched() // the dial goes first if it can continue
+		}
+		cancel()
+	}).Stop()
+	c, err := new(net.Dialer).DialContext(ctx, network, address)
+	if failed, ok := errors.AsType[*net.OpError](err); ok && errors.Is(err, context.Canceled) {
+		failed.Err = os.ErrDeadlineExceeded
+	}
+	return c, err
+}
+
+// timeout returns the limit for a dial that starts now. Just after a working connection is lost, it skips hosts that
+// take much longer than the last one did. nats.go tries all other addresses before the one that worked, and behind a
+// load balancer or NAT, none of those that the servers advertise may be reachable.
+func (d *Dialer) timeout(now time.Time) time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.worked.Swap(false) {
+		d.hurryUntil = now.Add(nats.DefaultTimeout)
+	}
+	if now.Before(d.hurryUntil) {
+		return min(max(dialFactor*d.took, minDialTimeout), nats.DefaultTimeout)
+	}
+	return nats.DefaultTimeout
+}
+
+// maxHandshakeTimeout is less than the time that a node gives its clients.
+const maxHandshakeTimeout = 20 * time.Second
+
+// busyTimeout returns how long connecting to a busy server may take, given [nats.Timeout].
+func busyTimeout(timeout time.Duration) time.Duration {
+	return max(timeout, min(10*timeout, maxHandshakeTimeout))
+}
+
+// writeTick is the interval at which a blocked write checks whether some bytes were sent.
+const writeTick = protocol.BeaconPeriod / 4
+
+// slowConn is a connection whose writes may take any time, as long as they make progress.
+//
+// nats.go drops a connection if a write misses its deadline. On a slow link, a large value would then fail again on
+// every new connection.
+//
+// Its handshake also gets more time once the server has sent something. When a fleet connects, TLS handshakes queue up
+// for many seconds, and starting over would only lengthen the queue. A frozen server accepts connections too, but it
+// sends nothing.
+type slowConn struct {
+	net.Conn
+	dialer *Dialer // its progress grows when bytes are received, and when a blocked write sends some
+
+	mu       sync.Mutex // orders the changes of the deadline, because nats.go starts its reader before it clears that
+	extendTo time.Time  // the deadline once data arrives; zero if there is none, or it was extended
+	ready    bool       // the handshake is over
+
+	// stallTimeout is nats.go's write timeout, or 0 for none. Only the writing goroutine uses it.
+	stallTimeout time.Duration
+}
+
+func (c *slowConn) Read(p []byte) (n int, err error) {
+	if n, err = c.Conn.Read(p); n > 0 {
+		c.received()
+	}
+	c.dialer.noteTimeout(err)
+	return n, err
+}
+
+func (c *slowConn) received() {
+	c.dialer.progress.Add(1)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ready {
+		c.dialer.worked.Store(true)
+	} else if !c.extendTo.IsZero() {
+		c.Conn.SetDeadline(c.extendTo) // fails only if the connection is closed
+		c.extendTo = time.Time{}
+	}
+}
+
+// SetDeadline implements [net.Conn]. nats.go sets this deadline only for the handshake.
+func (c *slowConn) SetDeadline(at time.Time) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ready = at.IsZero()
+	if !c.ready {
+		c.extendTo = time.Now().Add(busyTimeout(time.Until(at)))
+	}
+	return c.Conn.SetDeadline(at)
+}
+
+// Write restarts the timeout whenever part of p is sent. Bytes that the kernel accepts immediately do not count as
+// progress.
+func (c *slowConn) Write(p []byte) (n int, err error) {
+	if c.stallTimeout <= 0 {
+		return c.Conn.Write(p)
+	}
+	moved, waited := time.Now(), false
+	for {
+		now := time.Now()
+		left := c.stallTimeout - now.Sub(moved)
+		c.Conn.SetWriteDeadline(now.Add(min(left, writeTick))) // fails only if the connection is closed
+		m, err := c.Conn.Write(p[n:])
+		n += m
+		if m > 0 {
+			moved = time.Now()
+			if waited {
+				c.dialer.progress.Add(1)
+			}
+		}
+		if !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(moved) >= c.stallTimeout {
+			return n, err
+		}
+		waited = true
+	}
+}
+
+// SetWriteDeadline implements [net.Conn]. The time until the deadline limits how long a write
+// may make no progress.
+func (c *slowConn) SetWriteDeadline(at time.Time) error {
+	c.stallTimeout = 0
+	if !at.IsZero() {
+		c.stallTimeout = time.Until(at)
+	}
+	return c.Conn.SetWriteDeadline(at)
+}
+
+// Progress returns a number that changes when bytes are received or sent. If the connection has
+// another dialer, it changes only when messages are received.
+func Progress(c *nats.Conn) uint64 {
+	if d := DialerOf(&c.Opts); d != nil {
+		return d.progress.Load()
+	}
+	return c.Stats().InBytes
+}
+
+// DialerOf returns the dialer of [Options], or nil if the application has replaced it.
+func DialerOf(o *nats.Options) *Dialer {
+	dialer := o.CustomDialer
+	if d, ok := dialer.(tlsFirstDialer); ok {
+		dialer = d.CustomDialer
+	}
+	outer, _ := dialer.(protocol.FailStopDialer)
+	d, _ := outer.Dialer.(*Dialer)
+	return d
+}
