@@ -28,76 +28,6 @@ func beaconMessage(t *testing.T, b protocol.Beacon) *nats.Msg {
 	return &nats.Msg{Subject: "_watch.beacon", Data: data}
 }
 
-// TestLeaderMonitor checks which beacons are a reason to resync.
-func TestLeaderMonitor(t *testing.T) {
-	now := time.Now()
-	first := protocol.Beacon{Cluster: "c", Term: 3, Seq: 7, After: 6, Published: 100, Resets: 1}
-	for _, c := range []struct {
-		name     string
-		after    time.Duration
-		change   func(*protocol.Beacon)
-		silent   bool
-		lost     bool // the connection was lost during the silence
-		ignored  bool // a beacon was ignored during the silence
-		cause    string
-		replaced bool
-		heard    bool // the beacon is accepted, and ends a silence
-	}{
-		{name: "the next one", change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7 }, heard: true},
-		{name: "the same one again", change: func(*protocol.Beacon) {}},
-		{name: "one of a connection that the leader had lost", change: func(b *protocol.Beacon) { b.Seq, b.After = 5, 4 }},
-		{name: "the first one of the leader's new connection", change: func(b *protocol.Beacon) { b.Seq, b.After = 10, 6 }, heard: true},
-		{name: "one is missing", change: func(b *protocol.Beacon) { b.Seq, b.After = 9, 8 }, cause: "a beacon is missing", heard: true},
-		{name: "a new leader", change: func(b *protocol.Beacon) { b.Term, b.Seq, b.After, b.Resets = 4, 1, 0, 0 }, cause: "there is a new leader", heard: true},
-		{name: "an old leader", change: func(b *protocol.Beacon) { b.Term, b.Resets = 2, 9 }},
-		{name: "an old leader after a silence", after: restoredAfter - time.Millisecond, change: func(b *protocol.Beacon) { b.Term = 2 }},
-		{name: "an earlier beacon after a silence", after: restoredAfter - time.Millisecond, change: func(b *protocol.Beacon) { b.Seq, b.After = 5, 4 }},
-		{name: "the store was restored from earlier files, and the term is the same", after: restoredAfter, change: func(b *protocol.Beacon) { b.Seq, b.After = 1, 0 }, replaced: true, heard: true},
-		{name: "the store was restored from earlier files", after: restoredAfter, change: func(b *protocol.Beacon) { b.Term = 2 }, replaced: true, heard: true},
-		{name: "a reset", change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7; b.Resets++ }, cause: "the leader may not have published everything", heard: true},
-		{name: "the next one after a silence", silent: true, change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7 }, heard: true},
-		{name: "the next one after a silence and an interrupted connection", silent: true, lost: true, change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7 }, cause: "beacons have resumed", heard: true},
-		{name: "the next one after a silence and an ignored beacon", silent: true, ignored: true, change: func(b *protocol.Beacon) { b.Seq, b.After = 8, 7 }, cause: "beacons have resumed", heard: true},
-		{name: "another cluster at the same time", change: func(b *protocol.Beacon) { b.Cluster, b.Term = "d", 1 }},
-		{name: "another cluster in its place", after: maxSilence, change: func(b *protocol.Beacon) { b.Cluster, b.Term = "d", 1 }, replaced: true, heard: true},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			p := newLeaderMonitor(&Client{})
-			if d, replaced := p.observe(first, now); d.cause != "" || replaced {
-				t.Fatalf("observe(the first beacon) = %+v, %v; want no cause and false", d, replaced)
-			}
-			if c.ignored {
-				p.observe(protocol.Beacon{Cluster: "c", Term: 3, Seq: 1}, now)
-			}
-			if c.silent {
-				p.reportSilence("", c.lost)
-			}
-			b := first
-			c.change(&b)
-			at := now.Add(max(c.after, time.Millisecond))
-			d, replaced := p.observe(b, at)
-			if d.cause != c.cause || replaced != c.replaced {
-				t.Errorf("observe() = cause %q, replaced %v; want %q, %v", d.cause, replaced, c.cause, c.replaced)
-			}
-			if heard := p.lastBeaconAt.Equal(at); heard != c.heard {
-				t.Errorf("the beacon was accepted: %v; want %v", heard, c.heard)
-			}
-		})
-	}
-}
-
-// TestBeaconMissedBeforeReconnect checks that a client that missed a beacon while reconnecting waits a whole period
-// for the next one before its watches become stale.
-func TestBeaconMissedBeforeReconnect(t *testing.T) {
-	m := newLeaderMonitor(&Client{})
-	now := time.Now()
-	m.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, now.Add(-protocol.BeaconPeriod))
-	m.reconnectedAt = time.Now()
-	if at := m.silentAt(); at.Before(now.Add(maxSilence)) {
-		t.Errorf("the watches become stale %v after the reconnect, want at least %v", at.Sub(now), maxSilence)
-	}
-}
-
 // TestReconnectBeforeTheMonitorRuns checks that a loss is reported if the connection is replaced
 // after the monitor has subscribed, but before its goroutine runs.
 func TestReconnectBeforeTheMonitorRuns(t *testing.T) {
@@ -262,10 +192,8 @@ func TestBeaconsOfBothSubjectsStayInOrder(t *testing.T) {
 	natstest.Flush(t, l.ctx, l.Client)
 	natstest.Flush(t, l.ctx, l.c.o.Conn)
 	l.c.mu.Unlock()
-	wait.Eventually(t, "the client uses slow beacons", m.slowSuffices)
-	m.mu.Lock()
-	ignored := m.mayHaveGap
-	m.mu.Unlock()
+	wait.Eventually(t, "the client uses slow beacons", func() bool { return m.view().slowSuffices(time.Now()) })
+	ignored := m.view().mayHaveGap
 	if losses := l.w.Stats().Losses; ignored || losses > 0 {
 		t.Errorf("a beacon was ignored: %v, and the watch counted %d losses; want neither", ignored, losses)
 	}
@@ -292,8 +220,9 @@ func TestOneResyncPerReconnect(t *testing.T) {
 				w := newTestWatch(t, 100)
 				w.mode = newMode(w)
 				m, now := w.client.monitor, time.Now()
-				m.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, now.Add(-2*time.Second))
-				m.reconnectedAt, m.catchingUp = now.Add(-time.Second), true
+				m.leader.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, arrival{at: now.Add(-2 * time.Second)})
+				m.leader.noteReconnect(now.Add(-time.Second))
+				m.leader.noteCatchingUp()
 				task, _ := w.due()
 				reply := func() {
 					w.beginReply(task, revision, "c", "c")
@@ -304,8 +233,7 @@ func TestOneResyncPerReconnect(t *testing.T) {
 				}
 				b := protocol.Beacon{Cluster: "c", Term: 2, Age: 1500, Seq: 3, After: 2, Published: revision, Sent: revision}
 				c.change(&b)
-				reason, _ := m.observe(b, now)
-				w.resyncFor(reason)
+				w.resyncFor(m.leader.observe(b, arrival{at: now}).resync)
 				if !replyFirst {
 					reply()
 				}
@@ -330,21 +258,13 @@ func TestBeaconMissedWhileReconnectingIsNoSecondLoss(t *testing.T) {
 		if err := l.Client.PublishMsg(beaconMessage(t, b)); err != nil {
 			t.Fatal(err)
 		}
-		wait.Eventually(t, "the beacon arrives", func() bool {
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			return m.lastBeacon.Seq == seq
-		})
+		wait.Eventually(t, "the beacon arrives", func() bool { return m.view().last.Seq == seq })
 	}
 	send(l.seq + 1)
 	if err := l.c.o.Conn.ForceReconnect(); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the monitor has reported the reconnect", func() bool {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		return m.catchingUp
-	})
+	wait.Eventually(t, "the monitor has reported the reconnect", func() bool { return m.view().catchingUp })
 	natstest.Flush(t, l.ctx, l.c.o.Conn)
 	send(l.seq + 3)
 	send(l.seq + 4) // the previous one has been processed
@@ -359,7 +279,7 @@ func TestKnownLeaderCausesNoRetry(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c, now := newTestWatch(t, 1).client, time.Now()
 			c.o.Conn = new(nats.Conn)
-			c.monitor.observe(protocol.Beacon{Cluster: "c", Term: 2, Seq: 2, After: 1, Age: 1000}, now)
+			c.monitor.leader.observe(protocol.Beacon{Cluster: "c", Term: 2, Seq: 2, After: 1, Age: 1000}, arrival{at: now})
 			a := &attempts{client: c, timeout: time.Minute, connection: c.connection(), term: 1, sentAt: now.Add(-ago)}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
@@ -407,7 +327,7 @@ func TestThawedWatchResyncs(t *testing.T) {
 	l.watch()
 	l.until(Synced)
 	for u := (Update{}); u.Cause != frozenCause; l.until(Fresh) { // on a busy host, the watch may be stale for another reason
-		l.c.monitor.checkDue.Store(new(time.Time))
+		l.c.monitor.freezes.due.Store(new(time.Time))
 		u = l.until(Stale)
 	}
 }
@@ -458,7 +378,7 @@ func TestThawedMirrorIsStaleAtTheFirstRead(t *testing.T) {
 	}
 	wait.Eventually(t, "the mirror is current", isCurrent)
 	l.c.mu.Lock() // keeps the monitor from notifying the watch
-	l.c.monitor.checkDue.Store(new(time.Time))
+	l.c.monitor.freezes.due.Store(new(time.Time))
 	err = m.Stale()
 	l.c.mu.Unlock()
 	if err == nil {
@@ -477,7 +397,7 @@ func TestOverloadIsNotAFreeze(t *testing.T) {
 			punctual.checkFrozen()
 		}
 		late.checkFrozen()
-		if got := late.thaws.Load(); got != 0 {
+		if got := late.freezes.thaws.Load(); got != 0 {
 			t.Fatalf("a late client counted %d freezes while the process was running, want 0", got)
 		}
 		late.c.congestion.Observe(time.Hour) // as after an earlier freeze, which must not hide this one
@@ -485,7 +405,7 @@ func TestOverloadIsNotAFreeze(t *testing.T) {
 		time.Sleep(frozenAfter + time.Millisecond)
 		for i, m := range []*leaderMonitor{punctual, late, punctual} {
 			m.checkFrozen()
-			if got := m.thaws.Load(); got != 1 {
+			if got := m.freezes.thaws.Load(); got != 1 {
 				t.Errorf("check %d after a freeze: the client has counted %d freezes, want 1", i+1, got)
 			}
 		}

@@ -50,7 +50,7 @@ func (c *Client) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, er
 		m.Stale(nil)
 		m.OnWait(w.requestResync)
 		f := &mirrorFeed{MirrorWriter: m, watch: w, progress: lastgood.Progress(ctx)}
-		f.thaws.Store(c.monitor.thaws.Load())
+		f.thaws.Store(c.monitor.freezes.thaws.Load())
 		m.OnStale(f.thawed)
 		return f.run(ctx)
 	})
@@ -88,14 +88,13 @@ type mirrorFeed struct {
 	complete    bool          // the applied changes add up to the store's state at revision
 	revision    uint64        // valid while complete
 	uncommitted int           // number of updates since the last commit
-	thaws       atomic.Uint64 // those that the watch has passed on; see [leaderMonitor.checkFrozen]
+	thaws       atomic.Uint64 // those that the watch has passed on; see [freezeDetector]
 }
 
 // thawed returns an error if the process has been frozen, and the watch has yet to say so. The request for which a serverless
 // function is woken reads the mirror before any timer has run.
 func (f *mirrorFeed) thawed() error {
-	l := f.watch.client.monitor
-	if due := l.checkDue.Load(); due != nil && time.Now().After(*due) || f.thaws.Load() != l.thaws.Load() {
+	if f.watch.client.monitor.freezes.suspected(time.Now(), f.thaws.Load()) {
 		return errors.New(frozenCause)
 	}
 	return nil
@@ -134,7 +133,7 @@ func (f *mirrorFeed) run(ctx context.Context) error {
 			f.Stale(nil)
 		}
 		if u.Kind != Changed {
-			f.thaws.Store(f.watch.client.monitor.thaws.Load())
+			f.thaws.Store(f.watch.client.monitor.freezes.thaws.Load())
 		}
 		if f.uncommitted >= commitEvery {
 			f.commit()

@@ -255,7 +255,7 @@ func (c *Client) cannotSend(ctx context.Context) error {
 
 // send sends one attempt, unless ctx has ended.
 func (a *attempts) send(ctx context.Context, o *pendingReply, m *nats.Msg) error {
-	a.sentAt, a.connection, a.term = time.Now(), a.client.connection(), a.client.monitor.term.Load()
+	a.sentAt, a.connection, a.term = time.Now(), a.client.connection(), a.client.monitor.view().last.Term
 	a.sending.Store(true)
 	if ctx.Err() != nil {
 		return notSent(context.Cause(ctx))
@@ -300,7 +300,7 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 			tick.Reset(0)
 		case <-tick.C:
 			// Just after a node dies, other NATS servers may still route requests to it.
-			if c.connection() != a.connection || c.monitor.leaderChanged(a.term, a.sentAt) {
+			if c.connection() != a.connection || c.monitor.view().leaderChanged(a.term, a.sentAt) {
 				return nil, nats.ErrDisconnected
 			}
 			if err := a.explainNoReply(nil); err != nil {

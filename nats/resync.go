@@ -96,7 +96,7 @@ func (w *Watch) resyncBlocked() bool {
 }
 
 // beginResync returns the next resync, and whether it is due. If so, the caller must send its request. published and
-// heard come from [leaderMonitor.state]. It locks w.mu.
+// heard come from the [leaderView]. It locks w.mu.
 func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -61,7 +61,7 @@ func newResyncer(c *Client) *resyncer {
 // they can share a request. A verification covers only what the last beacon reports, so with slow beacons the interval is
 // shorter, and a lost change is found as early.
 func (r *resyncer) nextVerification() time.Time {
-	d := max(r.c.o.Verify-r.c.monitor.extraLag(), r.c.o.Verify/2)
+	d := max(r.c.o.Verify-r.c.monitor.view().extraLag(), r.c.o.Verify/2)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if now := time.Now(); !r.verifyAt.After(now) {
@@ -174,10 +174,10 @@ type member struct {
 // resyncAll resyncs watches with as few requests as possible. It returns an error if some of them must retry. The
 // caller holds a slot of the semaphore turns.
 func (r *resyncer) resyncAll(ctx context.Context, turns chan struct{}, watches []*Watch) (err error) {
-	published, heard := r.c.monitor.state()
+	leader := r.c.monitor.view()
 	var raw, lists, changes []*member
 	for _, w := range watches {
-		t, due := w.beginResync(published, heard)
+		t, due := w.beginResync(leader.published, leader.heard())
 		p := &member{w: w, task: t}
 		switch {
 		case !due:
@@ -244,7 +244,9 @@ func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 	case group.members[0].task.kind == fetchList:
 		request.op = "list"
 	default:
-		request.header, request.minRevision = sinceHeader(group.floor()), group.minRevision(r.c.monitor.lastPublished())
+		// Every node will reach the last published revision, but perhaps not the highest: an earlier leader may have
+		// published a restore that was never committed.
+		request.header, request.minRevision = sinceHeader(group.floor()), group.minRevision(r.c.monitor.view().last.Published)
 	}
 	if request.header == nil {
 		request.header = nats.Header{}
@@ -256,7 +258,8 @@ func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 		return err
 	}
 	defer l.Close()
-	heard, leads := r.c.monitor.cluster()
+	leader := r.c.monitor.view()
+	heard, leads := leader.last.Cluster, leader.leads(time.Now())
 	switch {
 	case heard == "":
 	case l.cluster == "" && !leads:

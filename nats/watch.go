@@ -197,7 +197,7 @@ type watchMode interface {
 	restart()
 
 	// planVerification reports whether a verification whose time has come is needed, and returns its
-	// resyncTask.until. The arguments come from [leaderMonitor.state].
+	// resyncTask.until. The arguments come from the [leaderView].
 	planVerification(published uint64, heard bool) (until uint64, needed bool)
 	// beginReply is called before the first change of a reply with the state at a revision.
 	beginReply(t resyncTask, revision uint64)
@@ -508,7 +508,7 @@ func (w *Watch) notifyState() {
 // check detects events that nats.go has dropped, starts verifications that are due, and reports Stale if no resync
 // succeeds. It returns when the next verification and reply are due, or zero. It locks w.mu.
 func (w *Watch) check() (verifyAt, staleAt time.Time) {
-	_, heard := w.client.monitor.state()
+	heard := w.client.monitor.view().heard()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err != nil {

@@ -38,7 +38,8 @@ func newTestWatch(t testing.TB, room int) *Watch {
 
 // due returns the next resync of the watch, and whether it is due, and begins it if it is.
 func (w *Watch) due() (resyncTask, bool) {
-	return w.beginResync(w.client.monitor.state())
+	leader := w.client.monitor.view()
+	return w.beginResync(leader.published, leader.heard())
 }
 
 func putAt(key string, revision uint64) Change {
@@ -196,11 +197,9 @@ func TestBeaconDuringSilenceReport(t *testing.T) {
 	w := newTestWatch(t, 100)
 	p := w.client.monitor
 	now := time.Now()
-	p.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, now)
-	p.mu.Lock()
-	p.silent = true
-	p.mu.Unlock()
-	d, _ := p.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 2, After: 1}, now)
+	p.leader.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, arrival{at: now})
+	p.leader.noteSilence(false)
+	d := p.leader.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 2, After: 1}, arrival{at: now}).resync
 	w.resyncFor(d)
 	w.leaderSilent("no beacons from the leader")
 	w.check()
