@@ -2,6 +2,7 @@ package nats
 
 import (
 	"errors"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -62,10 +63,7 @@ func (c *Client) leaveDeadEnd(err error) {
 	if !errors.Is(err, nats.ErrNoResponders) || conn.ConnectedClusterName() != embeddedCluster || conn.Opts.InProcessServer != nil {
 		return
 	}
-	c.reconnecting.Lock()
-	defer c.reconnecting.Unlock()
-	if conn.IsConnected() && c.deadEnd.due(time.Now(), c.connection(), len(conn.Servers())) {
-		c.o.Logger.Debug("no leader responds at this NATS server; trying another one", "server", conn.ConnectedUrlRedacted())
-		conn.ForceReconnect() // fails only if the connection is closed
-	}
+	c.reconnect(slog.LevelDebug, "no leader responds at this NATS server; trying another one", func() bool {
+		return c.deadEnd.due(time.Now(), c.connection(), len(conn.Servers()))
+	})
 }

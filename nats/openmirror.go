@@ -251,9 +251,7 @@ func (a *applier) sourceOf(ctx context.Context, source fanout.Source) (s lastgoo
 	}
 	s.Diagnose = c.rejection
 	s.Reconnect = func() {
-		if len(c.o.Conn.Servers()) > 1 {
-			c.o.Conn.ForceReconnect() // fails only if the connection is closed
-		}
+		c.reconnect(slog.LevelDebug, "this NATS server has the wrong keys; trying another one", c.hasOtherServer)
 	}
 	if o := &c.o.Conn.Opts; o.InProcessServer == nil {
 		servers = append([]string{o.Url}, o.Servers...)

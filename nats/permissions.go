@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -165,7 +166,7 @@ func (t *revokedSubs) check(ctx context.Context, c *Client) {
 // renew makes the client reconnect, which renews all subscriptions.
 func (t *revokedSubs) renew(c *Client) {
 	t.subjects = nil
-	c.o.Conn.ForceReconnect() // fails only if the connection is closed
+	c.reconnect(slog.LevelDebug, "a subscription is allowed again; reconnecting to renew it", func() bool { return true })
 }
 
 // examine finds out which subscriptions were revoked, after the NATS server denied subject.

@@ -3,6 +3,7 @@ package nats
 import (
 	"context"
 	"crypto/tls"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"net"
@@ -23,6 +24,20 @@ const minLinkRate = 32 << 10
 
 // connection returns the number of the current connection.
 func (c *Client) connection() uint64 { return c.o.Conn.Stats().Reconnects + 1 }
+
+// reconnect logs the reason and leaves the current NATS server, if the client is connected and due returns true. Calls run one
+// at a time, so that a second one cannot drop the new connection for a fault of the old one.
+func (c *Client) reconnect(level slog.Level, reason string, due func() bool) {
+	c.reconnecting.Lock()
+	defer c.reconnecting.Unlock()
+	if conn := c.o.Conn; conn.IsConnected() && due() {
+		c.o.Logger.Log(context.Background(), level, reason, "server", conn.ConnectedUrlRedacted())
+		conn.ForceReconnect() // fails only if the connection is closed
+	}
+}
+
+// hasOtherServer reports whether a reconnect could lead to another server.
+func (c *Client) hasOtherServer() bool { return len(c.o.Conn.Servers()) > 1 }
 
 // probe pings the NATS server and reconnects if it does not reply: nothing closes the connection to a frozen or vanished
 // host, and nats.go's own pings take a minute to detect it. The returned channel is closed when the server has received
@@ -62,12 +77,7 @@ func (c *Client) probe(timeout time.Duration) <-chan struct{} {
 				return
 			}
 		}
-		c.reconnecting.Lock()
-		defer c.reconnecting.Unlock()
-		if c.connection() == connection && conn.IsConnected() {
-			c.o.Logger.Debug("the NATS server does not reply; reconnecting")
-			conn.ForceReconnect() // fails only if the connection is closed
-		}
+		c.reconnect(slog.LevelDebug, "the NATS server does not reply; reconnecting", func() bool { return c.connection() == connection })
 	}()
 	return done
 }
@@ -157,16 +167,19 @@ func (c *Client) rememberServers() { c.servers.remember(time.Now(), c.o.Conn.Ser
 // leavePartition reconnects to the other side if the current server seems to be in a minority partition. Call it when the
 // leader cannot be reached. If the other servers are down, nats.go returns to the current one.
 func (c *Client) leavePartition() {
-	c.reconnecting.Lock()
-	defer c.reconnecting.Unlock()
+	c.reconnect(slog.LevelWarn, "leaving a NATS server that has lost contact with most of its cluster", c.restoreOtherSide)
+}
+
+// restoreOtherSide puts the servers beyond a partition first in the pool, and reports whether it has.
+func (c *Client) restoreOtherSide() bool {
 	conn := c.o.Conn
 	pool := conn.ServerPool()
 	missing := c.servers.beyondPartition(pool, len(conn.DiscoveredServers()))
-	if missing == nil || !conn.IsConnected() {
-		return
+	if missing == nil {
+		return false
 	}
 	if state, err := conn.TLSConnectionState(); err == nil && losesTLSName(state, conn.Opts.TLSConfig, missing) {
-		return
+		return false
 	}
 	var urls []string
 	for _, u := range missing { // nats.go tries the pool in order
@@ -176,10 +189,7 @@ func (c *Client) leavePartition() {
 	for _, s := range pool {
 		urls = append(urls, s.URL.String())
 	}
-	if conn.SetServerPool(urls) == nil { // fails only if the connection is closed
-		c.o.Logger.Warn("leaving a NATS server that has lost contact with most of its cluster", "server", conn.ConnectedUrlRedacted())
-		conn.ForceReconnect()
-	}
+	return conn.SetServerPool(urls) == nil // fails only if the connection is closed
 }
 
 // losesTLSName reports whether restoring these servers could break their certificate check permanently. nats.go verifies a
@@ -227,8 +237,7 @@ func (c *wrongCluster) leave(client *Client) {
 		defer w.mu.Unlock()
 		kept = kept || w.origin.keepsKeys
 	})
-	if conn := client.o.Conn; c.due(time.Now(), kept) && len(conn.Servers()) > 1 {
-		client.o.Logger.Warn("disconnecting to look for the cluster that has the keys on another server", "server", conn.ConnectedUrlRedacted())
-		conn.ForceReconnect() // fails only if the connection is closed
+	if c.due(time.Now(), kept) {
+		client.reconnect(slog.LevelWarn, "disconnecting to look for the cluster that has the keys on another server", client.hasOtherServer)
 	}
 }
