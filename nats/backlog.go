@@ -16,6 +16,13 @@ func (u *Update) bytes() int {
 	return itemOverhead + len(u.Event.Key) + len(u.Event.Value)
 }
 
+// queuedUpdate is an update with what only a mirror needs. That is not part of [Update], where another field would break
+// programs that list its fields without names.
+type queuedUpdate struct {
+	Update
+	cluster string // of replyApplied: the [fanout.State.ClusterID]
+}
+
 // backlog is the queue of updates that wait for the consumer of a watch. It is limited by count
 // and by bytes.
 //
@@ -33,7 +40,7 @@ type backlog struct {
 const blockSize = 16
 
 type block struct {
-	items [blockSize]Update
+	items [blockSize]queuedUpdate
 	next  *block
 }
 
@@ -50,12 +57,12 @@ func (b *backlog) full() bool { return b.count >= b.maxItems || b.bytes >= b.max
 func (b *backlog) halfEmpty() bool { return b.count <= b.maxItems/2 && b.bytes <= b.maxBytes/2 }
 
 // oldest and newest return the updates at the ends of the queue, which must not be empty.
-func (b *backlog) oldest() *Update { return &b.first.items[b.head] }
-func (b *backlog) newest() *Update { return &b.last.items[(b.head+b.count-1)%blockSize] }
+func (b *backlog) oldest() *queuedUpdate { return &b.first.items[b.head] }
+func (b *backlog) newest() *queuedUpdate { return &b.last.items[(b.head+b.count-1)%blockSize] }
 
 // all yields the queued updates with their positions, oldest first. The queue must not change in the meantime.
-func (b *backlog) all() iter.Seq2[int, *Update] {
-	return func(yield func(int, *Update) bool) {
+func (b *backlog) all() iter.Seq2[int, *queuedUpdate] {
+	return func(yield func(int, *queuedUpdate) bool) {
 		at := b.first
 		for i := range b.count {
 			slot := (b.head + i) % blockSize
@@ -82,16 +89,16 @@ func (b *backlog) push(u Update) {
 		}
 		b.last = added
 	}
-	b.last.items[slot] = u
+	b.last.items[slot] = queuedUpdate{Update: u}
 	b.count++
 	b.bytes += u.bytes()
 }
 
-func (b *backlog) pop() (u Update, ok bool) {
+func (b *backlog) pop() (u queuedUpdate, ok bool) {
 	if b.count == 0 {
-		return Update{}, false
+		return queuedUpdate{}, false
 	}
-	u, b.first.items[b.head] = b.first.items[b.head], Update{}
+	u, b.first.items[b.head] = b.first.items[b.head], queuedUpdate{}
 	b.count--
 	b.bytes -= u.bytes()
 	b.head++

@@ -107,7 +107,7 @@ func (f *mirrorFeed) run(ctx context.Context) error {
 			f.commit()
 		}
 		if !ok && err == nil {
-			u, err = f.watch.Next(ctx)
+			u, err = f.watch.next(ctx)
 		}
 		if err != nil {
 			return err
@@ -122,7 +122,7 @@ func (f *mirrorFeed) run(ctx context.Context) error {
 			f.complete, f.revision = u.Revision != 0, u.Revision
 			f.uncommitted++
 		case replyApplied:
-			f.SetClusterID(u.Cause)
+			f.SetClusterID(u.cluster)
 			f.complete, f.revision = true, u.Revision
 			f.uncommitted++
 		case Stale:

@@ -188,7 +188,7 @@ func (m *mirrorMode) admitRevision(n int) {
 		if i == n-1 {
 			u.Revision, m.admitted = u.Event.Revision, u.Event.Revision
 		}
-		m.w.push(u)
+		m.w.push(u.Update)
 	}
 	delete(m.matching, m.admitted)
 	m.keysChanged()
@@ -236,7 +236,8 @@ func (m *mirrorMode) planVerification(published uint64, heard bool) (until uint6
 
 // reach tells the mirror that the queued changes complete the state at a revision.
 func (m *mirrorMode) reach(revision uint64) {
-	m.w.push(Update{Kind: replyApplied, Revision: max(revision, m.admitted), Cause: m.w.origin.clusterOfKeys()})
+	m.w.push(Update{Kind: replyApplied, Revision: max(revision, m.admitted)})
+	m.w.backlog.newest().cluster = m.w.origin.clusterOfKeys()
 }
 
 func (m *mirrorMode) beginReply(t resyncTask, revision uint64) {

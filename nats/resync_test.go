@@ -93,7 +93,7 @@ func (l *fakeLeader) next() Update {
 			l.t.Fatal(err)
 		}
 		if ok {
-			return u
+			return u.Update
 		}
 		select {
 		case <-l.w.ready:

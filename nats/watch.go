@@ -110,8 +110,7 @@ const (
 	// describes how the loss was detected.
 	Lost
 
-	// replyApplied follows the changes of a reply in a mirror's watch. They complete the state at Revision. Cause is
-	// its [fanout.State.ClusterID].
+	// replyApplied follows the changes of a reply in a mirror's watch. They complete the state at Revision.
 	replyApplied
 )
 
@@ -334,9 +333,14 @@ func (w *Watch) Next(ctx context.Context) (Update, error) {
 	case w.client == nil:
 		return Update{}, errZeroWatch
 	}
+	u, err := w.next(ctx)
+	return u.Update, err
+}
+
+func (w *Watch) next(ctx context.Context) (queuedUpdate, error) {
 	for {
 		if ctx.Err() != nil {
-			return Update{}, context.Cause(ctx)
+			return queuedUpdate{}, context.Cause(ctx)
 		}
 		u, ok, err := w.take()
 		if ok || err != nil {
@@ -345,7 +349,7 @@ func (w *Watch) Next(ctx context.Context) (Update, error) {
 		select {
 		case <-w.ready:
 		case <-ctx.Done():
-			return Update{}, context.Cause(ctx)
+			return queuedUpdate{}, context.Cause(ctx)
 		}
 	}
 }
@@ -353,7 +357,7 @@ func (w *Watch) Next(ctx context.Context) (Update, error) {
 var errZeroWatch = fmt.Errorf("%w: the Watch is a zero value; get one from Client.Watch", fanout.ErrBadOption)
 
 // take returns the next update, or false if there is none.
-func (w *Watch) take() (u Update, ok bool, err error) {
+func (w *Watch) take() (u queuedUpdate, ok bool, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	u, ok = w.backlog.pop()
@@ -361,7 +365,7 @@ func (w *Watch) take() (u Update, ok bool, err error) {
 	case ok && w.backlog.halfEmpty():
 		w.roomFreed()
 	case !ok && w.err != nil:
-		return Update{}, false, w.err
+		return queuedUpdate{}, false, w.err
 	}
 	if w.phase == overflowed && w.backlog.len() == 0 {
 		w.client.resyncer.add(w)

@@ -474,7 +474,7 @@ func (s *busyStore) takeDuring(write func()) {
 			s.t.Fatalf("take() = %v with stats %+v, want no error", err, s.w.Stats())
 		}
 		if ok {
-			s.took(u)
+			s.took(u.Update)
 			return
 		}
 	}
