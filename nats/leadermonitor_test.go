@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/congestion"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -285,6 +286,49 @@ func TestKnownLeaderCausesNoRetry(t *testing.T) {
 			defer cancel()
 			if _, err := a.await(ctx, &pendingReply{mux: &c.replies}, nil); err != want {
 				t.Errorf("with a leader of 1s and a request sent %v ago, await() = %v, want %v", ago, err, want)
+			}
+		})
+	}
+}
+
+// TestResyncLostWithAPausedNodeIsResent: a resync that waits in the socket of a paused node is lost with that node's old routes,
+// and the late pong gives it another 16 s. Lost beacons end that wait. Beacons that are only late, as in an overloaded fleet, do not.
+func TestResyncLostWithAPausedNodeIsResent(t *testing.T) {
+	const pause, never = 15 * time.Second, 15*time.Second + congestion.MaxSlack
+	for name, c := range map[string]struct {
+		period      uint64 // of slow beacons, in milliseconds
+		reconnected bool   // the gap in the beacons is from before the request
+		next        beat   // a second after the pause
+		wantEnd     time.Duration
+	}{
+		"a paused follower":          {next: beat{seq: 17}, wantEnd: pause + time.Second},
+		"a paused leader":            {next: beat{term: 2, seq: 17}, wantEnd: pause + time.Second},
+		"a pause with slow beacons":  {period: 10_000, next: beat{seq: 17}, wantEnd: pause + time.Second},
+		"an overload":                {next: beat{seq: 3}, wantEnd: never},
+		"a return from slow beacons": {period: 10_000, next: beat{seq: 8}, wantEnd: never},
+		"a reconnect":                {reconnected: true, next: beat{seq: 17}, wantEnd: never},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			client, began := newTestWatch(t, 1).client, time.Now()
+			client.o.Conn = new(nats.Conn)
+			m := client.monitor
+			m.receiveBeacon(beaconMessage(t, beat{seq: 1, period: c.period}.beacon()))
+			time.AfterFunc(maxSilence, func() { m.reportSilence("no beacons", false) })
+			time.AfterFunc(pause, func() {
+				if c.reconnected {
+					m.update(func(v *leaderView) { v.noteReconnect(began.Add(time.Millisecond)) })
+				} else {
+					m.receiveBeacon(beaconMessage(t, beat{seq: 2, period: c.period}.beacon())) // from the old route
+				}
+			})
+			time.AfterFunc(pause+time.Second, func() { m.receiveBeacon(beaconMessage(t, c.next.beacon())) })
+			ctx, cancel := context.WithTimeout(t.Context(), never)
+			defer cancel()
+			// The context stands in for the extended timeout, because this connection cannot ping.
+			a := &attempts{client: client, background: true, timeout: time.Minute, connection: client.connection(), term: 1, sentAt: began.Add(time.Second)}
+			a.await(ctx, &pendingReply{mux: &client.replies}, m.recovery())
+			if got := time.Since(began); got != c.wantEnd {
+				t.Errorf("after %s, the resync is resent at %v, want %v", name, got, c.wantEnd)
 			}
 		})
 	}

@@ -25,6 +25,7 @@ type leaderView struct {
 	last       protocol.Beacon // last accepted beacon
 	lastAt     time.Time       // when it arrived, or when the client subscribed
 	termBegan  time.Time       // at the latest
+	lostAt     time.Time       // when a beacon last showed that others were lost; see lostBefore
 	published  uint64          // highest published revision in any beacon of this store
 	silent     bool            // the watches were notified that beacons have stopped
 	mayHaveGap bool            // the next beacon may only seem to continue the last one; see gapBefore
@@ -48,7 +49,7 @@ type arrival struct {
 // verdict is what follows from a beacon. It is zero if the beacon was ignored.
 type verdict struct {
 	accepted  bool
-	recovered bool          // beacons have started, resumed, or come from a new leader
+	recovered bool          // beacons have started, resumed after a silence or a loss, or come from a new leader
 	replaced  bool          // it is from a different store: another cluster, or this one after a restore from older files
 	resync    resyncReason  // has no cause if nothing is missing
 	measured  bool          // delay is a measure of congestion
@@ -78,10 +79,13 @@ func (v *leaderView) observe(b protocol.Beacon, a arrival) (d verdict) {
 	if newTerm || d.replaced || v.termBegan.IsZero() {
 		v.termBegan = termStart(b, a.at)
 	}
-	heardBefore := v.heard()
+	heardBefore, lost := v.heard(), !d.replaced && v.lostBefore(b)
+	if lost {
+		v.lostAt = a.at
+	}
 	v.last, v.lastAt, v.published = b, a.at, max(v.published, b.Published)
 	v.silent, v.mayHaveGap, v.catchingUp = false, false, false
-	d.accepted, d.recovered = true, v.heard() && (!heardBefore || newTerm)
+	d.accepted, d.recovered = true, v.heard() && (!heardBefore || lost || newTerm)
 	return d
 }
 
@@ -135,6 +139,19 @@ func (v leaderView) gapBefore(b protocol.Beacon, now time.Time) (r resyncReason)
 		r.upTo = max(b.Sent, b.Published)
 	}
 	return r
+}
+
+// lostBefore reports whether beacons before b were lost although the client was connected and subscribed to them. Load alone only
+// delays them, so a route between the NATS servers was down, as when one of those was paused.
+func (v leaderView) lostBefore(b protocol.Beacon) bool {
+	switch {
+	case v.last.Cluster == "", v.mayHaveGap, v.reconnectedAt.After(v.lastAt):
+		return false
+	case b.Term != v.last.Term:
+		return b.After > 0
+	}
+	// With slow beacons, a gap of up to their period is only the change of subjects.
+	return b.After > v.last.Seq && b.Age > v.last.Age+uint64(v.slowPeriod.Milliseconds())
 }
 
 // delayOf returns how much longer b took to arrive than the last beacon, and whether that measures congestion. A long delay

@@ -32,11 +32,12 @@ type beat struct {
 	slow              bool
 }
 
+func (b beat) beacon() protocol.Beacon {
+	return protocol.Beacon{Cluster: cmp.Or(b.cluster, "c"), Term: cmp.Or(b.term, 1), Seq: b.seq, After: b.seq - 1, Age: (b.seq - 1) * 1000, Period: b.period}
+}
+
 func (b beat) arrives(l *replay, now time.Time) string {
-	d := l.view.observe(
-		protocol.Beacon{Cluster: cmp.Or(b.cluster, "c"), Term: cmp.Or(b.term, 1), Seq: b.seq, After: b.seq - 1, Age: (b.seq - 1) * 1000, Period: b.period},
-		arrival{at: now, slow: b.slow, thawed: l.process.record(now).After(l.view.lastAt)},
-	)
+	d := l.view.observe(b.beacon(), arrival{at: now, slow: b.slow, thawed: l.process.record(now).After(l.view.lastAt)})
 	return describe(
 		when(!d.accepted, "ignored"), when(d.recovered, "recovered"), when(d.replaced, "replaced"),
 		d.resync.cause, when(d.resync.loss, "loss"), when(d.resync.canWait, "can wait"),

@@ -268,7 +268,7 @@ func (a *attempts) send(ctx context.Context, o *pendingReply, m *nats.Msg) error
 const connectionTick = 100 * time.Millisecond
 
 // await waits for the reply to any attempt so far. If the request must be resent, the error is [nats.ErrTimeout], or
-// [nats.ErrDisconnected] if it was lost with its connection or its node.
+// [nats.ErrDisconnected] if it was lost with its connection, its route or its node.
 func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan struct{}) (*nats.Msg, error) {
 	c, began := a.client, time.Now()
 	late := began.Add(a.timeout)
@@ -296,11 +296,10 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 		case <-ctx.Done():
 			return nil, a.explainNoReply(ctx.Err())
 		case <-recovered:
-			recovered = nil
+			recovered = c.monitor.recovery() // the first beacons after a pause may be old ones
 			tick.Reset(0)
 		case <-tick.C:
-			// Just after a node dies, other NATS servers may still route requests to it.
-			if c.connection() != a.connection || c.monitor.view().leaderChanged(a.term, a.sentAt) {
+			if a.lost() {
 				return nil, nats.ErrDisconnected
 			}
 			if err := a.explainNoReply(nil); err != nil {
@@ -322,6 +321,17 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 			tick.Reset(min(time.Until(late), max(connectionTick, time.Since(began)/2)))
 		}
 	}
+}
+
+// lost reports whether the current attempt was probably lost on its way.
+func (a *attempts) lost() bool {
+	if a.client.connection() != a.connection {
+		return true
+	}
+	// Just after a node dies, other NATS servers may still route requests to it. A route that loses beacons also loses
+	// requests, and after a pause of the server, which looks like congestion, one in the background would wait for long.
+	leader := a.client.monitor.view()
+	return leader.leaderChanged(a.term, a.sentAt) || a.background && leader.lostAt.After(a.sentAt)
 }
 
 // measureDelivery returns how long the NATS server takes to receive what was sent. An error explains the missing
