@@ -1,0 +1,38 @@
+package nats
+
+import (
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// TestVerificationCoversEventsAheadOfTheBeacon: events can be newer than the last beacon. A follower that replied from the
+// beacon's revision would look like a replaced store, so a shared request requires the newest revision of any of its watches.
+func TestVerificationCoversEventsAheadOfTheBeacon(t *testing.T) {
+	t.Parallel()
+	const listed, published = 10, 20
+	var group resyncGroup
+	for _, seen := range []uint64{15, 30, 25} {
+		w := newTestWatch(t, 10)
+		list, _ := w.due()
+		w.beginReply(list, listed, "c", "c")
+		w.finishResync(list, listed, 0)
+		w.sub.receive(w.client.o.Subjects.EncodeEvent(&fanout.Event{Op: fanout.Put, Key: "k", Revision: seen, Time: time.Now()}))
+		w.resync.verifyAt = time.Now()
+		task, due := w.beginResync(published, true)
+		if !due {
+			t.Fatalf("no verification is due for the watch at revision %d", seen)
+		}
+		group.members = append(group.members, &member{w: w, task: task})
+	}
+	least := group.minRevision(published)
+	if least != 30 {
+		t.Errorf("minRevision(%d) = %d, want 30", published, least)
+	}
+	for _, p := range group.members {
+		if !p.w.beginReply(p.task, least, "c", "c") {
+			t.Errorf("the watch at revision %d takes a reply at revision %d for a replaced store", p.task.newest, least)
+		}
+	}
+}
