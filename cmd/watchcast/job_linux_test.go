@@ -43,6 +43,16 @@ func paused(pid int) bool {
 	return strings.Contains(string(stat), ") T ")
 }
 
+// pauseWatchdog pauses the watchdog of a job's supervisor until the test ends, and returns its PID.
+func pauseWatchdog(t *testing.T, supervisor, job int) int {
+	t.Helper()
+	watchdog := slices.DeleteFunc(running(t, parent, supervisor, false), func(pid int) bool { return pid == job })[0]
+	syscall.Kill(watchdog, syscall.SIGSTOP)
+	t.Cleanup(func() { syscall.Kill(watchdog, syscall.SIGCONT) })
+	wait.Eventually(t, "the watchdog is paused", func() bool { return paused(watchdog) })
+	return watchdog
+}
+
 // withAndWithoutTerminal runs a test in a session with a terminal, and in one without.
 func withAndWithoutTerminal(t *testing.T, test func(*testing.T, func(*exec.Cmd))) {
 	t.Run("terminal", func(t *testing.T) {
@@ -321,13 +331,19 @@ func TestNestedJobIsLeftToItsSupervisor(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := `trap "echo TERM >> out" TERM; echo $$. > job; while :; do sleep 0.05; done`
+	server := `exec 2>/dev/null; trap "echo TERM >> out" TERM; echo $$. > job; while :; do sleep 0.05; done`
 	p := startRun(t, url, fmt.Sprintf("exec %s hold svc v --drain 1h --server %s -- sh -c '%s'", self, url, server), nil, "--kill-after", "2s")
 	job := jobOf(t, p.dir)
+	// At the deadline, run may kill hold just before the server, and hold's watchdog then sends a harmless SIGTERM. With that
+	// watchdog paused, only run or hold can signal the server.
+	children := running(t, parent, p.Process.Pid, false)
+	hold := children[slices.IndexFunc(children, func(pid int) bool { return slices.Contains(running(t, parent, pid, false), job) })]
+	pauseWatchdog(t, hold, job)
 	p.send(syscall.SIGTERM)
 	p.exits(128 + 9)
-	if !gone(t, job)() || wrote(p.dir, "out", "TERM")() {
-		t.Error("the server outlived run, or got SIGTERM during the drain")
+	wait.Eventually(t, "run kills the server", gone(t, job))
+	if wrote(p.dir, "out", "TERM")() {
+		t.Error("the server got SIGTERM during the drain")
 	}
 }
 
@@ -340,10 +356,7 @@ func TestKilledSupervisorCausesOneSIGTERM(t *testing.T) {
 		echo $$. > job; while :; do sleep 0.05; done 2>/dev/null`)
 	job := jobOf(t, dir)
 	// Signals that arrive together are merged, so hold the watchdog back until the job has handled any others.
-	watchdog := slices.DeleteFunc(running(t, parent, p.Process.Pid, false), func(pid int) bool { return pid == job })[0]
-	syscall.Kill(watchdog, syscall.SIGSTOP)
-	t.Cleanup(func() { syscall.Kill(watchdog, syscall.SIGCONT) })
-	wait.Eventually(t, "the watchdog is paused", func() bool { return paused(watchdog) })
+	watchdog := pauseWatchdog(t, p.Process.Pid, job)
 	p.Process.Kill()
 	wait.Eventually(t, "the supervisor is gone", func() bool { return len(running(t, parent, p.Process.Pid, true)) == 0 })
 	syscall.Kill(job, syscall.SIGWINCH)
