@@ -10,7 +10,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -149,7 +151,7 @@ func TestForeignHeaders(t *testing.T) {
 // TestBrokenHeadersAreRejected checks that every operation refuses a request if the client
 // library has dropped some of its headers, so that no condition is ignored. The library drops
 // all headers if it cannot parse a line, and those after an empty line, such as one from a value
-// that ends with a line feed. However many such requests arrive, the log has a single line.
+// that ends with a line feed. However many such requests arrive, the log gains a single line per period.
 func TestBrokenHeadersAreRejected(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
@@ -161,7 +163,7 @@ func TestBrokenHeadersAreRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(replica.Stop)
-	r := k.Inbox(64)
+	r, began := k.Inbox(64), time.Now()
 	for _, subject := range []string{
 		"kv.put.a", "kv.delete.a", "kv.get.a", "kv.batch", "kv.list", "kv.list.a", "kv.since",
 		"kv.stale.get.a", "kv.stale.list", "kv.stale.since",
@@ -179,9 +181,11 @@ func TestBrokenHeadersAreRejected(t *testing.T) {
 	if len(k.Backend.Writes()) != 0 {
 		t.Error("a request with broken headers was applied")
 	}
-	for name, text := range map[string]string{"service": k.Log.String(), "replica": log.String()} {
-		if n := strings.Count(text, "cannot receive"); n != 1 {
-			t.Errorf("the %s logged %d lines, want 1:\n%s", name, n, text)
+	for name, log := range map[string]*natstest.LogBuffer{"service": k.Log, "replica": &log} {
+		lines := func() int { return strings.Count(log.String(), "cannot receive") }
+		wait.Eventually(t, "the "+name+" logs the error", func() bool { return lines() > 0 }) // independently of the replies
+		if n, most := lines(), 1+int(time.Since(began)/logging.Period); n > most {
+			t.Errorf("the %s logged %d lines, want at most %d:\n%s", name, n, most, log)
 		}
 	}
 }

@@ -64,10 +64,11 @@ func Dial(t testing.TB, url string, options ...nats.Option) *nats.Conn {
 }
 
 // Connect returns a connection to url that is closed when the test ends. The client library and the server allow
-// each other two seconds for the handshake, which may not be enough on a busy host, so Connect retries. It does
-// not raise these limits, because they also apply to later reconnects, which may be what the test is about.
+// each other two seconds for the handshake, which may not be enough on a busy host, so Connect retries. Over TCP it
+// does not raise these limits, because they also apply to later reconnects, which may be what the test is about.
 func Connect(t testing.TB, url string, options ...nats.Option) *nats.Conn {
 	t.Helper()
+	options = append(slices.Clip(options), waitForPipe)
 	conn, err := nats.Connect(url, options...)
 	for begun := time.Now(); isHandshakeTimeout(err) && time.Since(begun) < Timeout; {
 		conn, err = nats.Connect(url, options...)
@@ -77,6 +78,15 @@ func Connect(t testing.TB, url string, options ...nats.Option) *nats.Conn {
 	}
 	t.Cleanup(conn.Close)
 	return conn
+}
+
+// waitForPipe raises the default limit for an in-process handshake, because a retry would come too late. A client that gives up
+// flushes the pipe while the server is still writing its INFO, and both then block for a minute.
+func waitForPipe(o *nats.Options) error {
+	if o.InProcessServer != nil && o.Timeout == nats.DefaultTimeout {
+		o.Timeout = Timeout
+	}
+	return nil
 }
 
 // isHandshakeTimeout reports whether the handshake took too long. It compares the text, because the client library
