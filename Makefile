@@ -119,64 +119,25 @@ clients-lint:
 	cd clients && NODE_PATH=/usr/share/nodejs eslint --format unix --ext .js,.mjs .
 	rm -rf $(BIN)/types && tsc -p clients/javascript --outDir $(BIN)/types && diff -ru clients/javascript/types $(BIN)/types
 
-# The released versions. This one must stay compatible with them: see e2e/released_test.go.
-RELEASED := 704ce69 979dd27 31491a2 f38ae014 4ea64c6c 3acfe4d3 cf4bc221
-# The releases that have Python and JavaScript packages.
-PACKAGED := f38ae014 4ea64c6c 3acfe4d3 cf4bc221
-WAS      := $(BIN)/released
-MODULE   := github.com/watchcast/watchcast
-# Differences that apidiff reports by mistake: it regards an alias to a type of another package as a change.
-# Package nats has many such aliases. nats/released_names_test.go checks its names instead.
-# node/linear, now node/test/linear, contained only tests and exported nothing.
-# fsm.LatestFormat is documented to increase.
-MOVED    := ^- \./nats\..*: changed from |^- \./node\.Config\.Subjects: changed from .*/nats\.Subjects to .*/nats/protocol\.Subjects$$|^- package $(MODULE)/node/linear: removed$$|^- \./fsm\.LatestFormat: value changed 
+# The commits of the releases, and of those with Python and JavaScript packages.
+RELEASED := $(shell awk '/^[0-9]/ && $$2 == "commit" { print $$3 }' tools/released.txt)
+PACKAGED := $(shell awk '/^[0-9]/ && $$2 == "commit" && $$4 == "clients" { print $$3 }' tools/released.txt)
+
+released: $(RELEASED:%=released-%) ## the released versions: their programs, data, clusters, Go names and client packages with this one
+released-clients: $(PACKAGED:%=clients-of-%)
+$(PACKAGED:%=released-%): released-%: clients-of-%
+
+released-%: $(BIN)/released/%/names build natscli
+	tools/released check $* $(BIN)
+
+clients-of-%: $(BIN)/released/%/names build
+	tools/released clients $* $(BIN)
+
+$(BIN)/released/%/names: $(BIN)/apidiff
+	tools/released build $* $(BIN)
 
 $(BIN)/apidiff:
 	go build -modfile=tools/go.mod -o $@ golang.org/x/exp/cmd/apidiff
-
-$(WAS)/%/names: $(BIN)/apidiff # same flags as in build, so that both share Go's build cache
-	rm -rf $(@D) && mkdir -p $(@D)/source
-	git archive $* | tar -x -C $(@D)/source
-	cd $(@D)/source && go build -ldflags='-s -w' -o $(@D)/ ./cmd/...
-	cd $(@D)/source && $(BIN)/apidiff -m -w $@ $(MODULE)
-
-released: $(RELEASED:%=released-%) ## the released versions: their programs, data, clusters, Go names and client packages with this one
-
-released-%: $(WAS)/%/names build natscli
-	@lost=$$($(BIN)/apidiff -m -incompatible $(WAS)/$*/names $(MODULE) | grep -vE '$(MOVED)'); \
-	if [ -n "$$lost" ]; then echo "programs written against $* would break:"; echo "$$lost"; exit 1; fi
-	cd $(WAS)/$*/source/examples && go mod edit -replace $(MODULE)=$(CURDIR)
-	# At most twice: when the released example in C ends, it sometimes prints its last line again.
-	cd $(WAS)/$*/source/examples && { go test -mod=mod ./... || go test -mod=mod ./...; }
-	RELEASED=$(WAS)/$* PROGRAMS=$(BIN) NATS_CLI=$(BIN)/nats go test -count=1 -tags released -v ./e2e
-
-$(PACKAGED:%=released-%): released-%: clients-of-%
-released-clients: $(PACKAGED:%=clients-of-%)
-
-# Runs a release's own client tests twice, with this version's watchcast binary:
-# 1. With the release's packages. Only the scenarios start that binary; the other tests embed a node of the release.
-# 2. In a copy that has this version's packages, with the release's programs and the examples from its manual.
-clients-of-%: $(WAS)/%/names build
-	cd $(WAS)/$*/source && go test -c -tags clients -o ../clients.test ./clients/test
-	cd $(WAS)/$*/source/clients/test && $(CLIENT_TESTS) -test.run '^TestScenarios$$'
-	rm -rf $(WAS)/$*/upgraded && mkdir -p $(WAS)/$*/upgraded
-	git archive $* clients/test docs README.md $(FIXTURES) | tar -x -C $(WAS)/$*/upgraded
-	tar -c package.json clients/python clients/javascript go.mod $(GO_CLIENT) | tar -x -C $(WAS)/$*/upgraded
-	# The driver prints the name of an exception's class. Release 0.4 expects TimeoutError instead of its later subclass LockHeld.
-	[ $* != f38ae014 ] || sed -i 's/type(e).__name__/&.replace("LockHeld", "TimeoutError")/' $(WAS)/$*/upgraded/clients/test/testdata/driver.py
-	# The same script as in 0.4 and 0.5, without their two races in printing.
-	cp clients/test/testdata/forked.py $(WAS)/$*/upgraded/clients/test/testdata/
-	cd $(WAS)/$*/upgraded/clients && /usr/bin/python3 -m mypy --strict --cache-dir ../mypy python/watchcast test/testdata/*.py
-	cd $(WAS)/$*/upgraded/clients/test && $(CLIENT_TESTS)
-
-CLIENT_TESTS = $(CLIENT_ENV) PROGRAMS=$(BIN) $(WAS)/$*/clients.test -test.parallel 6 -test.timeout 10m $(CLIENT_SKIP)
-# Without these hooks, uWSGI's workers can hang on a busy host. The tests of 0.4 and 0.5 do not pass that option.
-clients-of-f38ae014 clients-of-4ea64c6c: CLIENT_ENV := UWSGI_PY_CALL_UWSGI_FORK_HOOKS=1
-clients-of-3acfe4d3 clients-of-cf4bc221: FIXTURES := internal/lastgood/testdata
-# Its tests compile a Go recipe from its manual.
-clients-of-cf4bc221: GO_CLIENT := --exclude=testdata go.sum fanout fsm internal nats
-# These expect a start from a cache file that was saved for other servers, which is wrong. clients/test has corrected copies.
-clients-of-3acfe4d3: CLIENT_SKIP := -test.skip 'TestCacheInPreforkServers|TestCache/(behind_a_proxy|any_key_and_value|pattern_spellings)'
 
 engine:
 	@docker info >/dev/null 2>&1 || { echo "this needs a running Docker engine, and docker info fails; it tells why"; exit 1; }

@@ -4,7 +4,6 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"strings"
 	"testing"
 )
 
@@ -28,10 +27,10 @@ func matches(t *testing.T, file, expression string) (groups [][]string) {
 // client packages carry the version of the newest one.
 func TestReleasesAgree(t *testing.T) {
 	releases := matches(t, "docs/upgrading.md", `(?m)^\| (\d+\.\d+) \| [\d-]{10} \| ([0-9a-f]+) \|$`)
-	checked := strings.Fields(matches(t, "Makefile", `(?m)^RELEASED := (.*)`)[0][0])
+	checked := matches(t, "tools/released.txt", `(?m)^(\d+\.\d+) +commit +([0-9a-f]+)\b`)
 	for _, r := range releases {
-		if !slices.Contains(checked, r[1]) {
-			t.Errorf("RELEASED in the Makefile lacks %s, which is release %s", r[1], r[0])
+		if !slices.ContainsFunc(checked, func(row []string) bool { return slices.Equal(row, r) }) {
+			t.Errorf("tools/released.txt lacks %s, which is release %s", r[1], r[0])
 		}
 	}
 	for file, expression := range map[string]string{
