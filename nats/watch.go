@@ -233,7 +233,7 @@ type WatchStats struct {
 	Repeats  uint64 // duplicates among them
 	Losses   uint64 // how often changes were found to be missing, or probably missing
 	Healed   uint64 // changes that did not arrive as events and were requested, without the initial state
-	CatchUps uint64 // resyncs, including verifications
+	CatchUps uint64 // completed resyncs, including the first; a verification counts only if it sent a request
 	Keys     int    // keys that the watch currently remembers, including deleted ones
 	Pending  int    // updates in the consumer's backlog
 }
