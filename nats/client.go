@@ -75,7 +75,7 @@ type Client struct {
 	leaderOnly      atomic.Uint64             // number of the last connection on which only the leader serves reads; see [AnyNode]
 	outstanding     atomic.Int64              // bytes of the requests in flight
 	probeDeadline   atomic.Pointer[time.Time] // when the most impatient running probe gives up; nil if there is none
-	reconnecting    sync.Mutex                // held during reconnect, including its log message
+	reconnecting    sync.Mutex                // held while deciding to reconnect; see reconnect
 	servers         knownServers
 	deadEnd         deadEnd
 	congestion      congestion.Estimator

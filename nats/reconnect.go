@@ -25,15 +25,19 @@ const minLinkRate = 32 << 10
 // connection returns the number of the current connection.
 func (c *Client) connection() uint64 { return c.o.Conn.Stats().Reconnects + 1 }
 
-// reconnect logs the reason and leaves the current NATS server, if the client is connected and due returns true. Calls run one
+// reconnect leaves the current NATS server and logs the reason, if the client is connected and due returns true. Calls decide one
 // at a time, so that a second one cannot drop the new connection for a fault of the old one.
 func (c *Client) reconnect(level slog.Level, reason string, due func() bool) {
+	conn := c.o.Conn
 	c.reconnecting.Lock()
-	defer c.reconnecting.Unlock()
-	if conn := c.o.Conn; conn.IsConnected() && due() {
-		c.o.Logger.Log(context.Background(), level, reason, "server", conn.ConnectedUrlRedacted())
-		conn.ForceReconnect() // fails only if the connection is closed
+	if !conn.IsConnected() || !due() {
+		c.reconnecting.Unlock()
+		return
 	}
+	server := conn.ConnectedUrlRedacted()
+	conn.ForceReconnect() // fails only if the connection is closed
+	c.reconnecting.Unlock()
+	c.o.Logger.Log(context.Background(), level, reason, "server", server) // may block, and every retry takes the lock
 }
 
 // hasOtherServer reports whether a reconnect could lead to another server.

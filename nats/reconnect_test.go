@@ -4,9 +4,11 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"log/slog"
 	"net/url"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -63,6 +65,38 @@ func frozenClient(t *testing.T, target string) (c *Client, freeze func()) {
 	return clientOn(t, natstest.Dial(t, first.URL()+","+second.URL(), options...)), func() {
 		first.Stall(faultnet.ToServer)
 		first.Stall(faultnet.ToClient)
+	}
+}
+
+// TestBlockedLoggerDoesNotStopRetries: requests are still retried while the reason for a reconnect waits for the logger.
+func TestBlockedLoggerDoesNotStopRetries(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	broker, _ := natstest.StartBroker(t)
+	node := natstest.Dial(t, broker.ClientURL())
+	var requests atomic.Int64
+	if _, err := node.Subscribe("kv.put.a", func(m *nats.Msg) {
+		if requests.Add(1) > 1 {
+			m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"1"}}})
+		}
+	}); err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, ctx, node)
+	logging := make(chan struct{}, 1)
+	logger := slog.New(slog.NewTextHandler(writerFunc(func() {
+		logging <- struct{}{}
+		<-t.Context().Done()
+	}), nil))
+	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, broker.ClientURL(), ClientConn()...), Logger: logger})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	go c.reconnect(slog.LevelWarn, "a reason", func() bool { return true })
+	natstest.Receive(t, ctx, "the client logs the reason", logging)
+	if _, err := c.Put(ctx, "a", nil); err != nil {
+		t.Errorf("a put that needs a retry failed: %v", err)
 	}
 }
 
