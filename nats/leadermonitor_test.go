@@ -334,6 +334,26 @@ func TestResyncLostWithAPausedNodeIsResent(t *testing.T) {
 	}
 }
 
+// TestLostBeaconsCauseNoFloodOfResyncs: however often beacons are lost, a slow node gets the usual time to reply.
+func TestLostBeaconsCauseNoFloodOfResyncs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, began := newTestWatch(t, 1).client, time.Now()
+		client.o.Conn = new(nats.Conn)
+		m := client.monitor
+		for i := range uint64(100) {
+			b := protocol.Beacon{Cluster: "c", Term: 1, Seq: 2*i + 1, After: 2 * i, Age: 100 * i}
+			defer time.AfterFunc(time.Duration(b.Age)*time.Millisecond, func() { m.receiveBeacon(beaconMessage(t, b)) }).Stop()
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), congestion.MaxSlack)
+		defer cancel()
+		a := &attempts{client: client, background: true, timeout: time.Minute, connection: client.connection(), term: 1, sentAt: began}
+		a.await(ctx, &pendingReply{mux: &client.replies}, m.recovery())
+		if got := time.Since(began); got != maxAttemptTimeout {
+			t.Errorf("the resync is resent after %v, want %v", got, maxAttemptTimeout)
+		}
+	})
+}
+
 // TestLateBeaconDelaysRetries: a beacon that was held up on its way is a sign of congestion. One that was sent late or by
 // a new leader is not, and neither is one that has waited for a frozen process.
 func TestLateBeaconDelaysRetries(t *testing.T) {

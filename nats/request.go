@@ -330,8 +330,10 @@ func (a *attempts) lost() bool {
 	}
 	// Just after a node dies, other NATS servers may still route requests to it. A route that loses beacons also loses
 	// requests, and after a pause of the server, which looks like congestion, one in the background would wait for long.
+	// It still gets the usual timeout, because a busy leader sends many beacons per second, any of which can show a gap.
 	leader := a.client.monitor.view()
-	return leader.leaderChanged(a.term, a.sentAt) || a.background && leader.lostAt.After(a.sentAt)
+	return leader.leaderChanged(a.term, a.sentAt) ||
+		a.background && leader.lostAt.After(a.sentAt) && time.Since(a.sentAt) >= maxAttemptTimeout
 }
 
 // measureDelivery returns how long the NATS server takes to receive what was sent. An error explains the missing
