@@ -139,9 +139,11 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 		}
 	}
 	a := arrival{at: time.Now(), slow: m.Subject == l.c.o.Subjects.SlowBeacon()}
-	a.thawed = before.silent && process.pausedSince(before.lastAt) // matters only then, and takes a lock of all clients
 	var d verdict
-	l.update(func(v *leaderView) { d = v.observe(b, a) })
+	l.update(func(v *leaderView) {
+		a.thawed = v.silent && process.pausedSince(v.lastAt) // matters only then, and takes a lock of all clients
+		d = v.observe(b, a)
+	})
 	if d.recovered {
 		l.announceRecovery()
 	}
