@@ -81,7 +81,7 @@ func (c *pauseClock) pausedSince(t time.Time) bool {
 
 // awaitEvents keeps the reply that follows a freeze from overtaking the events that have piled up. The reply contains only the
 // last change of each key, so the watch would skip the earlier ones. If an event was lost without a sign, its repair waits
-// until the deadline. It locks w.mu.
+// until the deadline; see TestThawedWatchSkipsNoEvent. It locks w.mu.
 func (w *Watch) awaitEvents(ctx context.Context, changes []Change, deadline time.Time) {
 	if _, ok := w.mode.(*healingMode); !ok { // a mirror needs only the state
 		return
