@@ -2,12 +2,10 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -21,13 +19,7 @@ var (
 	jetStreamDefault = jetStreamStore("JetStream KV (default)", "")
 )
 
-const (
-	jetStreamBucket = "bench"
-
-	// peersOffline is the error code with which a cluster refuses to create replicas until its
-	// servers know each other.
-	peersOffline = 10005
-)
+const jetStreamBucket = "bench"
 
 func jetStreamStore(name, setting string) *store {
 	return &store{
@@ -37,31 +29,40 @@ func jetStreamStore(name, setting string) *store {
 				return fmt.Sprintf("jetstream {\n  store_dir: %q\n  %s\n}\n", filepath.Join(dir, id), setting)
 			})
 		},
-		prepare: func(ctx context.Context, members []*member) error {
-			conn, err := natsgo.Connect(members[0].url)
-			if err != nil {
-				return err
-			}
-			defer conn.Close()
-			js, err := jetstream.New(conn)
-			if err != nil {
-				return err
-			}
-			for {
-				_, err = js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: jetStreamBucket, Replicas: len(members)})
-				var refused *jetstream.APIError
-				if !errors.As(err, &refused) || refused.ErrorCode != peersOffline {
-					return err
-				}
-				select {
-				case <-time.After(memberPoll):
-				case <-ctx.Done():
-					return err
-				}
-			}
-		},
-		dial: func(ctx context.Context, url string) (client, error) { return dialJetStream(ctx, url) },
+		prepare: createBucket,
+		dial:    func(ctx context.Context, url string) (client, error) { return dialJetStream(ctx, url) },
 	}
+}
+
+// createBucket creates the bucket, and waits until every server finds it. A new cluster rejects or ignores these requests
+// until its servers know each other and have elected their leaders.
+func createBucket(ctx context.Context, members []*member) error {
+	conn, err := natsgo.Connect(members[0].url)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	js, err := jetstream.New(conn)
+	if err != nil {
+		return err
+	}
+	err = untilDone(ctx, putTimeout, func(ctx context.Context) error {
+		if _, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: jetStreamBucket, Replicas: len(members)}); err != nil {
+			return err
+		}
+		for _, m := range members {
+			c, err := dialJetStream(ctx, m.url)
+			if err != nil {
+				return err
+			}
+			c.close()
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("create the bucket: %w", err)
+	}
+	return nil
 }
 
 func dialJetStream(ctx context.Context, url string) (*jetStreamClient, error) {

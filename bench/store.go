@@ -48,7 +48,7 @@ func (s *store) start(ctx context.Context, dir string, n int) (*processes, error
 		return nil, err
 	}
 	if s.prepare != nil {
-		limited, cancel := context.WithTimeout(ctx, memberReady) // without a deadline, JetStream's client has one of 5 s
+		limited, cancel := context.WithTimeout(ctx, memberReady)
 		err = s.prepare(limited, p.members)
 		cancel()
 	}
@@ -83,11 +83,16 @@ func (s *store) writable(ctx context.Context, m *member) error {
 // putUntilDone puts a key, and retries if the put fails or times out. A put that was sent to a dead
 // leader may never get a reply.
 func putUntilDone(ctx context.Context, c client, key string, value []byte, timeout time.Duration) error {
+	return untilDone(ctx, timeout, func(ctx context.Context) error { return c.put(ctx, key, value) })
+}
+
+// untilDone retries attempt, each time with the timeout, until it succeeds or ctx ends.
+func untilDone(ctx context.Context, timeout time.Duration, attempt func(context.Context) error) error {
 	poll := time.NewTicker(memberPoll)
 	defer poll.Stop()
 	for {
 		limited, cancel := context.WithTimeout(ctx, timeout)
-		err := c.put(limited, key, value)
+		err := attempt(limited)
 		cancel()
 		if err == nil {
 			return nil
