@@ -185,7 +185,8 @@ func (h *healingMode) settle(t resyncTask, revision uint64, healed int) {
 	w.resync.verifyAt = w.client.resyncer.nextVerification()
 	if !t.verification || healed > 0 {
 		spread := min(w.client.congestion.Slack(), w.client.o.Verify) // others may still be starting
-		w.resync.verifyAt = time.Now().Add(verifySoon + w.client.monitor.view().extraLag() + timing.Between(0, protocol.BeaconPeriod/4+spread))
+		lag := fromView(w.client.monitor, (*leaderView).extraLag)
+		w.resync.verifyAt = time.Now().Add(verifySoon + lag + timing.Between(0, protocol.BeaconPeriod/4+spread))
 	}
 	if !w.keys.Settle(revision) || revision < w.resync.mayLack {
 		w.scheduleResync()

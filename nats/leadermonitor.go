@@ -58,18 +58,17 @@ func newLeaderMonitor(c *Client) *leaderMonitor {
 	}
 }
 
-// view returns a copy of the current view.
-func (l *leaderMonitor) view() leaderView {
+// withView lets f read or change the view. It holds l.mu, so f must not block, or call the monitor or a watch.
+func (l *leaderMonitor) withView(f func(*leaderView)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.leader
+	f(&l.leader)
 }
 
-// update changes the view.
-func (l *leaderMonitor) update(change func(*leaderView)) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	change(&l.leader)
+// fromView is [leaderMonitor.withView] for a function with a result.
+func fromView[T any](l *leaderMonitor, f func(*leaderView) T) (result T) {
+	l.withView(func(v *leaderView) { result = f(v) })
+	return result
 }
 
 // start subscribes and starts the goroutines, unless they run already.
@@ -92,7 +91,7 @@ func (l *leaderMonitor) start() error {
 
 func (l *leaderMonitor) subscribe() (err error) {
 	l.reconnects, l.revoked.last = l.c.o.Conn.Stats().Reconnects, l.c.o.Conn.LastError()
-	l.update(func(v *leaderView) { v.lastAt = time.Now() })
+	l.withView(func(v *leaderView) { v.lastAt = time.Now() })
 	l.beacons = make(chan *nats.Msg, maxQueuedBeacons)
 	l.sub, err = l.c.o.Conn.ChanSubscribe(l.c.o.Subjects.Beacon(), l.beacons)
 	return err
@@ -129,8 +128,9 @@ func (l *leaderMonitor) receiveBeacons(ctx context.Context) {
 }
 
 func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
-	before := l.view()
-	b, ok := scanBeacon(m.Data, &before.last)
+	var before protocol.Beacon
+	l.withView(func(v *leaderView) { before = v.last })
+	b, ok := scanBeacon(m.Data, &before)
 	if !ok {
 		var err error
 		if b, err = protocol.DecodeBeacon(m); err != nil {
@@ -140,9 +140,9 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 	}
 	a := arrival{at: time.Now(), slow: m.Subject == l.c.o.Subjects.SlowBeacon()}
 	var d verdict
-	l.update(func(v *leaderView) {
+	l.withView(func(v *leaderView) {
 		a.thawed = v.silent && process.pausedSince(v.lastAt) // matters only then, and takes a lock of all clients
-		d = v.observe(b, a)
+		d = v.observe(&b, a)
 	})
 	if d.recovered {
 		l.announceRecovery()
@@ -152,10 +152,10 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 	}
 	switch {
 	case d.replaced:
-		if b.Cluster != before.last.Cluster {
+		if b.Cluster != before.Cluster {
 			l.c.o.Logger.Warn("the nodes now belong to another cluster", "cluster", b.Cluster)
 		}
-		l.c.eachWatch(func(w *Watch) { w.storeReplaced(before.last.Cluster, b.Cluster) })
+		l.c.eachWatch(func(w *Watch) { w.storeReplaced(before.Cluster, b.Cluster) })
 	case d.resync.cause != "":
 		l.c.eachWatch(func(w *Watch) { w.resyncFor(d.resync) })
 	}
@@ -173,13 +173,14 @@ func (l *leaderMonitor) checkWatches() {
 		return
 	}
 	l.checkFrozen()
-	view, now := l.view(), time.Now()
-	next := view.nextCheck(now, l.c.congestion.Slack())
+	now, slack := time.Now(), l.c.congestion.Slack()
+	var next, silentAt time.Time
+	l.withView(func(v *leaderView) { next, silentAt = v.nextCheck(now, slack), v.silentAt() })
 	l.c.eachWatch(func(w *Watch) {
 		verifyAt, staleAt := w.check()
 		next = sooner(now, sooner(now, next, verifyAt), staleAt)
 	})
-	if !now.Before(view.silentAt()) {
+	if !now.Before(silentAt) {
 		l.reportSilence("no beacons from the leader", false)
 	}
 	timing.Wake(l.checkConn)
@@ -200,7 +201,7 @@ func (l *leaderMonitor) checkFrozen() {
 
 // reportSilence marks all watches stale.
 func (l *leaderMonitor) reportSilence(cause string, disconnected bool) {
-	l.update(func(v *leaderView) { v.noteSilence(disconnected) })
+	l.withView(func(v *leaderView) { v.noteSilence(disconnected) })
 	l.c.eachWatch(func(w *Watch) { w.leaderSilent(cause) })
 }
 
@@ -232,19 +233,20 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 			l.reportReconnect()
 		} else {
 			l.revoked.check(ctx, l.c)
-			bundles := l.view().last.Bundles && !l.revoked.bundles
+			bundles := fromView(l, func(v *leaderView) bool { return v.last.Bundles }) && !l.revoked.bundles
 			l.c.eachWatch(func(w *Watch) { w.sub.chooseFeed(bundles) })
 			wrong.leave(l.c)
 		}
-		ordinary, slow := l.view().subscriptions(time.Now(), l.slowSub != nil)
+		var ordinary, slow bool
+		l.withView(func(v *leaderView) { ordinary, slow = v.subscriptions(time.Now(), l.slowSub != nil) })
 		l.setSubscribed(&l.sub, l.c.o.Subjects.Beacon(), ordinary)
 		l.setSubscribed(&l.slowSub, l.c.o.Subjects.SlowBeacon(), slow)
-		if l.view().leads(time.Now()) {
+		if fromView(l, func(v *leaderView) bool { return v.leads(time.Now()) }) {
 			l.c.rememberServers()
 		} else {
 			l.c.leavePartition()
 		}
-		if timeout, due := l.c.congestion.PingDue(l.view().silentAt(), probed); due {
+		if timeout, due := l.c.congestion.PingDue(fromView(l, (*leaderView).silentAt), probed); due {
 			l.c.suspectServer(timeout)
 			probed = time.Now()
 		}
@@ -253,14 +255,14 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 
 // reportReconnect makes all watches resync on a new connection.
 func (l *leaderMonitor) reportReconnect() {
-	l.update(func(v *leaderView) { v.noteReconnect(time.Now()) })
+	l.withView(func(v *leaderView) { v.noteReconnect(time.Now()) })
 	l.announceRecovery()
 	l.c.resyncer.split.Store(together) // permissions and nodes may have changed
 	l.c.eachWatch(func(w *Watch) {
 		w.setRevoked("")
 		w.resyncFor(resyncReason{cause: "the connection was lost", loss: true})
 	})
-	l.update((*leaderView).noteCatchingUp)
+	l.withView((*leaderView).noteCatchingUp)
 	l.revoked.subjects, l.revoked.bundles = nil, false // nats.go has renewed all subscriptions
 }
 

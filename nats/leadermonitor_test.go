@@ -20,6 +20,10 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
+func (l *leaderMonitor) lastBeacon() protocol.Beacon {
+	return fromView(l, func(v *leaderView) protocol.Beacon { return v.last })
+}
+
 func beaconMessage(t *testing.T, b protocol.Beacon) *nats.Msg {
 	t.Helper()
 	data, err := json.Marshal(b)
@@ -193,8 +197,10 @@ func TestBeaconsOfBothSubjectsStayInOrder(t *testing.T) {
 	natstest.Flush(t, l.ctx, l.Client)
 	natstest.Flush(t, l.ctx, l.c.o.Conn)
 	l.c.mu.Unlock()
-	wait.Eventually(t, "the client uses slow beacons", func() bool { return m.view().slowSuffices(time.Now()) })
-	ignored := m.view().mayHaveGap
+	wait.Eventually(t, "the client uses slow beacons", func() bool {
+		return fromView(m, func(v *leaderView) bool { return v.slowSuffices(time.Now()) })
+	})
+	ignored := fromView(m, func(v *leaderView) bool { return v.mayHaveGap })
 	if losses := l.w.Stats().Losses; ignored || losses > 0 {
 		t.Errorf("a beacon was ignored: %v, and the watch counted %d losses; want neither", ignored, losses)
 	}
@@ -221,7 +227,7 @@ func TestOneResyncPerReconnect(t *testing.T) {
 				w := newTestWatch(t, 100)
 				w.mode = newMode(w)
 				m, now := w.client.monitor, time.Now()
-				m.leader.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, arrival{at: now.Add(-2 * time.Second)})
+				m.leader.observe(&protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, arrival{at: now.Add(-2 * time.Second)})
 				m.leader.noteReconnect(now.Add(-time.Second))
 				m.leader.noteCatchingUp()
 				task, _ := w.due()
@@ -234,7 +240,7 @@ func TestOneResyncPerReconnect(t *testing.T) {
 				}
 				b := protocol.Beacon{Cluster: "c", Term: 2, Age: 1500, Seq: 3, After: 2, Published: revision, Sent: revision}
 				c.change(&b)
-				w.resyncFor(m.leader.observe(b, arrival{at: now}).resync)
+				w.resyncFor(m.leader.observe(&b, arrival{at: now}).resync)
 				if !replyFirst {
 					reply()
 				}
@@ -259,13 +265,15 @@ func TestBeaconMissedWhileReconnectingIsNoSecondLoss(t *testing.T) {
 		if err := l.Client.PublishMsg(beaconMessage(t, b)); err != nil {
 			t.Fatal(err)
 		}
-		wait.Eventually(t, "the beacon arrives", func() bool { return m.view().last.Seq == seq })
+		wait.Eventually(t, "the beacon arrives", func() bool { return m.lastBeacon().Seq == seq })
 	}
 	send(l.seq + 1)
 	if err := l.c.o.Conn.ForceReconnect(); err != nil {
 		t.Fatal(err)
 	}
-	wait.Eventually(t, "the monitor has reported the reconnect", func() bool { return m.view().catchingUp })
+	wait.Eventually(t, "the monitor has reported the reconnect", func() bool {
+		return fromView(m, func(v *leaderView) bool { return v.catchingUp })
+	})
 	natstest.Flush(t, l.ctx, l.c.o.Conn)
 	send(l.seq + 3)
 	send(l.seq + 4) // the previous one has been processed
@@ -280,7 +288,7 @@ func TestKnownLeaderCausesNoRetry(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c, now := newTestWatch(t, 1).client, time.Now()
 			c.o.Conn = new(nats.Conn)
-			c.monitor.leader.observe(protocol.Beacon{Cluster: "c", Term: 2, Seq: 2, After: 1, Age: 1000}, arrival{at: now})
+			c.monitor.leader.observe(&protocol.Beacon{Cluster: "c", Term: 2, Seq: 2, After: 1, Age: 1000}, arrival{at: now})
 			a := &attempts{client: c, timeout: time.Minute, connection: c.connection(), term: 1, sentAt: now.Add(-ago)}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
@@ -316,7 +324,7 @@ func TestResyncLostWithAPausedNodeIsResent(t *testing.T) {
 			time.AfterFunc(maxSilence, func() { m.reportSilence("no beacons", false) })
 			time.AfterFunc(pause, func() {
 				if c.reconnected {
-					m.update(func(v *leaderView) { v.noteReconnect(began.Add(time.Millisecond)) })
+					m.withView(func(v *leaderView) { v.noteReconnect(began.Add(time.Millisecond)) })
 				} else {
 					m.receiveBeacon(beaconMessage(t, beat{seq: 2, period: c.period}.beacon())) // from the old route
 				}

@@ -1,6 +1,7 @@
 package nats
 
 import (
+	"sync"
 	"time"
 
 	"github.com/watchcast/watchcast/nats/internal/congestion"
@@ -21,7 +22,12 @@ const (
 // leaderView is what a client concludes about the leader from beacons and reconnects: whether its watches are current, and
 // whether they have to resync. It only decides, and [leaderMonitor] acts. It has no lock, clock or connection, so a test can
 // replay any timeline; see TestTimelines. ADR 39 lists the timers.
+//
+// Views and beacons are passed by pointer. Copies are large enough to double the stacks of the goroutines that handle each
+// beacon, and a process may have thousands of clients.
 type leaderView struct {
+	_ [0]sync.Mutex // makes go vet report copies
+
 	last       protocol.Beacon // last accepted beacon
 	lastAt     time.Time       // when it arrived, or when the client subscribed
 	termBegan  time.Time       // at the latest
@@ -57,10 +63,10 @@ type verdict struct {
 }
 
 // observe processes a beacon.
-func (v *leaderView) observe(b protocol.Beacon, a arrival) (d verdict) {
+func (v *leaderView) observe(b *protocol.Beacon, a arrival) (d verdict) {
 	defer v.notePeriod(b, a)
 	switch {
-	case b.Period > 0 && sameBeacon(b, v.last): // it came on both subjects
+	case b.Period > 0 && sameBeacon(b, &v.last): // it came on both subjects
 		return verdict{}
 	case v.follows(b):
 		d.resync = v.gapBefore(b, a.at)
@@ -83,21 +89,21 @@ func (v *leaderView) observe(b protocol.Beacon, a arrival) (d verdict) {
 	if lost {
 		v.lostAt = a.at
 	}
-	v.last, v.lastAt, v.published = b, a.at, max(v.published, b.Published)
+	v.last, v.lastAt, v.published = *b, a.at, max(v.published, b.Published)
 	v.silent, v.mayHaveGap, v.catchingUp = false, false, false
 	d.accepted, d.recovered = true, v.heard() && (!heardBefore || lost || newTerm)
 	return d
 }
 
 // follows reports whether b is the first beacon, or a later one of the same cluster.
-func (v leaderView) follows(b protocol.Beacon) bool {
-	last := v.last
+func (v *leaderView) follows(b *protocol.Beacon) bool {
+	last := &v.last
 	return last.Cluster == "" || b.Cluster == last.Cluster && (b.Term > last.Term || b.Term == last.Term && b.Seq > last.Seq)
 }
 
 // yieldsTo reports whether the known leader has been silent for so long that the sender of b, which does not follow its
 // beacons, must have replaced it.
-func (v leaderView) yieldsTo(b protocol.Beacon, now time.Time) bool {
+func (v *leaderView) yieldsTo(b *protocol.Beacon, now time.Time) bool {
 	timeout := maxSilence
 	if b.Cluster == v.last.Cluster {
 		timeout = restoredAfter
@@ -106,8 +112,8 @@ func (v leaderView) yieldsTo(b protocol.Beacon, now time.Time) bool {
 }
 
 // gapBefore returns a reason to resync if events may have been lost between the last beacon and b.
-func (v leaderView) gapBefore(b protocol.Beacon, now time.Time) (r resyncReason) {
-	last := v.last
+func (v *leaderView) gapBefore(b *protocol.Beacon, now time.Time) (r resyncReason) {
+	last := &v.last
 	switch {
 	case last.Cluster == "" && b.Reset != nil: // before this beacon or before the watches
 		r = resyncReason{cause: "the leader may not have published everything", loss: true, lostRange: *b.Reset, mayPredate: true}
@@ -143,7 +149,7 @@ func (v leaderView) gapBefore(b protocol.Beacon, now time.Time) (r resyncReason)
 
 // lostBefore reports whether beacons before b were lost although the client was connected and subscribed to them. Load alone only
 // delays them, so a route between the NATS servers was down, as when one of those was paused.
-func (v leaderView) lostBefore(b protocol.Beacon) bool {
+func (v *leaderView) lostBefore(b *protocol.Beacon) bool {
 	switch {
 	case v.last.Cluster == "", v.mayHaveGap, v.reconnectedAt.After(v.lastAt):
 		return false
@@ -156,20 +162,20 @@ func (v leaderView) lostBefore(b protocol.Beacon) bool {
 
 // delayOf returns how much longer b took to arrive than the last beacon, and whether that measures congestion. A long delay
 // counts only if it has made the watches stale, because a longer timeout also keeps the client on a frozen server.
-func (v leaderView) delayOf(b protocol.Beacon, a arrival) (delay time.Duration, counts bool) {
+func (v *leaderView) delayOf(b *protocol.Beacon, a arrival) (delay time.Duration, counts bool) {
 	if b.Term != v.last.Term || b.Age <= v.last.Age {
 		return 0, false
 	}
-	delay = termStart(b, a.at).Sub(termStart(v.last, v.lastAt))
+	delay = termStart(b, a.at).Sub(termStart(&v.last, v.lastAt))
 	return delay, delay <= congestion.BurstDelay || v.silent && !a.thawed
 }
 
 // notePeriod records the period of slow beacons that b offers, unless b was ignored.
-func (v *leaderView) notePeriod(b protocol.Beacon, a arrival) {
+func (v *leaderView) notePeriod(b *protocol.Beacon, a arrival) {
 	if b.Cluster != v.last.Cluster && v.slowSuffices(a.at) {
 		v.slowUntil = a.at // ordinary beacons show sooner whether the other cluster has replaced the known one
 	}
-	if !sameBeacon(b, v.last) {
+	if !sameBeacon(b, &v.last) {
 		return
 	}
 	v.slowPeriod = time.Duration(b.Period) * time.Millisecond
@@ -199,27 +205,27 @@ func (v *leaderView) noteReconnect(now time.Time) {
 func (v *leaderView) noteCatchingUp() { v.catchingUp = v.reconnectedAt.After(v.lastAt) }
 
 // heard reports whether beacons are arriving.
-func (v leaderView) heard() bool { return !v.silent && v.last.Cluster != "" }
+func (v *leaderView) heard() bool { return !v.silent && v.last.Cluster != "" }
 
 // leads reports whether the last beacon is recent and has arrived on the current connection.
-func (v leaderView) leads(now time.Time) bool {
+func (v *leaderView) leads(now time.Time) bool {
 	return !v.reconnectedAt.After(v.lastAt) && !now.After(v.silentAt())
 }
 
 // leaderChanged reports whether the leader of a term has been replaced since the given time. A client that has just
 // reconnected learns late of a leader that was already there.
-func (v leaderView) leaderChanged(term uint64, since time.Time) bool {
+func (v *leaderView) leaderChanged(term uint64, since time.Time) bool {
 	return term > 0 && v.last.Term > term && !v.termBegan.Before(since)
 }
 
 // silentAt returns when the watches become stale unless a beacon arrives first.
-func (v leaderView) silentAt() time.Time {
+func (v *leaderView) silentAt() time.Time {
 	return later(later(v.lastAt, v.slowUntil), v.reconnectedAt).Add(maxSilence)
 }
 
 // nextCheck returns when to check the watches and the connection unless a beacon arrives first. slack is that of the
 // [congestion.Estimator].
-func (v leaderView) nextCheck(now time.Time, slack time.Duration) time.Time {
+func (v *leaderView) nextCheck(now time.Time, slack time.Duration) time.Time {
 	silent := v.silentAt()
 	next := now.Add(protocol.BeaconPeriod)
 	if silent.After(now) {
@@ -235,22 +241,22 @@ func (v leaderView) nextCheck(now time.Time, slack time.Duration) time.Time {
 // ones only after a slow one has arrived, so it misses nothing if the user may not receive those. If the next one is half a
 // period late, it returns to ordinary beacons before the watches become stale, because the new leader may be of a release
 // without slow beacons. See ADR 48.
-func (v leaderView) subscriptions(now time.Time, hasSlow bool) (ordinary, slow bool) {
+func (v *leaderView) subscriptions(now time.Time, hasSlow bool) (ordinary, slow bool) {
 	return !v.slowSuffices(now), v.slowPeriod > 0 || v.handingOver && hasSlow
 }
 
-func (v leaderView) slowSuffices(now time.Time) bool { return now.Before(v.slowUntil) }
+func (v *leaderView) slowSuffices(now time.Time) bool { return now.Before(v.slowUntil) }
 
 // extraLag returns how much older the last beacon may be because of slow beacons.
-func (v leaderView) extraLag() time.Duration { return max(0, v.slowPeriod-protocol.BeaconPeriod) }
+func (v *leaderView) extraLag() time.Duration { return max(0, v.slowPeriod-protocol.BeaconPeriod) }
 
 // sameBeacon reports whether a and b are one beacon, possibly from different subjects.
-func sameBeacon(a, b protocol.Beacon) bool {
+func sameBeacon(a, b *protocol.Beacon) bool {
 	return a.Cluster == b.Cluster && a.Term == b.Term && a.Seq == b.Seq && a.Age == b.Age
 }
 
 // termStart returns the latest time at which the sender of a beacon can have started to publish.
-func termStart(b protocol.Beacon, arrived time.Time) time.Time {
+func termStart(b *protocol.Beacon, arrived time.Time) time.Time {
 	return arrived.Add(-time.Duration(b.Age) * time.Millisecond)
 }
 

@@ -37,7 +37,7 @@ func (b beat) beacon() protocol.Beacon {
 }
 
 func (b beat) arrives(l *replay, now time.Time) string {
-	d := l.view.observe(b.beacon(), arrival{at: now, slow: b.slow, thawed: l.process.record(now).After(l.view.lastAt)})
+	d := l.view.observe(new(b.beacon()), arrival{at: now, slow: b.slow, thawed: l.process.record(now).After(l.view.lastAt)})
 	return describe(
 		when(!d.accepted, "ignored"), when(d.recovered, "recovered"), when(d.replaced, "replaced"),
 		d.resync.cause, when(d.resync.loss, "loss"), when(d.resync.canWait, "can wait"),
@@ -232,11 +232,11 @@ func TestLeaderMonitor(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var v leaderView
-			if d := v.observe(first, arrival{at: now}); d.resync.cause != "" || d.replaced {
+			if d := v.observe(&first, arrival{at: now}); d.resync.cause != "" || d.replaced {
 				t.Fatalf("observe(the first beacon) = %+v; want no cause and no replaced store", d)
 			}
 			if c.ignored {
-				v.observe(protocol.Beacon{Cluster: "c", Term: 3, Seq: 1}, arrival{at: now})
+				v.observe(&protocol.Beacon{Cluster: "c", Term: 3, Seq: 1}, arrival{at: now})
 			}
 			if c.silent {
 				v.noteSilence(c.lost)
@@ -244,7 +244,7 @@ func TestLeaderMonitor(t *testing.T) {
 			b := first
 			c.change(&b)
 			at := now.Add(max(c.after, time.Millisecond))
-			d := v.observe(b, arrival{at: at})
+			d := v.observe(&b, arrival{at: at})
 			if d.resync.cause != c.cause || d.replaced != c.replaced {
 				t.Errorf("observe() = cause %q, replaced %v; want %q, %v", d.resync.cause, d.replaced, c.cause, c.replaced)
 			}
@@ -260,7 +260,7 @@ func TestLeaderMonitor(t *testing.T) {
 func TestBeaconMissedBeforeReconnect(t *testing.T) {
 	var v leaderView
 	now := time.Now()
-	v.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, arrival{at: now.Add(-protocol.BeaconPeriod)})
+	v.observe(&protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, arrival{at: now.Add(-protocol.BeaconPeriod)})
 	v.noteReconnect(now)
 	if at := v.silentAt(); at.Before(now.Add(maxSilence)) {
 		t.Errorf("the watches become stale %v after the reconnect, want at least %v", at.Sub(now), maxSilence)

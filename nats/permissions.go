@@ -143,7 +143,8 @@ func (t *revokedSubs) check(ctx context.Context, c *Client) {
 	if last := c.o.Conn.LastError(); last != t.last {
 		t.last = last
 		if action, subject := natserr.Denied(last); action == toSubscribe { // nats.go knows only the last one of several
-			optional := isInbox(subject) || subject == c.o.Subjects.SlowBeacon() && !c.monitor.view().slowSuffices(time.Now()) // see findInbox
+			onlySlow := fromView(c.monitor, func(v *leaderView) bool { return v.slowSuffices(time.Now()) })
+			optional := isInbox(subject) || subject == c.o.Subjects.SlowBeacon() && !onlySlow // see findInbox
 			t.bundles = t.bundles || !optional
 			t.examine(ctx, c, subject)
 		}

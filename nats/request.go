@@ -255,7 +255,8 @@ func (c *Client) cannotSend(ctx context.Context) error {
 
 // send sends one attempt, unless ctx has ended.
 func (a *attempts) send(ctx context.Context, o *pendingReply, m *nats.Msg) error {
-	a.sentAt, a.connection, a.term = time.Now(), a.client.connection(), a.client.monitor.view().last.Term
+	a.sentAt, a.connection = time.Now(), a.client.connection()
+	a.client.monitor.withView(func(v *leaderView) { a.term = v.last.Term })
 	a.sending.Store(true)
 	if ctx.Err() != nil {
 		return notSent(context.Cause(ctx))
@@ -331,9 +332,10 @@ func (a *attempts) lost() bool {
 	// Just after a node dies, other NATS servers may still route requests to it. A route that loses beacons also loses
 	// requests, and after a pause of the server, which looks like congestion, one in the background would wait for long.
 	// It still gets the usual timeout, because a busy leader sends many beacons per second, any of which can show a gap.
-	leader := a.client.monitor.view()
-	return leader.leaderChanged(a.term, a.sentAt) ||
-		a.background && leader.lostAt.After(a.sentAt) && time.Since(a.sentAt) >= maxAttemptTimeout
+	return fromView(a.client.monitor, func(v *leaderView) bool {
+		return v.leaderChanged(a.term, a.sentAt) ||
+			a.background && v.lostAt.After(a.sentAt) && time.Since(a.sentAt) >= maxAttemptTimeout
+	})
 }
 
 // measureDelivery returns how long the NATS server takes to receive what was sent. An error explains the missing

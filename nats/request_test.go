@@ -201,7 +201,7 @@ func TestNewLeaderTriggersRetry(t *testing.T) {
 	}
 	natstest.Flush(t, ctx, c.o.Conn)
 	lead(1)
-	wait.Eventually(t, "the client receives the first leader's beacon", func() bool { return c.monitor.view().last.Term == 1 })
+	wait.Eventually(t, "the client receives the first leader's beacon", func() bool { return c.monitor.lastBeacon().Term == 1 })
 	l, err := c.List(ctx, "app.>", AnyNode())
 	if err != nil {
 		t.Fatal(err)

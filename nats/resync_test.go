@@ -122,7 +122,7 @@ func TestReplyFromOtherClusterIsIgnored(t *testing.T) {
 	l := startFakeLeader(t, 0)
 	l.watch()
 	l.until(Synced)
-	for heard := ""; heard == ""; heard = l.c.monitor.view().last.Cluster {
+	for heard := ""; heard == ""; heard = l.c.monitor.lastBeacon().Cluster {
 		<-l.beat.C
 		l.beacon()
 	}
@@ -216,7 +216,7 @@ func TestFreshAfterSkippedChange(t *testing.T) {
 			list, _ := w.due()
 			reply(t, w, list, 1)
 			wantTaken(t, w, "k", "synced")
-			w.client.monitor.leader.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1, Published: 2}, arrival{at: time.Now()})
+			w.client.monitor.leader.observe(&protocol.Beacon{Cluster: "c", Term: 1, Seq: 1, Published: 2}, arrival{at: time.Now()})
 			past := time.Now().Add(-time.Second)
 			w.resync.verifyAt = past
 			verification, _ := w.due()

@@ -61,7 +61,7 @@ func newResyncer(c *Client) *resyncer {
 // they can share a request. A verification covers only what the last beacon reports, so with slow beacons the interval is
 // shorter, and a lost change is found as early.
 func (r *resyncer) nextVerification() time.Time {
-	d := max(r.c.o.Verify-r.c.monitor.view().extraLag(), r.c.o.Verify/2)
+	d := max(r.c.o.Verify-fromView(r.c.monitor, (*leaderView).extraLag), r.c.o.Verify/2)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if now := time.Now(); !r.verifyAt.After(now) {
@@ -174,10 +174,12 @@ type member struct {
 // resyncAll resyncs watches with as few requests as possible. It returns an error if some of them must retry. The
 // caller holds a slot of the semaphore turns.
 func (r *resyncer) resyncAll(ctx context.Context, turns chan struct{}, watches []*Watch) (err error) {
-	leader := r.c.monitor.view()
+	var published uint64
+	var heard bool
+	r.c.monitor.withView(func(v *leaderView) { published, heard = v.published, v.heard() })
 	var raw, lists, changes []*member
 	for _, w := range watches {
-		t, due := w.beginResync(leader.published, leader.heard())
+		t, due := w.beginResync(published, heard)
 		p := &member{w: w, task: t}
 		switch {
 		case !due:
@@ -246,7 +248,8 @@ func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 	default:
 		// Every node will reach the last published revision, but perhaps not the highest: an earlier leader may have
 		// published a restore that was never committed.
-		request.header, request.minRevision = sinceHeader(group.floor()), group.minRevision(r.c.monitor.view().last.Published)
+		published := fromView(r.c.monitor, func(v *leaderView) uint64 { return v.last.Published })
+		request.header, request.minRevision = sinceHeader(group.floor()), group.minRevision(published)
 	}
 	if request.header == nil {
 		request.header = nats.Header{}
@@ -258,8 +261,9 @@ func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 		return err
 	}
 	defer l.Close()
-	leader := r.c.monitor.view()
-	heard, leads := leader.last.Cluster, leader.leads(time.Now())
+	var heard string
+	var leads bool
+	r.c.monitor.withView(func(v *leaderView) { heard, leads = v.last.Cluster, v.leads(time.Now()) })
 	switch {
 	case heard == "":
 	case l.cluster == "" && !leads:

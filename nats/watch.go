@@ -512,7 +512,7 @@ func (w *Watch) notifyState() {
 // check detects events that nats.go has dropped, starts verifications that are due, and reports Stale if no resync
 // succeeds. It returns when the next verification and reply are due, or zero. It locks w.mu.
 func (w *Watch) check() (verifyAt, staleAt time.Time) {
-	heard := w.client.monitor.view().heard()
+	heard := fromView(w.client.monitor, (*leaderView).heard)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err != nil {

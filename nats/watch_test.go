@@ -38,8 +38,10 @@ func newTestWatch(t testing.TB, room int) *Watch {
 
 // due returns the next resync of the watch, and whether it is due, and begins it if it is.
 func (w *Watch) due() (resyncTask, bool) {
-	leader := w.client.monitor.view()
-	return w.beginResync(leader.published, leader.heard())
+	var published uint64
+	var heard bool
+	w.client.monitor.withView(func(v *leaderView) { published, heard = v.published, v.heard() })
+	return w.beginResync(published, heard)
 }
 
 func putAt(key string, revision uint64) Change {
@@ -197,9 +199,9 @@ func TestBeaconDuringSilenceReport(t *testing.T) {
 	w := newTestWatch(t, 100)
 	p := w.client.monitor
 	now := time.Now()
-	p.leader.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, arrival{at: now})
+	p.leader.observe(&protocol.Beacon{Cluster: "c", Term: 1, Seq: 1}, arrival{at: now})
 	p.leader.noteSilence(false)
-	d := p.leader.observe(protocol.Beacon{Cluster: "c", Term: 1, Seq: 2, After: 1}, arrival{at: now}).resync
+	d := p.leader.observe(&protocol.Beacon{Cluster: "c", Term: 1, Seq: 2, After: 1}, arrival{at: now}).resync
 	w.resyncFor(d)
 	w.leaderSilent("no beacons from the leader")
 	w.check()
