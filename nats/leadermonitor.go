@@ -278,7 +278,7 @@ func (l *leaderMonitor) setSubscribed(sub **nats.Subscription, subject string, w
 }
 
 // recovery returns a channel that is closed at the next reconnect, or when beacons start, resume after a silence or a
-// loss, or come from a new leader. Failed requests are then worth retrying immediately. It is never closed for a client
+// first loss, or come from a new leader. Failed requests are then worth retrying immediately. It is never closed for a client
 // without watches.
 func (l *leaderMonitor) recovery() <-chan struct{} {
 	l.mu.Lock()

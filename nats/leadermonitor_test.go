@@ -342,7 +342,8 @@ func TestResyncLostWithAPausedNodeIsResent(t *testing.T) {
 	}
 }
 
-// TestLostBeaconsCauseNoFloodOfResyncs: however often beacons are lost, a slow node gets the usual time to reply.
+// TestLostBeaconsCauseNoFloodOfResyncs: however often beacons are lost, a slow node gets 2 s to reply, and only one
+// attempt is cut short.
 func TestLostBeaconsCauseNoFloodOfResyncs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, began := newTestWatch(t, 1).client, time.Now()
@@ -358,6 +359,10 @@ func TestLostBeaconsCauseNoFloodOfResyncs(t *testing.T) {
 		a.await(ctx, &pendingReply{mux: &client.replies}, m.recovery())
 		if got := time.Since(began); got != maxAttemptTimeout {
 			t.Errorf("the resync is resent after %v, want %v", got, maxAttemptTimeout)
+		}
+		a.sentAt = time.Now()
+		if _, err := a.await(ctx, &pendingReply{mux: &client.replies}, m.recovery()); ctx.Err() == nil {
+			t.Errorf("the second attempt failed after %v with %v; want it to keep waiting", time.Since(a.sentAt), err)
 		}
 	})
 }

@@ -32,6 +32,7 @@ type leaderView struct {
 	lastAt     time.Time       // when it arrived, or when the client subscribed
 	termBegan  time.Time       // at the latest
 	lostAt     time.Time       // when a beacon last showed that others were lost; see lostBefore
+	lossBegan  time.Time       // when the first of that run of losses showed; see noteLoss
 	published  uint64          // highest published revision in any beacon of this store
 	silent     bool            // the watches were notified that beacons have stopped
 	mayHaveGap bool            // the next beacon may only seem to continue the last one; see gapBefore
@@ -55,7 +56,7 @@ type arrival struct {
 // verdict is what follows from a beacon. It is zero if the beacon was ignored.
 type verdict struct {
 	accepted  bool
-	recovered bool          // beacons have started, resumed after a silence or a loss, or come from a new leader
+	recovered bool          // beacons have started, resumed after a silence or a first loss, or come from a new leader
 	replaced  bool          // it is from a different store: another cluster, or this one after a restore from older files
 	resync    resyncReason  // has no cause if nothing is missing
 	measured  bool          // delay is a measure of congestion
@@ -85,13 +86,13 @@ func (v *leaderView) observe(b *protocol.Beacon, a arrival) (d verdict) {
 	if newTerm || d.replaced || v.termBegan.IsZero() {
 		v.termBegan = termStart(b, a.at)
 	}
-	heardBefore, lost := v.heard(), !d.replaced && v.lostBefore(b)
-	if lost {
-		v.lostAt = a.at
+	heardBefore, firstLoss := v.heard(), false
+	if !d.replaced && v.lostBefore(b) {
+		firstLoss = v.noteLoss(a.at)
 	}
 	v.last, v.lastAt, v.published = *b, a.at, max(v.published, b.Published)
 	v.silent, v.mayHaveGap, v.catchingUp = false, false, false
-	d.accepted, d.recovered = true, v.heard() && (!heardBefore || lost || newTerm)
+	d.accepted, d.recovered = true, v.heard() && (!heardBefore || firstLoss || newTerm)
 	return d
 }
 
@@ -158,6 +159,16 @@ func (v *leaderView) lostBefore(b *protocol.Beacon) bool {
 	}
 	// With slow beacons, a gap of up to their period is only the change of subjects.
 	return b.After > v.last.Seq && b.Age > v.last.Age+uint64(v.slowPeriod.Milliseconds())
+}
+
+// noteLoss records that beacons were lost, and reports whether that starts a run of losses. Only then are pending requests
+// resent early, or they would never back off on a route that keeps failing.
+func (v *leaderView) noteLoss(now time.Time) (first bool) {
+	if first = now.Sub(v.lostAt) > congestion.MaxSlack; first {
+		v.lossBegan = now
+	}
+	v.lostAt = now
+	return first
 }
 
 // delayOf returns how much longer b took to arrive than the last beacon, and whether that measures congestion. A long delay

@@ -107,6 +107,12 @@ func TestTimelines(t *testing.T) {
 			{3000, beat{seq: 3}.arrives, "delay -1s"},
 			{3000, checks, "next at 4800"},
 		},
+		"beacons that keep getting lost": {
+			{2000, beat{seq: 3}.arrives, "recovered, a beacon is missing, loss"},
+			{4000, beat{seq: 5}.arrives, "a beacon is missing, loss"},
+			{20_000, beat{seq: 21}.arrives, "a beacon is missing, loss"},
+			{37_000, beat{seq: 38}.arrives, "recovered, a beacon is missing, loss"},
+		},
 		"a lost beacon": {
 			{1800, checks, "stale, next at 2800"},
 			{2000, beat{seq: 3}.arrives, "recovered, a beacon is missing, loss"},

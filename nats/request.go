@@ -319,7 +319,8 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 				}
 				late = time.Now().Add(a.nextTimeout()) // the request has only just reached the NATS server
 			}
-			tick.Reset(min(time.Until(late), max(connectionTick, time.Since(began)/2)))
+			deadline := sooner(time.Now(), late, a.sentAt.Add(maxAttemptTimeout)) // see lost
+			tick.Reset(min(time.Until(deadline), max(connectionTick, time.Since(began)/2)))
 		}
 	}
 }
@@ -331,10 +332,10 @@ func (a *attempts) lost() bool {
 	}
 	// Just after a node dies, other NATS servers may still route requests to it. A route that loses beacons also loses
 	// requests, and after a pause of the server, which looks like congestion, one in the background would wait for long.
-	// It still gets the usual timeout, because a busy leader sends many beacons per second, any of which can show a gap.
+	// It still gets maxAttemptTimeout, because it may have been sent after the route was restored.
 	return fromView(a.client.monitor, func(v *leaderView) bool {
 		return v.leaderChanged(a.term, a.sentAt) ||
-			a.background && v.lostAt.After(a.sentAt) && time.Since(a.sentAt) >= maxAttemptTimeout
+			a.background && v.lossBegan.After(a.sentAt) && time.Since(a.sentAt) >= maxAttemptTimeout
 	})
 }
 
