@@ -32,7 +32,7 @@ type leaderView struct {
 	lastAt     time.Time       // when it arrived, or when the client subscribed
 	termBegan  time.Time       // at the latest
 	lostAt     time.Time       // when a beacon last showed that others were lost; see lostBefore
-	lossBegan  time.Time       // when the first of that run of losses showed; see noteLoss
+	lossBegan  time.Time       // when the latest run of losses was first detected; see noteLoss
 	published  uint64          // highest published revision in any beacon of this store
 	silent     bool            // the watches were notified that beacons have stopped
 	mayHaveGap bool            // the next beacon may only seem to continue the last one; see gapBefore
@@ -56,7 +56,7 @@ type arrival struct {
 // verdict is what follows from a beacon. It is zero if the beacon was ignored.
 type verdict struct {
 	accepted  bool
-	recovered bool          // beacons have started, resumed after a silence or a first loss, or come from a new leader
+	recovered bool          // beacons have started, resumed after a silence or a first loss (see noteLoss), or come from a new leader
 	replaced  bool          // it is from a different store: another cluster, or this one after a restore from older files
 	resync    resyncReason  // has no cause if nothing is missing
 	measured  bool          // delay is a measure of congestion
@@ -162,7 +162,7 @@ func (v *leaderView) lostBefore(b *protocol.Beacon) bool {
 }
 
 // noteLoss records that beacons were lost, and reports whether that starts a run of losses. Only then are pending requests
-// resent early, or they would never back off on a route that keeps failing.
+// resent early, or a route that keeps failing would cut every attempt short.
 func (v *leaderView) noteLoss(now time.Time) (first bool) {
 	if first = now.Sub(v.lostAt) > congestion.MaxSlack; first {
 		v.lossBegan = now
