@@ -238,10 +238,10 @@ func (b *Bus) state(filter Filter) (Snapshot, error) {
 		e := entries.Get(key)
 		return Snapshot{Revision: revision, Next: func() (next *Event) { next, e = e, nil; return next }}, nil
 	}
-	c, steps := entries.From(filter.Prefix(), "", 0), math.MaxInt
+	s, steps := entries.Search(keytree.Compile(filter), "", 0), math.MaxInt
 	return Snapshot{Revision: revision, Next: func() *Event {
-		for e, ok := c.Next(&steps); ok; e, ok = c.Next(&steps) {
-			if filter.Match(e.Key) {
+		for !s.Done() {
+			if e, ok := s.Next(&steps); ok {
 				return e
 			}
 		}

@@ -5,11 +5,13 @@ import (
 	"container/heap"
 	"slices"
 	"strings"
+
+	"github.com/watchcast/watchcast/internal/keytree"
 )
 
 // prefixOf returns the unit among which the history's budget is shared: the key's first token with its dot.
 // All keys with a single token share the prefix "", or a writer of many such keys would displace everyone else.
-func prefixOf(key string) string { return key[:tokenEnd(key)+1] }
+func prefixOf(key string) string { return key[:keytree.TokenEnd(key)+1] }
 
 // queueOf returns the name of key's eviction queue. Before [PrefixHistoryFormat] there is only one.
 func (h *history) queueOf(key string) string {

@@ -230,7 +230,7 @@ func (f *FSM) HistorySince(filter fanout.Filter, revision uint64) (Changes, erro
 	entries, trails, deleted := s.entries.copy(), s.history.copy().trails, s.tombstones.byKey.Copy()
 	prefix, steps := filter.Prefix(), endless
 	live, past, forgotten := entries.From(prefix, "", revision+1), trails.From(prefix, "", revision+1), deleted.From(prefix, "", revision+1)
-	return Changes{s.revision, func() (KeyChange, bool) {
+	return Changes{Revision: s.revision, next: func() (KeyChange, bool) {
 		for e, ok := live.Next(&steps); ok; e, ok = live.Next(&steps) {
 			if e.permanent() && filter.Match(e.Key) {
 				return KeyChange{fanout.Put, *e}, true

@@ -4,6 +4,7 @@ import (
 	"iter"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/keytree"
 )
 
 // Listing holds the entries that a filter matches, at one revision.
@@ -11,9 +12,19 @@ type Listing struct {
 	// Revision is the revision of the last command that the listing includes.
 	Revision uint64
 
-	next  func() *Entry
-	state ordered // copy of the state; empty for a listing of one key
-	clone bool    // see Clone
+	next   func() *Entry // returns pause at a pause, and nil at the end
+	state  ordered       // copy of the state; empty for a listing of one key
+	clone  bool          // see Clone
+	pauses bool          // see WithPauses
+}
+
+var pause = new(Entry)
+
+// WithPauses returns the remaining entries, with a zero Entry after every few thousand keys that the filter has rejected.
+// A server can then interrupt a long scan with few matches.
+func (l Listing) WithPauses() Listing {
+	l.pauses = true
+	return l
 }
 
 // Clone returns the remaining entries with values that the caller owns. Each is copied as it is read.
@@ -30,6 +41,9 @@ func (l Listing) Entries() iter.Seq[Entry] {
 			return // the zero Listing
 		}
 		for e := l.next(); e != nil; e = l.next() {
+			if e == pause && !l.pauses {
+				continue
+			}
 			entry := *e
 			if l.clone {
 				entry = e.Clone()
@@ -42,8 +56,9 @@ func (l Listing) Entries() iter.Seq[Entry] {
 }
 
 // List returns the current entries that filter matches. Any goroutine may call it. It waits only for the
-// batch that is being applied, however many entries there are, because they are looked up lazily. Reading
-// the listing scans all keys with the filter's prefix. A Listing keeps its state in memory, but holds no lock.
+// batch that is being applied, however many entries there are, because they are looked up lazily. The cost of
+// reading the listing depends on the number of matches, and on the number of values that each * takes, but not on other
+// keys. A Listing keeps its state in memory, but holds no lock.
 func (f *FSM) List(filter fanout.Filter) Listing {
 	if key, one := filter.Key(); one {
 		return f.listOf(key)
@@ -65,15 +80,15 @@ func (l Listing) After(filter fanout.Filter, key string) Listing {
 	if key != "" {
 		start = key + "\x00" // the next possible key
 	}
-	c, steps := l.state.From(filter.Prefix(), start, 0), endless
-	return Listing{Revision: l.Revision, state: l.state, clone: l.clone, next: func() *Entry {
-		for e, ok := c.Next(&steps); ok; e, ok = c.Next(&steps) {
-			if filter.Match(e.Key) {
-				return e
-			}
+	s, steps := l.state.Search(keytree.Compile(filter), start, 0), endless
+	l.next = func() *Entry {
+		e, ok := s.Next(&steps)
+		if !ok && !s.Done() {
+			return pause
 		}
-		return nil
-	}}
+		return e
+	}
+	return l
 }
 
 // Behind is After.
@@ -107,7 +122,7 @@ func (f *FSM) Replaced() uint64 { return f.replaced.Load() }
 func (f *FSM) State(filter fanout.Filter) (fanout.Snapshot, error) {
 	l := f.List(filter)
 	return fanout.Snapshot{Revision: l.Revision, Next: func() *fanout.Event {
-		if e := l.next(); e != nil {
+		for e := range l.Entries() {
 			return e.event()
 		}
 		return nil

@@ -2,7 +2,8 @@ package fsm
 
 import (
 	"iter"
-	"strings"
+
+	"github.com/watchcast/watchcast/internal/keytree"
 )
 
 // Outline is the keys at one revision, arranged as a tree by their tokens. Any goroutine may use it. It keeps
@@ -38,7 +39,7 @@ func (o Outline) Len(prefix string) int {
 	if prefix == "" {
 		return o.keys.Len()
 	}
-	return o.keys.Rank(endOf(prefix)) - o.keys.Rank(first(prefix))
+	return o.keys.Rank(keytree.EndOf(prefix)) - o.keys.Rank(first(prefix))
 }
 
 // Branches yields the direct children of a prefix, which is "" or that of a [Branch], beginning at the key
@@ -52,7 +53,7 @@ func (o Outline) Branches(prefix, start string) iter.Seq[Branch] {
 				return
 			}
 			b := Branch{Keys: 1, Entry: *e}
-			if end := tokenEnd(e.Key[len(prefix):]); end >= 0 {
+			if end := keytree.TokenEnd(e.Key[len(prefix):]); end >= 0 {
 				b = Branch{Prefix: e.Key[:len(prefix)+end+1]}
 				b.Keys = o.Len(b.Prefix)
 			}
@@ -87,7 +88,7 @@ func (b Branch) End() string {
 	if b.Prefix == "" {
 		return b.Entry.Key + "\x00"
 	}
-	return endOf(b.Prefix)
+	return keytree.EndOf(b.Prefix)
 }
 
 // first returns the lowest possible key under a prefix. The prefix itself does not qualify: in a key such as
@@ -97,17 +98,4 @@ func first(prefix string) string {
 		return ""
 	}
 	return prefix + "\x00"
-}
-
-// endOf returns the lowest possible key after all keys with a prefix, which ends with a dot.
-func endOf(prefix string) string { return prefix[:len(prefix)-1] + string('.'+1) }
-
-// tokenEnd returns the index of the dot after the first token, or -1 if there is only one token. As in a
-// key's subject form, a leading or trailing dot belongs to a token.
-func tokenEnd(text string) int {
-	end := strings.IndexByte(text[1:], '.') + 1
-	if end == 0 || end == len(text)-1 {
-		return -1
-	}
-	return end
 }

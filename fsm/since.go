@@ -39,7 +39,14 @@ type Changes struct {
 	// later.
 	Revision uint64
 
-	next func() (KeyChange, bool)
+	next   func() (KeyChange, bool) // returns a zero KeyChange and true at a pause
+	pauses bool                     // see WithPauses
+}
+
+// WithPauses is like [Listing.WithPauses]. A pause is a zero KeyChange.
+func (c Changes) WithPauses() Changes {
+	c.pauses = true
+	return c
 }
 
 // KeyChange is the newest change of a key.
@@ -72,7 +79,10 @@ func (c Changes) All() iter.Seq[KeyChange] {
 		if c.next == nil {
 			return // the zero Changes
 		}
-		for k, ok := c.next(); ok && yield(k); k, ok = c.next() {
+		for k, ok := c.next(); ok; k, ok = c.next() {
+			if (k.Key != "" || c.pauses) && !yield(k) {
+				return
+			}
 		}
 	}
 }
@@ -85,8 +95,7 @@ func (c Changes) All() iter.Seq[KeyChange] {
 //     may have reverted keys.
 //   - A revision above the current one belongs to another state, or to a replica that is ahead.
 //
-// The cost depends on the number of changes with the filter's prefix, not on what else exists or has
-// changed. For a filter of several patterns this holds for each of them.
+// The cost is like that of [FSM.List], except that only keys that have changed count.
 //
 // Any goroutine may call Since. It waits only for the batch that is being applied.
 func (f *FSM) Since(filter fanout.Filter, revision uint64) (Changes, error) {
@@ -101,7 +110,7 @@ func (f *FSM) Since(filter fanout.Filter, revision uint64) (Changes, error) {
 	changes, complete := newSearch(s.entries.tree, s.tombstones.byKey, filter, revision, shortSearch).short()
 	f.mu.RUnlock()
 	if complete {
-		return Changes{at, iterate(changes)}, nil
+		return Changes{Revision: at, next: iterate(changes)}, nil
 	}
 	return f.copySince(filter, revision)
 }
@@ -116,7 +125,7 @@ func (f *FSM) copySince(filter fanout.Filter, revision uint64) (Changes, error) 
 		return Changes{}, err
 	}
 	long := newSearch(s.entries.tree.Copy(), s.tombstones.byKey.Copy(), filter, revision, endless)
-	return Changes{s.revision, long.next}, nil
+	return Changes{Revision: s.revision, next: long.next}, nil
 }
 
 // checkSince returns an error if the changes since revision are not known.
@@ -150,25 +159,32 @@ type search struct {
 	entries tree[*Entry]
 	deleted tree[*tombstone]
 	since   uint64
-	steps   int             // steps that are left
-	rest    []fanout.Filter // patterns that are not searched yet
-	found   map[string]bool // keys that were found, if several patterns may match the same key; otherwise nil
+	steps   int      // steps that are left
+	keys    []string // single keys that are not looked up yet; no pattern matches them, see Filter.Each
 
-	// The pattern that is being searched.
-	filter fanout.Filter
-	puts   *keytree.Cursor[*Entry]
-	gone   *keytree.Cursor[*tombstone]
+	// For the patterns with wildcards; nil if there are none.
+	puts *keytree.Search[*Entry]
+	gone *keytree.Search[*tombstone]
 }
 
 func newSearch(entries tree[*Entry], deleted tree[*tombstone], filter fanout.Filter, since uint64, steps int) *search {
-	s := &search{entries: entries, deleted: deleted, since: since, steps: steps, rest: filter.Each()}
-	if len(s.rest) > 1 {
-		s.found = make(map[string]bool)
+	s := &search{entries: entries, deleted: deleted, since: since, steps: steps}
+	var wildcards []fanout.Filter
+	for _, f := range filter.Each() {
+		if key, one := f.Key(); one { // a lookup takes fewer steps than finding the next change
+			s.keys = append(s.keys, key)
+		} else {
+			wildcards = append(wildcards, f)
+		}
+	}
+	if wildcards != nil {
+		patterns := keytree.CompileSome(filter.Prefix(), wildcards)
+		s.puts, s.gone = entries.Search(patterns, "", since+1), deleted.Search(patterns, "", since+1)
 	}
 	return s
 }
 
-// short returns all changes, or false if the search ran out of steps.
+// short returns all changes, or false if the search ran out of steps. They end long before the first pause.
 func (s *search) short() (changes []KeyChange, complete bool) {
 	for c, ok := s.next(); ok; c, ok = s.next() {
 		changes = append(changes, c)
@@ -176,28 +192,26 @@ func (s *search) short() (changes []KeyChange, complete bool) {
 	return changes, s.steps > 0
 }
 
-// next returns the next change, or false after the last one.
+// next returns the next change, which is zero at a pause, or false after the last one.
 func (s *search) next() (c KeyChange, ok bool) {
 	for s.steps > 0 {
 		switch {
-		case s.puts != nil:
-			if e, ok := s.puts.Next(&s.steps); !ok {
-				s.puts = nil
-			} else if s.isNew(e.Key) {
+		case s.puts != nil && !s.puts.Done():
+			if e, ok := s.puts.Next(&s.steps); ok {
 				return KeyChange{fanout.Put, *e}, true
+			} else if !s.puts.Done() {
+				return c, true
 			}
-		case s.gone != nil:
-			if t, ok := s.gone.Next(&s.steps); !ok {
-				s.gone = nil
-			} else if s.isNew(t.key) {
+		case s.gone != nil && !s.gone.Done():
+			if t, ok := s.gone.Next(&s.steps); ok {
 				return t.change(), true
+			} else if !s.gone.Done() {
+				return c, true
 			}
-		case len(s.rest) > 0:
-			s.filter, s.rest = s.rest[0], s.rest[1:]
-			if key, one := s.filter.Key(); !one {
-				s.puts = s.entries.From(s.filter.Prefix(), "", s.since+1)
-				s.gone = s.deleted.From(s.filter.Prefix(), "", s.since+1)
-			} else if c, changed := s.lookUp(key); changed { // no other pattern matches it; see Filter.Each
+		case len(s.keys) > 0:
+			key := s.keys[0]
+			s.keys = s.keys[1:]
+			if c, changed := s.lookUp(key); changed {
 				return c, true
 			}
 		default:
@@ -217,17 +231,6 @@ func (s *search) lookUp(key string) (c KeyChange, changed bool) {
 		return t.change(), t.revision > s.since
 	}
 	return c, false
-}
-
-// isNew reports whether the current pattern is the first to match key.
-func (s *search) isNew(key string) bool {
-	if !s.filter.Match(key) || s.found[key] {
-		return false
-	}
-	if s.found != nil {
-		s.found[key] = true
-	}
-	return true
 }
 
 func (t *tombstone) change() KeyChange {

@@ -309,8 +309,13 @@ type treePlace[V any] struct {
 // revisions below minRevision.
 func (t *Tree[V]) From(prefix, start string, minRevision uint64) *Cursor[V] {
 	c := &Cursor[V]{prefix: prefix, minRevision: minRevision}
-	start = max(start, prefix)
-	for n := t.root; n != nil; {
+	c.descend(t.root, max(start, prefix))
+	return c
+}
+
+// descend extends the path from n to the first key that is not below start.
+func (c *Cursor[V]) descend(n *treeNode[V], start string) {
+	for n != nil {
 		if n.children == nil {
 			i, _ := n.find(start)
 			c.path = append(c.path, treePlace[V]{n, i})
@@ -318,12 +323,25 @@ func (t *Tree[V]) From(prefix, start string, minRevision uint64) *Cursor[V] {
 		}
 		i := n.child(start)
 		c.path = append(c.path, treePlace[V]{n, i + 1})
-		if n.children[i].newest < minRevision {
+		if n.children[i].newest < c.minRevision {
 			break
 		}
 		n = n.children[i].node
 	}
-	return c
+}
+
+// skipTo moves to the first key that is not below start, which must be above the key that Next has just returned.
+func (c *Cursor[V]) skipTo(start string) {
+	depth := len(c.path) - 1
+	at := c.path[depth]
+	if items := at.node.items; at.next < len(items) && items[at.next].key >= start {
+		return
+	} else if items[len(items)-1].key < start {
+		depth = 0
+	}
+	n := c.path[depth].node
+	c.path = c.path[:depth]
+	c.descend(n, start)
 }
 
 // Next returns the next value. It returns false at the end, or when the budget in steps is used up. Each step
