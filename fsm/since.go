@@ -90,7 +90,8 @@ func (c Changes) All() iter.Seq[KeyChange] {
 // Since returns the keys that filter matches and that have changed above revision. The error is a
 // [*GoneError] if the changes are not known:
 //
-//   - A delete is forgotten after 65,536 later deletes.
+//   - A delete is forgotten after 65,536 later deletes. That usually affects only filters that match keys with the same
+//     first token, until the store is loaded from a snapshot.
 //   - After a restore from a backup ([Backup.MoveTo]), earlier changes are unknown, because the restore
 //     may have reverted keys.
 //   - A revision above the current one belongs to another state, or to a replica that is ahead.
@@ -101,7 +102,7 @@ func (c Changes) All() iter.Seq[KeyChange] {
 func (f *FSM) Since(filter fanout.Filter, revision uint64) (Changes, error) {
 	f.mu.RLock()
 	s := f.read()
-	err := s.checkSince(revision)
+	err := s.checkSince(filter, revision)
 	if err != nil {
 		f.mu.RUnlock()
 		return Changes{}, err
@@ -121,17 +122,20 @@ func (f *FSM) copySince(filter fanout.Filter, revision uint64) (Changes, error) 
 	f.lock() // locks for writing to copy; see Snapshot
 	defer f.mu.Unlock()
 	s := f.store
-	if err := s.checkSince(revision); err != nil {
+	if err := s.checkSince(filter, revision); err != nil {
 		return Changes{}, err
 	}
 	long := newSearch(s.entries.tree.Copy(), s.tombstones.byKey.Copy(), filter, revision, endless)
 	return Changes{Revision: s.revision, next: long.next}, nil
 }
 
-// checkSince returns an error if the changes since revision are not known.
-func (s *store) checkSince(revision uint64) error {
-	if revision < s.floor || revision > s.revision {
-		return &GoneError{Since: revision, Oldest: s.floor, Revision: s.revision}
+// checkSince returns an error if the changes to the keys of filter since revision are not known.
+func (s *store) checkSince(filter fanout.Filter, revision uint64) error {
+	if revision >= s.floor && revision <= s.revision {
+		return nil
+	}
+	if floor := s.floors.of(filter, s.floor); revision < floor || revision > s.revision {
+		return &GoneError{Since: revision, Oldest: floor, Revision: s.revision}
 	}
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/keytree"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
@@ -30,6 +31,8 @@ func filterOf(t tester, pattern string) fanout.Filter {
 type past struct {
 	keep    int
 	floor   uint64
+	loaded  uint64            // floor when the state was last loaded from a snapshot
+	dropped map[string]uint64 // the last forgotten delete of each key since then
 	states  map[uint64]map[string]Entry
 	deletes []*pastDelete
 }
@@ -53,8 +56,20 @@ func (p *past) note(revision uint64, alive map[string]Entry, events []*fanout.Ev
 		p.deletes = append(p.deletes, &pastDelete{tombstone: tombstone{key: e.Key, revision: revision}, op: e.Op})
 		if n := len(p.deletes) - 1 - p.keep; n >= 0 && !p.deletes[n].revived {
 			p.floor = max(p.floor, p.deletes[n].revision)
+			p.dropped[p.deletes[n].key] = p.deletes[n].revision
 		}
 	}
+}
+
+// load records that the state was loaded from a snapshot, which has only one floor.
+func (p *past) load(floor uint64) { p.floor, p.loaded, p.dropped = floor, floor, map[string]uint64{} }
+
+// floorOf returns the floor for a pattern. The model's keys have a single token.
+func (p *past) floorOf(pattern string) uint64 {
+	if pattern == ">" || pattern == "*" {
+		return p.floor
+	}
+	return max(p.loaded, p.dropped[pattern])
 }
 
 // check calls Since for a revision and applies the result to the state at that revision.
@@ -63,10 +78,10 @@ func (p *past) check(t tester, f *FSM, pattern string, since uint64) {
 	filter := filterOf(t, pattern)
 	changes, err := f.Since(filter, since)
 	at := f.Revision()
-	if since < p.floor || since > at {
+	if floor := p.floorOf(pattern); since < floor || since > at {
 		var gone *GoneError
-		if !errors.Is(err, ErrGone) || !errors.As(err, &gone) || *gone != (GoneError{since, p.floor, at}) {
-			t.Fatalf("Since(%d) at revision %d = %v, want a GoneError with Oldest %d", since, at, err, p.floor)
+		if !errors.Is(err, ErrGone) || !errors.As(err, &gone) || *gone != (GoneError{since, floor, at}) {
+			t.Fatalf("Since(%d) at revision %d = %v, want a GoneError with Oldest %d", since, at, err, floor)
 		}
 		return
 	}
@@ -110,7 +125,7 @@ func (p *past) check(t tester, f *FSM, pattern string, since uint64) {
 }
 
 // TestSinceModel: the state at a revision, with the changes since then, is the current state. Since
-// returns an error exactly if a delete since then was forgotten, or another state was restored.
+// returns an error exactly if a delete since then that could match was forgotten, or another state was restored.
 // This holds with a ring that has all events, with one that does not, without a ring, and on a
 // replica restored from a snapshot.
 func TestSinceModel(t *testing.T) {
@@ -131,6 +146,7 @@ func TestSinceModel(t *testing.T) {
 		f.Apply(logOf(last, Command{Op: CommandUpgrade, Format: LatestFormat}))
 		want := &model{keep: keep, alive: map[string]Entry{}}
 		history := &past{keep: keep, states: map[uint64]map[string]Entry{0: {}, last: {}}}
+		history.load(0)
 		rt.Repeat(map[string]func(*rapid.T){
 			"change": func(t *rapid.T) {
 				for range rapid.IntRange(1, 8).Draw(t, "commands") {
@@ -147,6 +163,7 @@ func TestSinceModel(t *testing.T) {
 				if err := restore(f, snapshot); err != nil {
 					t.Fatal(err)
 				}
+				history.load(history.floor)
 			},
 			"restore a backup": func(t *rapid.T) {
 				b := f.Backup() // has other keys than the state that it replaces
@@ -162,14 +179,14 @@ func TestSinceModel(t *testing.T) {
 				if err := restore(f, backupOf(t, b)); err != nil {
 					t.Fatal(err)
 				}
-				history.floor = last
+				history.load(last)
 				history.states = map[uint64]map[string]Entry{last: maps.Clone(want.alive)}
 			},
 			"": func(t *rapid.T) {
 				pattern := rapid.SampledFrom([]string{">", "*", "a", "b", "none.>"}).Draw(t, "pattern")
 				since := rapid.Uint64Range(0, last+2).Draw(t, "since")
 				history.check(t, f, pattern, since)
-				if since < history.floor || since > last {
+				if since < history.floorOf(pattern) || since > last {
 					refusals++
 				} else {
 					results++
@@ -402,5 +419,88 @@ func TestSinceOfOverlappingPatterns(t *testing.T) {
 	slices.Sort(keys)
 	if !slices.Equal(keys, []string{"a.b", "a.c", "a.gone.b", "d.b"}) {
 		t.Errorf("Since reported %q, want a.b, a.c, a.gone.b and d.b once each", keys)
+	}
+}
+
+// TestChurnLeavesOtherPrefixesAlone: forgotten deletes end the catch-ups that could have included them, and only those.
+func TestChurnLeavesOtherPrefixesAlone(t *testing.T) {
+	for churned, patterns := range map[string][]string{
+		"rows.a.b": {">", "*.a.b", "rows.>", "rows.*.b", "rows.a.b", "app.> rows.a.b"},
+		"rows":     {"*", "rows"},
+		"rows.":    {"*", "rows%2E"},
+		"..x":      {"%2E.x", "%2E.*"},
+		".x y.z":   {"%2Ex%20y.>"},
+	} {
+		m := newMachine(t, 4)
+		m.init()
+		m.do(put(churned, ""))
+		m.do(put("app.gone", ""))
+		since := m.last
+		m.do(del(churned))
+		for i := range 10 {
+			m.do(put(fmt.Sprint("cache.", i), ""))
+			m.do(del(fmt.Sprint("cache.", i)))
+		}
+		m.do(del("app.gone"))
+		sinceOf := func(patterns string) (Changes, error) {
+			filter, err := fanout.UnionFilter(strings.Fields(patterns)...)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return m.Since(filter, since)
+		}
+		for _, pattern := range patterns {
+			if _, err := sinceOf(pattern); !errors.Is(err, ErrGone) {
+				t.Errorf("Since(%s) after the delete of %q was forgotten = %v, want ErrGone", pattern, churned, err)
+			}
+		}
+		for _, pattern := range []string{"app.>", "app.gone", "app.* db.url"} {
+			changes, err := sinceOf(pattern)
+			if all := slices.Collect(changes.All()); err != nil || len(all) != 1 || all[0].Key != "app.gone" || all[0].Op != fanout.Delete {
+				t.Errorf("Since(%s) = %v, %v; want the delete of app.gone", pattern, all, err)
+			}
+		}
+	}
+}
+
+// TestPausesAreOptional: a scan reports its pauses only on request, and finds the same keys either way.
+func TestPausesAreOptional(t *testing.T) {
+	m := newMachine(t, keptTombstones)
+	m.init()
+	for i := range 2*keytree.PauseAfter + 2 {
+		m.do(put(fmt.Sprint("user.", i, ".name"), ""))
+		if i%2 == 0 {
+			m.do(del(fmt.Sprint("user.", i, ".name")))
+		}
+	}
+	m.do(put("user.999.admin", ""))
+	filter := filterOf(t, "user.*.admin")
+	listed := func(l Listing) (keys []string) {
+		for e := range l.Entries() {
+			keys = append(keys, e.Key)
+		}
+		return keys
+	}
+	changed := func(adjust func(Changes) Changes) (keys []string) {
+		changes, err := m.Since(filter, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for c := range adjust(changes).All() {
+			keys = append(keys, c.Key)
+		}
+		return keys
+	}
+	state, _ := m.State(filter)
+	for name, c := range map[string]struct{ got, want []string }{
+		"List":              {listed(m.List(filter).Clone()), []string{"user.999.admin"}},
+		"List with pauses":  {listed(m.List(filter).WithPauses()), []string{"", "user.999.admin"}},
+		"Since":             {changed(Changes.Clone), []string{"user.999.admin"}},
+		"Since with pauses": {changed(Changes.WithPauses), []string{"", "user.999.admin", ""}},
+		"State":             {[]string{state.Next().Key}, []string{"user.999.admin"}},
+	} {
+		if !slices.Equal(c.got, c.want) {
+			t.Errorf("%s returned the keys %q, want %q", name, c.got, c.want)
+		}
 	}
 }

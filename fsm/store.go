@@ -27,6 +27,8 @@ type store struct {
 	// floor is the oldest revision since which all changes are known: that of the last dropped tombstone,
 	// or of the last restore from a backup.
 	floor uint64
+	// floors refines floor for readers.
+	floors floors
 }
 
 // limits bounds the tombstones and request results that a store keeps. Only tests deviate from defaultLimits.
@@ -224,7 +226,10 @@ func (s *store) remove(op fanout.Op, key string, at moment) *fanout.Event {
 		Revision: at.revision, PrevRevision: old.Revision, Time: at.time,
 	}
 	s.deadlines.move(e.Key, old.Expires, 0)
-	s.floor = max(s.floor, s.tombstones.add(tombstone{key: e.Key, op: op, revision: at.revision, time: at.time}))
+	if dropped := s.tombstones.add(tombstone{key: e.Key, op: op, revision: at.revision, time: at.time}); dropped != nil {
+		s.floors.raise(dropped, s.floor)
+		s.floor = max(s.floor, dropped.revision)
+	}
 	return e
 }
 

@@ -67,17 +67,15 @@ func newTombstones(keep int) tombstones {
 	return tombstones{tombstoneRing: tombstoneRing{slots: make([]*tombstone, keep)}}
 }
 
-// add records a delete under the next sequence number. It returns the revision of the tombstone that it
-// displaces, or 0.
-func (t *tombstones) add(ts tombstone) (forgotten uint64) {
-	if old := *t.slot(t.deletes); old != nil {
-		forgotten = old.revision
-		t.byKey.Delete(old.key)
+// add records a delete under the next sequence number. It returns the tombstone that it displaces, or nil.
+func (t *tombstones) add(ts tombstone) (dropped *tombstone) {
+	if dropped = *t.slot(t.deletes); dropped != nil {
+		t.byKey.Delete(dropped.key)
 	}
 	ts.sequence = t.deletes
 	t.put(&ts)
 	t.deletes++
-	return forgotten
+	return dropped
 }
 
 // put stores a tombstone in its slot, which must be free.

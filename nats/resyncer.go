@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -198,12 +199,20 @@ func (r *resyncer) resyncAll(ctx context.Context, turns chan struct{}, watches [
 }
 
 // resyncAlike resyncs watches that need the same kind of request: raw, list or since.
-func (r *resyncer) resyncAlike(ctx context.Context, all []*member) (err error) {
-	for _, group := range r.groups(all, maxPatternBytes(r.c.o.Conn.MaxPayload())) {
+func (r *resyncer) resyncAlike(ctx context.Context, all []*member) error {
+	return r.resyncGroups(ctx, r.groups(all, maxPatternBytes(r.c.o.Conn.MaxPayload())))
+}
+
+func (r *resyncer) resyncGroups(ctx context.Context, groups []resyncGroup) (err error) {
+	for _, group := range groups {
 		err = cmp.Or(r.resyncGroup(ctx, group), err)
 	}
 	return err
 }
+
+// maxGoneParts limits the requests that replace one that has failed with [ErrGone]. They are sent one at a time, and after a
+// restore they all fail.
+const maxGoneParts = 8
 
 // resyncGroup resyncs watches with one request.
 func (r *resyncer) resyncGroup(ctx context.Context, group resyncGroup) error {
@@ -217,6 +226,10 @@ func (r *resyncer) resyncGroup(ctx context.Context, group resyncGroup) error {
 		}
 		return nil
 	case errors.Is(err, ErrGone):
+		// Nodes forget deletes by first token, so some of the watches may still catch up.
+		if parts := groupsOf(group.members, byFirstToken, math.MaxInt); len(parts) > 1 && len(parts) <= maxGoneParts {
+			return r.resyncGroups(ctx, parts)
+		}
 		for _, p := range group.members {
 			if p.task.floor == group.floor() {
 				p.w.listAgain(false)
@@ -407,9 +420,12 @@ const (
 )
 
 // groups divides watches into groups with at most maxBytes of patterns.
-func (s *sharing) groups(all []*member, maxBytes int) (groups []resyncGroup) {
+func (s *sharing) groups(all []*member, maxBytes int) []resyncGroup {
+	return groupsOf(all, s.split.Load(), maxBytes)
+}
+
+func groupsOf(all []*member, split int32, maxBytes int) (groups []resyncGroup) {
 	slices.SortFunc(all, func(a, b *member) int { return cmp.Compare(a.w.pattern, b.w.pattern) })
-	split := s.split.Load()
 	first, bytes := "", 0
 	for i, p := range all {
 		token, _, _ := strings.Cut(p.w.pattern, ".")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -284,4 +285,29 @@ func TestResyncsArePaced(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestChurnMakesOnlyItsOwnWatchesList: if a shared catch-up fails for one first token, the watches of others still catch up.
+func TestChurnMakesOnlyItsOwnWatchesList(t *testing.T) {
+	t.Parallel()
+	backend := kvtest.NewBackend()
+	backend.Oldest, backend.Churned = math.MaxUint64, "rows."
+	k := kvtest.Start(t, backend)
+	r := clientOn(t, k.Client).resyncer
+	var all []*member
+	for _, pattern := range []string{"app.>", "rows.>"} {
+		w := newTestWatch(t, 10)
+		w.pattern, w.resync.kind = pattern, fetchChanges
+		all = append(all, &member{w: w, task: resyncTask{kind: fetchChanges}})
+	}
+	app, rows := all[0].w, all[1].w
+	if err := r.resyncAlike(k.Ctx, all); err != nil {
+		t.Fatal(err)
+	}
+	if app.resync.kind != fetchChanges || app.stats.CatchUps != 1 {
+		t.Errorf("app.> caught up %d times, and its next resync is of kind %v; want one catch-up and no list", app.stats.CatchUps, app.resync.kind)
+	}
+	if rows.resync.kind != fetchList {
+		t.Errorf("the next resync of rows.> is of kind %v, want a list", rows.resync.kind)
+	}
 }

@@ -27,9 +27,11 @@ type Backend struct {
 	Propose  chan struct{} // if not nil, Write receives from it before it applies a put
 	Refuse   error         // if not nil, the result of all writes and reads
 	Oldest   uint64        // lowest revision that Since accepts
+	Churned  string        // if not empty, Oldest applies only to filters that have a pattern with this prefix
 	Listed   int           // number of calls of List and Since
 	NoResume bool          // lists cannot be resumed
 	Resumed  atomic.Int64  // number of lists that were resumed after a key
+	Scanning atomic.Bool   // lists of the pattern [Scan] only pause
 	Sent     atomic.Int64  // number of entries that were read from lists
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/micro"
@@ -26,12 +27,16 @@ func (b *Backend) Revision() uint64 {
 	return b.Newest
 }
 
+// Scan is a pattern whose lists make no progress while [Backend.Scanning] is set. It matches the keys of [Backend.Fill].
+const Scan = "*.*"
+
 // List lists the entries that match filter.
 func (b *Backend) List(filter fanout.Filter) (service.Listing, error) { return b.listing(filter, 0) }
 
 // Since lists the entries that match filter and have changed after revision.
 func (b *Backend) Since(filter fanout.Filter, revision uint64) (service.Listing, error) {
-	if at := b.Revision(); revision < b.Oldest || revision > at {
+	churned := slices.ContainsFunc(filter.Each(), func(f fanout.Filter) bool { return strings.HasPrefix(f.Prefix(), b.Churned) })
+	if at := b.Revision(); churned && revision < b.Oldest || revision > at {
 		return service.Listing{}, &protocol.GoneError{Description: fmt.Sprintf("the oldest is %d", b.Oldest), Oldest: b.Oldest}
 	}
 	return b.listing(filter, revision)
@@ -48,6 +53,10 @@ func (b *Backend) listing(filter fanout.Filter, since uint64) (service.Listing, 
 	keys := slices.Sorted(maps.Keys(entries))
 	from := func(filter fanout.Filter, i int) func() (protocol.Change, bool) {
 		return func() (protocol.Change, bool) {
+			if filter.String() == Scan && b.Scanning.Load() {
+				time.Sleep(time.Millisecond) // as long as a real search works between pauses
+				return protocol.Change{}, true
+			}
 			for ; i < len(keys); i++ {
 				if e := entries[keys[i]]; e.Revision > since && filter.Match(keys[i]) {
 					c := protocol.Change{Op: fanout.Put, Key: keys[i], Value: e.Value, Revision: e.Revision, TTL: e.TTL}
