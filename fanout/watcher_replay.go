@@ -1,11 +1,14 @@
 package fanout
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"runtime"
 	"runtime/debug"
 	"strings"
+
+	"github.com/watchcast/watchcast/internal/scan"
 )
 
 // replay feeds a watcher until it is live, which means that the dispatcher delivers to it. It reads the history
@@ -54,6 +57,7 @@ type replay struct {
 	snapshot     *Snapshot // nil once it has been read
 	gathered     *buffer   // with Conflate, what gatherHistory read from the ring; nil once it has been received
 	live         bool      // the dispatcher already delivers to the watcher; see gatherHistory
+	pauses       bool      // the consumer receives the snapshot's zero events; see scan.WithPauses
 	startsAhead  bool      // the watch started above ringRevision; see detectRestart
 	ringRevision uint64    // newest revision in the ring when the watch started
 	filter       Filter
@@ -65,7 +69,7 @@ type replay struct {
 const replayBatch = 64 // events in one read of the ring
 
 // prepareReplay sets up a watcher that starts with history or with the current state.
-func (w *watcher) prepareReplay(r *Registry, o *watchOptions) error {
+func (w *watcher) prepareReplay(ctx context.Context, r *Registry, o *watchOptions) error {
 	f := r.feed.Load()
 	if f == nil {
 		return fmt.Errorf("%w: FromRevision and WithInitial need a dispatcher; call NewDispatcher before Watch", ErrBadOption)
@@ -94,7 +98,7 @@ func (w *watcher) prepareReplay(r *Registry, o *watchOptions) error {
 			s.release() // the error about Next matters more than a panic here
 			return fmt.Errorf("%w: RegistryOptions.Snapshot returned a Snapshot whose Next is nil", ErrBadOption)
 		}
-		c.snapshot, w.startRevision = &s, s.Revision
+		c.snapshot, c.pauses, w.startRevision = &s, scan.WantsPauses(ctx), s.Revision
 	}
 	c.cursor = f.ring.cursor(w.startRevision, w.wakeChannel())
 	if o.resume {
@@ -246,6 +250,11 @@ func (w *watcher) acceptReplayed(c *replay, e *Event) (verdict, error) {
 		return watcherEnded, nil
 	case e.Op == Lagged && w.buf.policy == Cancel:
 		return watcherEnded, laggedFrom(e.PrevRevision)
+	case e.Op == 0 && e.Key == "": // a pause
+		if c.pauses {
+			return wanted, nil
+		}
+		return unwanted, nil
 	case !e.Control() && !(w.buf.ops.has(e.Op) && c.filter.Match(e.Key)), w.knowsReset(e):
 		return unwanted, nil
 	}

@@ -284,7 +284,9 @@ const ackDelay = 100 * time.Millisecond
 // processed notes that the entries of a chunk were read. An acknowledgement covers all earlier chunks, so a fast reader
 // sends one for every half window, or when it has to wait.
 func (l *Changes) processed(m *nats.Msg) {
-	l.resume.lastChunk = l.current.Encoding.Decode(m.Data)
+	if len(m.Data) > 0 { // a long scan sends empty chunks
+		l.resume.lastChunk = l.current.Encoding.Decode(m.Data)
+	}
 	if m.Reply == "" {
 		return
 	}
@@ -351,7 +353,7 @@ func (l *Changes) checkConnection(ctx context.Context) error {
 // resumePoint describes where an interrupted list can be resumed.
 type resumePoint struct {
 	listRequest
-	lastChunk iter.Seq2[Change, error] // entries of the last chunk that was processed since the list was last resumed; nil if there is none
+	lastChunk iter.Seq2[Change, error] // entries of the last non-empty chunk that was processed since the list was last resumed, or nil
 	after     string                   // last key of the chunks before that
 	at        uint64                   // revision of the state that the next entries come from
 	// anyState accepts a later state if the node no longer has the original one. Then the entries

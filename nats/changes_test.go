@@ -284,3 +284,48 @@ func TestStaleListResumesOnAnotherNode(t *testing.T) {
 		t.Errorf("the two requests specified the revisions %q and %q, want none and 7", first, second)
 	}
 }
+
+// TestListResumesAfterEmptyChunk: the empty chunks of a long scan do not make a list forget its last key.
+func TestListResumesAfterEmptyChunk(t *testing.T) {
+	t.Parallel()
+	ctx := natstest.Context(t)
+	c, node := forUser(t, []string{">"}, []string{">"})
+	if _, err := node.Subscribe("kv.list", func(m *nats.Msg) {
+		send := func(c protocol.Chunk, keys ...string) {
+			reply := &nats.Msg{Subject: m.Reply, Header: c.Header()}
+			for _, key := range keys {
+				reply.Data = protocol.AppendChange(reply.Data, Change{Op: fanout.Put, Key: key, Revision: 1})
+			}
+			if !c.Last {
+				reply.Reply = "kv.ack.x"
+			}
+			if err := node.PublishMsg(reply); err != nil {
+				t.Error(err)
+			}
+		}
+		if m.Header.Get(protocol.HeaderAfter) == "a" {
+			send(protocol.Chunk{Revision: 7, Number: 1, Last: true}, "b")
+			return
+		}
+		send(protocol.Chunk{Revision: 7, Number: 1}, "a")
+		send(protocol.Chunk{Revision: 7, Number: 2})
+		send(protocol.Chunk{Revision: 7, Number: 4}) // the third is lost
+	}); err != nil {
+		t.Fatal(err)
+	}
+	natstest.Flush(t, ctx, node)
+	l, err := c.List(ctx, ">")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var keys []string
+	for e, err := range l.All() {
+		if err != nil {
+			t.Fatalf("the list failed after %q: %v", keys, err)
+		}
+		keys = append(keys, e.Key)
+	}
+	if !slices.Equal(keys, []string{"a", "b"}) {
+		t.Errorf("the list has the keys %q, want a and b", keys)
+	}
+}

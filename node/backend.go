@@ -133,7 +133,12 @@ func (b backend) List(filter fanout.Filter) (service.Listing, error) {
 		held := b.held()
 		all := b.node.machine.List(filter)
 		next := func(l fsm.Listing) func() (nats.Change, bool) {
-			return each(l.Entries(), func(e fsm.Entry) nats.Change { return b.change(fsm.KeyChange{Op: fanout.Put, Entry: e}) })
+			return each(l.WithPauses().Entries(), func(e fsm.Entry) nats.Change {
+				if e.Key == "" {
+					return nats.Change{}
+				}
+				return b.change(fsm.KeyChange{Op: fanout.Put, Entry: e})
+			})
 		}
 		listing := service.Listing{Revision: all.Revision, Next: next(all), Held: held}
 		if _, one := filter.Key(); !one { // a single key is looked up, and needs no After
@@ -147,12 +152,29 @@ func (b backend) Since(filter fanout.Filter, revision uint64) (service.Listing, 
 	l, err := readState(b, func() (service.Listing, error) {
 		held := b.held()
 		changes, err := b.node.machine.Since(filter, revision)
-		return service.Listing{Revision: changes.Revision, Next: each(changes.All(), b.change), Held: held}, err
+		return service.Listing{Revision: changes.Revision, Next: each(changes.WithPauses().All(), b.change), Held: held}, err
 	})
 	if gone, ok := errors.AsType[*protocol.GoneError](err); ok {
 		gone.Restored = b.node.machine.RestoreTime()
 	}
 	return l, err
+}
+
+// initialState is like [fsm.FSM.State], but passes on the pauses of the search, for HTTP watches.
+func (n *Node) initialState(filter fanout.Filter) (fanout.Snapshot, error) {
+	if err := n.recovering(); err != nil {
+		return fanout.Snapshot{}, err
+	}
+	l := n.machine.List(filter).WithPauses()
+	return fanout.Snapshot{Revision: l.Revision, Next: func() *fanout.Event {
+		for e := range l.Entries() {
+			if e.Key == "" {
+				return new(fanout.Event)
+			}
+			return &fanout.Event{Op: fanout.Put, Key: e.Key, Value: e.Value, Revision: e.Revision, Time: e.Time}
+		}
+		return nil
+	}}, nil
 }
 
 // held returns the Held function for a listing that is about to be created. It reports how many bytes of
@@ -221,7 +243,7 @@ func (b backend) HistorySince(filter fanout.Filter, revision uint64) (service.Li
 	return readState(b, func() (service.Listing, error) {
 		held := b.held()
 		changes, err := b.node.machine.HistorySince(filter, revision)
-		return service.Listing{Revision: changes.Revision, Next: each(changes.All(), b.change), Held: held}, err
+		return service.Listing{Revision: changes.Revision, Next: each(changes.WithPauses().All(), b.change), Held: held}, err
 	})
 }
 

@@ -183,12 +183,7 @@ func (n *Node) startFanout() (err error) {
 		return badOption(err)
 	}
 	watchers := n.config.Watchers
-	watchers.Snapshot = func(f fanout.Filter) (fanout.Snapshot, error) {
-		if err := n.recovering(); err != nil {
-			return fanout.Snapshot{}, err
-		}
-		return n.machine.State(f)
-	}
+	watchers.Snapshot = n.initialState
 	if n.registry, err = fanout.NewRegistry(watchers); err != nil {
 		return badOption(err)
 	}

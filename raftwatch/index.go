@@ -330,20 +330,19 @@ type entry struct {
 }
 
 // each returns an iterator over the keys, including deleted ones, that match filter, sort after the key after, and
-// last changed at minRevision or later.
+// last changed at minRevision or later. It returns a zero entry at each pause of the search.
 func (v view) each(filter fanout.Filter, after string, minRevision uint64) func() (entry, bool) {
 	if after != "" {
 		after += "\x00" // the next possible key
 	}
-	c, steps := v.keys.From(filter.Prefix(), after, minRevision), math.MaxInt
+	s, steps := v.keys.Search(keytree.Compile(filter), after, minRevision), math.MaxInt
 	return func() (entry, bool) {
-		for r, ok := c.Next(&steps); ok; r, ok = c.Next(&steps) {
-			if filter.Match(c.Key()) {
-				r.revision = v.revisionOf(r)
-				return entry{c.Key(), r}, true
-			}
+		r, ok := s.Next(&steps)
+		if !ok {
+			return entry{}, !s.Done()
 		}
-		return entry{}, false
+		r.revision = v.revisionOf(r)
+		return entry{s.Key(), r}, true
 	}
 }
 
@@ -352,7 +351,7 @@ func (v view) existing(filter fanout.Filter, after string) func() (entry, bool) 
 	next := v.each(filter, after, 0)
 	return func() (entry, bool) {
 		for {
-			if e, ok := next(); !ok || e.op == fanout.Put {
+			if e, ok := next(); !ok || e.op == fanout.Put || e.key == "" {
 				return e, ok
 			}
 		}
@@ -367,11 +366,12 @@ func (i *index) snapshot(filter fanout.Filter) (fanout.Snapshot, error) {
 	v := i.view(filter)
 	next := v.existing(filter, "")
 	return fanout.Snapshot{Revision: v.revision, Next: func() *fanout.Event {
-		e, ok := next()
-		if !ok {
-			return nil
+		for e, ok := next(); ok; e, ok = next() {
+			if e.key != "" {
+				return &fanout.Event{Op: fanout.Put, Key: e.key, Value: e.value, Revision: e.revision, Time: e.at()}
+			}
 		}
-		return &fanout.Event{Op: fanout.Put, Key: e.key, Value: e.value, Revision: e.revision, Time: e.at()}
+		return nil
 	}}, nil
 }
 

@@ -53,6 +53,9 @@ type Listing struct {
 	Revision uint64
 	// Next returns the next entry, or false after the last one. Each key occurs once. Next is
 	// called by one goroutine, some time after the method that returned the Listing.
+	//
+	// While Next skips many keys, it should return a zero Change and true every millisecond or so. Such a
+	// pause lets other readers take a turn, and ends the search if its client has left.
 	Next func() (protocol.Change, bool)
 	// After, if not nil, returns a function like Next for the same state. It returns the keys
 	// that match filter and come after key. After may be called by any goroutine, also during a

@@ -29,6 +29,9 @@ func (s *Service) WaitingReads() int { return len(s.reads) }
 // OpenListings returns how many replies to list and since requests hold a slot.
 func (s *Service) OpenListings() int { return s.listings.slots.count() }
 
+// LongScans returns how many replies have released their slots to scan.
+func (s *Service) LongScans() int { return len(s.listings.scanning) }
+
 // Occupy takes every turn until release is called.
 func (p *Pace) Occupy() (release func()) {
 	for range cap(p.turns) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/scan"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -35,10 +36,12 @@ const (
 // goroutine.
 type listings struct {
 	*responder
-	slots   slots
-	ackTime time.Duration
-	cluster func() string // nil if it is not known
-	cache   *listCache    // nil for the leader's lists, in which a renewal changes a TTL without changing the revision
+	slots    slots
+	scans    *scan.Queue
+	scanning chan struct{} // semaphore for long scans without a slot
+	ackTime  time.Duration
+	cluster  func() string // nil if it is not known
+	cache    *listCache    // nil for the leader's lists, in which a renewal changes a TTL without changing the revision
 
 	oversized oversized
 
@@ -52,6 +55,8 @@ type listings struct {
 func newListings(r *responder, o Options) *listings {
 	return &listings{
 		responder: r,
+		scans:     scan.NewQueue(r.pace),
+		scanning:  make(chan struct{}, maxScans),
 		ackTime:   cmp.Or(o.AckTime, protocol.AckTime),
 		cluster:   o.Cluster,
 		open:      make(map[string]*listing),
@@ -156,6 +161,7 @@ func (l *listings) send(ctx context.Context, b Lister, q *listingRequest) error 
 		id:        rand.Text(),
 		state:     state,
 		chunks:    l.chunks(b, q, state),
+		resumed:   q.after != "",
 		cancel:    cancel,
 		ackSignal: make(chan struct{}, 1),
 	}
@@ -190,37 +196,43 @@ func (q *listingRequest) open(b Lister, l *listings) (Listing, error) {
 
 // listing is the reply to a list or since request while it is being sent.
 type listing struct {
-	owner  *listings
-	caller caller
-	id     string
-	cancel context.CancelCauseFunc
+	owner   *listings
+	caller  caller
+	id      string
+	resumed bool // it continues an interrupted list
+	cancel  context.CancelCauseFunc
 
-	// Used only by the goroutine that sends the reply.
-	state   Listing
-	chunks  chunkSource
-	pending []int  // sizes of the unacknowledged chunks
-	bytes   int    // sum of pending
-	settled uint64 // number of acknowledged chunks that were removed from pending
+	// Used only by the goroutine that sends the reply, which lends those for sending to keepAlive.
+	state       Listing
+	chunks      chunkSource
+	pending     []int     // sizes of the unacknowledged chunks
+	bytes       int       // sum of pending
+	settled     uint64    // number of acknowledged chunks that were removed from pending
+	silentSince time.Time // when the reply started, or its last chunk was sent
 
 	sent      atomic.Uint64 // number of the last chunk; set before the chunk is sent
 	acked     atomic.Uint64 // highest chunk number that was acknowledged; written only by acknowledge
 	ackSignal chan struct{} // one slot: acked has grown
 }
 
-func (reply *listing) run(ctx context.Context) error {
+func (reply *listing) run(ctx context.Context) (err error) {
 	began := time.Now()
+	reply.silentSince = began
 	for {
 		if time.Since(began) > protocol.ListingTime && reply.state.heldTooLong() {
 			return errHeldTooLong
 		}
 		next, ready := reply.chunks.ready()
 		if !ready {
-			if err := reply.owner.pace.Do(ctx, func() { next = reply.chunks.encode() }); err != nil {
+			if next, err = reply.encode(ctx); err != nil {
 				return err
 			}
 		}
 		if err := reply.await(ctx, len(next.data)); err != nil {
 			return err
+		}
+		if next.paused {
+			continue
 		}
 		send := reply.send
 		if ready {
@@ -299,6 +311,7 @@ func (reply *listing) send(c chunk) error {
 		m.Reply = reply.owner.prefix + reply.id + "." + strconv.FormatUint(n, 10)
 	}
 	reply.sent.Store(n)
+	reply.silentSince = time.Now()
 	reply.pending = append(reply.pending, len(data))
 	reply.bytes += len(data)
 	switch err := reply.owner.conn.PublishMsg(m); {
@@ -320,6 +333,8 @@ type chunk struct {
 	lastRevision uint64
 	more         bool // it is not the last chunk
 	hasTTL       bool // an entry has a remaining TTL, so the chunk must not be cached
+	scanned      bool // the search has paused while the chunk was filled, so it is worth caching however small it is
+	paused       bool // it is no chunk: the search has paused before the next one was full
 }
 
 // chunkFormat is what the chunks of a reply depend on, besides its entries.
@@ -341,7 +356,7 @@ func chunkLimit(maxPayload int64) int {
 type chunkSource interface {
 	// ready returns the next chunk if it needs no encoding.
 	ready() (chunk, bool)
-	// encode returns the next chunk in any case.
+	// encode returns the next chunk, or a pause.
 	encode() chunk
 }
 
@@ -350,40 +365,48 @@ type chunker struct {
 	chunkFormat
 	entries func() (protocol.Change, bool)
 
-	begun bool
-	entry protocol.Change // the next one to encode
-	more  bool            // entry is valid
-	buf   []byte
-}
-
-func (c *chunker) advance() {
-	c.entry, c.more = c.entries()
-	if c.entry.TTL > 0 {
-		c.entry.TTL = shownTTL(c.entry.TTL)
-	}
+	out   chunk           // the one that is being filled, without its data
+	buf   []byte          // its data
+	entry protocol.Change // the next one to encode; without a key if it has not been read yet
 }
 
 func (c *chunker) ready() (chunk, bool) { return chunk{}, false }
 
-func (c *chunker) encode() (out chunk) {
-	if !c.begun {
-		c.begun = true
-		c.advance()
-	}
+func (c *chunker) encode() chunk {
 	appendEntry := protocol.AppendChange
 	if c.encoding == protocol.Binary {
 		appendEntry = protocol.AppendBinaryChange
 	}
-	for c.buf = c.buf[:0]; c.more; c.advance() {
+	for {
+		if c.entry.Key == "" {
+			var ok bool
+			if c.entry, ok = c.entries(); !ok {
+				return c.finish(false)
+			}
+			if c.entry.Key == "" {
+				c.out.scanned = true
+				return chunk{paused: true}
+			}
+			if c.entry.TTL > 0 {
+				c.entry.TTL = shownTTL(c.entry.TTL)
+			}
+		}
 		n := len(c.buf)
 		c.buf = appendEntry(c.buf, c.entry)
 		if n > 0 && len(c.buf) > c.limit {
 			c.buf = c.buf[:n]
-			break
+			return c.finish(true)
 		}
-		out.lastKey, out.lastRevision, out.hasTTL = c.entry.Key, c.entry.Revision, out.hasTTL || c.entry.TTL > 0
+		c.out.lastKey, c.out.lastRevision, c.out.hasTTL = c.entry.Key, c.entry.Revision, c.out.hasTTL || c.entry.TTL > 0
+		c.entry.Key = ""
 	}
-	out.data, out.encoding, out.more = c.buf, c.encoding, c.more
+}
+
+// finish returns the chunk that was being filled, and starts the next.
+func (c *chunker) finish(more bool) chunk {
+	out := c.out
+	out.data, out.encoding, out.more = c.buf, c.encoding, more
+	c.out, c.buf = chunk{}, c.buf[:0]
 	return out
 }
 

@@ -64,7 +64,7 @@ func (c *listCache) begin(key listKey, revision uint64, first chunk) *cachedList
 		c.drop(old)
 	}
 	l := &cachedList{key: key, revision: revision}
-	if !first.more || !c.store(l, first) { // a single chunk costs little compared with its request
+	if !first.more && !first.scanned || !c.store(l, first) { // a single chunk usually costs little compared with its request
 		return nil
 	}
 	if c.lists == nil {
@@ -177,6 +177,9 @@ func (c *cachedChunks) encode() chunk {
 		c.own = &chunker{chunkFormat: c.key.chunkFormat, entries: c.state.After(c.filter, c.lastKey)}
 	}
 	next := c.own.encode()
+	if next.paused {
+		return next
+	}
 	if c.count == 0 {
 		c.list = c.cache.begin(c.key, c.state.Revision, next)
 	} else {
@@ -186,7 +189,7 @@ func (c *cachedChunks) encode() chunk {
 	return next
 }
 
-// unchanged reports whether no matching key has changed after a revision.
+// unchanged reports whether no matching key has changed after a revision. It gives up at a pause of the search.
 func (c *cachedChunks) unchanged(since uint64) bool {
 	changes, err := c.backend.Since(c.filter, since)
 	if err != nil {

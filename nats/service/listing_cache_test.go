@@ -21,6 +21,7 @@ type cachedStore struct {
 	revision uint64
 	oldest   uint64
 	read     int
+	pauses   bool // lists pause before each entry
 }
 
 func newCachedStore(t *testing.T, keys int) *cachedStore {
@@ -50,7 +51,11 @@ func (s *cachedStore) open(patterns string) (read func(n int)) {
 	state := slices.Clone(s.entries)
 	after := func(_ fanout.Filter, key string) func() (protocol.Change, bool) {
 		rest := slices.DeleteFunc(slices.Clone(state), func(c protocol.Change) bool { return c.Key <= key })
+		paused := false
 		return func() (c protocol.Change, ok bool) {
+			if paused = s.pauses && !paused; paused {
+				return c, true
+			}
 			if ok = len(rest) > 0; ok {
 				c, rest = rest[0], rest[1:]
 				s.read++
@@ -67,6 +72,9 @@ func (s *cachedStore) open(patterns string) (read func(n int)) {
 		s.t.Helper()
 		for more := true; more && n > 0; n-- {
 			next := source.encode()
+			for next.paused {
+				next = source.encode()
+			}
 			for c, err := range next.encoding.Decode(next.data) {
 				if err != nil || len(want) == 0 || c.Key != want[0].Key || c.Revision != want[0].Revision || !bytes.Equal(c.Value, want[0].Value) {
 					s.t.Fatalf("%s at revision %d is not the next entry of the state; error: %v", c.Key, c.Revision, err)
@@ -117,6 +125,20 @@ func TestListIsEncodedOnce(t *testing.T) {
 		s.entries[0].TTL = time.Minute
 		s.wantEncoded("with a TTL", "k.>", 50)
 		s.wantEncoded("with a TTL again", "k.>", 50)
+	})
+}
+
+// TestScanIsDoneOnce: a list with a single chunk is cached only if it took a scan, and pauses change no chunk.
+func TestScanIsDoneOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		small, large := newCachedStore(t, 2), newCachedStore(t, 50)
+		small.wantEncoded("a small list", "k.>", 2)
+		small.wantEncoded("the same list", "k.>", 2)
+		small.pauses, large.pauses = true, true
+		small.wantEncoded("a scan", "*.*", 2)
+		small.wantEncoded("the same scan", "*.*", 0)
+		large.wantEncoded("a scan with several chunks", "*.*", 50)
+		large.wantEncoded("that scan again", "*.*", 0)
 	})
 }
 

@@ -23,9 +23,9 @@ const (
 // catching up. Go's scheduler has no priorities, so the only way to protect Raft from hundreds of readers is to keep
 // most of them from being runnable.
 //
-// A reader encodes one chunk per turn. There is a turn for every second core, and readers get them in the order of
-// arrival. While readers are waiting, pauses make up half of the time, because sending a chunk and collecting its garbage
-// take about as much CPU time again. A reader never holds a turn while it waits for its client.
+// In one turn, a reader encodes a chunk or skips a few thousand keys. There is a turn for every second core, and readers get
+// them in the order of arrival. While readers are waiting, pauses make up half of the time, because sending a chunk and
+// collecting its garbage take about as much CPU time again. A reader never holds a turn while it waits for its client.
 //
 // Create one with [NewPace].
 type Pace struct {

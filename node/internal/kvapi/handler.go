@@ -21,6 +21,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/scan"
 	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -153,7 +154,7 @@ func New(store Store, pace *service.Pace, forward Forward, maxStreams int, closi
 		forward: forward,
 		closing: closing,
 		log:     log,
-		streams: streams{limit: int64(maxStreams), pace: pace, turns: newTurns()},
+		streams: streams{limit: int64(maxStreams), scans: scan.NewQueue(pace), turns: newTurns()},
 	}
 }
 

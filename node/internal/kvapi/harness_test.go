@@ -25,6 +25,7 @@ type changes struct {
 	revision uint64
 	last     atomic.Pointer[fanout.Event] // set by put; the only entry in a snapshot
 	alone    atomic.Bool                  // there is no leader
+	pause    func(fanout.Filter) bool     // reports whether a snapshot pauses; may be nil
 }
 
 func (c *changes) Watch(ctx context.Context, pattern string, o ...fanout.WatchOption) (*fanout.Watcher, error) {
@@ -45,9 +46,15 @@ func (c *changes) put(key, value string) {
 	c.ring.Flush()
 }
 
-func (c *changes) snapshot(fanout.Filter) (fanout.Snapshot, error) {
+func (c *changes) snapshot(filter fanout.Filter) (fanout.Snapshot, error) {
 	e := c.last.Load()
-	return fanout.Snapshot{Revision: e.Revision, Next: func() (next *fanout.Event) { next, e = e, nil; return next }}, nil
+	return fanout.Snapshot{Revision: e.Revision, Next: func() (next *fanout.Event) {
+		if c.pause != nil && c.pause(filter) {
+			return new(fanout.Event)
+		}
+		next, e = e, nil
+		return next
+	}}, nil
 }
 
 // serve starts a Handler on in-process connections, so that tests can run in a synctest bubble.

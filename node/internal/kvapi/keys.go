@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -248,20 +247,34 @@ func (h *Handler) lines(w http.ResponseWriter, r *http.Request, l service.Listin
 	if r.Method == http.MethodHead {
 		return
 	}
-	err := h.pace.Stream(r.Context(), stall.NewWriter(w, stallTimeout), func(out io.Writer) error {
-		var text []byte
-		for c, ok := l.Next(); ok; c, ok = l.Next() {
-			if l.Held != nil && l.Held() > service.MaxHeldBytes {
-				return errors.New("too many values were replaced while the list was sent")
-			}
-			text = line{key: c.Key, value: c.Value, hasValue: true, revision: c.Revision, time: c.Time, ttl: c.TTL}.append(text[:0])
-			if _, err := out.Write(text); err != nil {
-				return err
-			}
+	out := stall.NewWriter(w, stallTimeout)
+	var text []byte
+	for more := true; more; {
+		var err error
+		if text, more, err = h.appendLines(r.Context(), text[:0], l); err == nil && len(text) > 0 {
+			_, err = out.Write(text)
 		}
-		return nil
-	})
-	if err != nil {
-		panic(http.ErrAbortHandler) // closes the connection, so that the client notices that the list is incomplete
+		if err != nil {
+			panic(http.ErrAbortHandler) // closes the connection, so that the client notices that the list is incomplete
+		}
 	}
+}
+
+// appendLines appends a chunk of a list, as a bulk read. It reports whether there may be more.
+func (h *Handler) appendLines(ctx context.Context, text []byte, l service.Listing) (_ []byte, more bool, err error) {
+	turns := h.streams.scans.Turns()
+	defer turns.End()
+	for err = turns.Next(ctx); err == nil && len(text) < sendBytes; {
+		switch c, ok := l.Next(); {
+		case !ok:
+			return text, false, nil
+		case l.Held != nil && l.Held() > service.MaxHeldBytes:
+			err = errors.New("too many values were replaced while the list was sent")
+		case c.Key == "": // the search has paused
+			err = turns.Next(ctx)
+		default:
+			text = line{key: c.Key, value: c.Value, hasValue: true, revision: c.Revision, time: c.Time, ttl: c.TTL}.append(text)
+		}
+	}
+	return text, true, err
 }

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/scan"
 	"github.com/watchcast/watchcast/internal/stall"
-	"github.com/watchcast/watchcast/nats/service"
 )
 
 // Names of events that are not changes.
@@ -42,9 +42,9 @@ type stream struct {
 	idleAt     uint64    // the revision of the last event if that was a Progress event, otherwise 0
 	resumed    bool      // the client has reconnected, and has not yet been told how far the node is
 
-	catchingUp bool   // the watcher has not yet delivered everything that preceded the request
-	release    func() // ends the turn of a stream that is catching up; nil if it has none
-	writes     int    // counts the calls of send
+	catchingUp bool       // the watcher has not yet delivered everything that preceded the request
+	bulk       scan.Turns // of a stream that is catching up
+	writes     int        // counts the calls of send
 }
 
 // errReset ends a watcher when a restored backup has replaced the state.
@@ -80,16 +80,21 @@ func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial, resumed bo
 // A stream that is catching up is a bulk read. Live events have separate turns, so they never queue behind those.
 func (s *stream) sendChunk(ctx context.Context, w *fanout.Watcher) (drained bool, err error) {
 	if s.catchingUp {
-		if s.release, err = s.pace.Take(ctx); err != nil {
+		defer s.bulk.End()
+		if err := s.bulk.Next(ctx); err != nil {
 			return false, err
 		}
-		defer s.endBulkTurn()
 	} else {
 		defer s.turn()()
 	}
 	before := s.writes
 	for range chunkEvents {
 		e, ok := w.TryNext()
+		for ; ok && e.Op == 0; e, ok = w.TryNext() { // the search for the current values has paused
+			if err := s.bulk.Next(ctx); err != nil {
+				return false, err
+			}
+		}
 		if !ok {
 			if w.Err() == nil { // a watcher that ends drops its buffer, perhaps with the rest of the batch
 				s.endBatch()
@@ -104,13 +109,6 @@ func (s *stream) sendChunk(ctx context.Context, w *fanout.Watcher) (drained bool
 		}
 	}
 	return false, nil
-}
-
-func (s *stream) endBulkTurn() {
-	if s.release != nil {
-		s.release()
-		s.release = nil
-	}
 }
 
 // take adds an event of the watcher to the stream.
@@ -246,7 +244,7 @@ func (s *stream) write(text ...string) {
 
 // send writes the collected text to the client.
 func (s *stream) send() error {
-	s.endBulkTurn() // a slow client must not hold up other readers
+	s.bulk.End() // a slow client must not hold up other readers
 	s.writes++
 	if s.text == nil {
 		return nil
@@ -286,7 +284,7 @@ type streams struct {
 	limit int64
 	open  atomic.Int64
 	turns chan struct{} // for live events; see turn
-	pace  *service.Pace // for streams that are catching up
+	scans *scan.Queue   // for lists, and for streams that are catching up
 
 	// These cache encoded changes, so that each is encoded once for all streams. Large values have a smaller cache.
 	recent [1024]atomic.Pointer[encoded]

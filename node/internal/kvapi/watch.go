@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/scan"
 	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/rights"
@@ -83,6 +84,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 		streams:   &h.streams,
 		out:       stall.NewWriter(w, stallTimeout),
 		store:     h.store,
+		bulk:      h.streams.scans.Turns(),
 		began:     began,
 		cluster:   cluster,
 		hides:     user.Hides(q.Get("match")),
@@ -183,6 +185,7 @@ func (h *Handler) follow(ctx context.Context, pattern string, initial bool, afte
 	}
 	if initial {
 		opts = append(opts, fanout.WithInitial())
+		ctx = scan.WithPauses(ctx)
 	}
 	w, err = h.store.Watch(ctx, pattern, opts...)
 	return w, compacted, err

@@ -1,0 +1,89 @@
+// Package scan keeps searches that skip many keys from holding up other bulk reads.
+//
+// A search pauses after every few thousand keys that it rejects, and its reader then gives up its turn. That alone would make
+// a small read wait for a turn of every open scan, and a crowd of scans would all finish late, after their callers have timed
+// out. So a reader that has paused several times without filling a chunk also waits in a [Queue], in the order of arrival.
+package scan
+
+import (
+	"context"
+	"runtime"
+)
+
+// Pace is a service.Pace.
+type Pace interface {
+	Take(ctx context.Context) (release func(), err error)
+}
+
+// ShortPauses is how often a reader may pause for one chunk before it has to queue. A * with a few thousand values thus
+// does not wait for one with millions.
+const ShortPauses = 8
+
+// Queue limits the long scans that compete for the turns of a pace.
+type Queue struct {
+	pace   Pace
+	places chan struct{} // a channel serves its senders in the order of arrival
+}
+
+// NewQueue returns a queue that admits a scan for every second core, which is as many as the pace has turns.
+func NewQueue(pace Pace) *Queue {
+	return &Queue{pace: pace, places: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))}
+}
+
+// Turns returns the turns of a new reader, which has none yet.
+func (q *Queue) Turns() Turns { return Turns{queue: q} }
+
+// Turns is the turns of one reader. Only one goroutine at a time may use it.
+type Turns struct {
+	queue    *Queue
+	release  func() // ends the current turn; nil if there is none
+	taken    int    // turns since the last call of End
+	admitted bool   // it has a place in queue.places
+}
+
+// Next ends the current turn, if any, and waits for another. Call it before reading a chunk, and at each pause. If ctx is done
+// first, it returns its cause.
+func (t *Turns) Next(ctx context.Context) (err error) {
+	t.endTurn()
+	if t.Long() && !t.admitted {
+		select {
+		case t.queue.places <- struct{}{}:
+			t.admitted = true
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	t.taken++
+	t.release, err = t.queue.pace.Take(ctx)
+	return err
+}
+
+// Long reports whether the next turn requires a place in the queue.
+func (t *Turns) Long() bool { return t.taken > ShortPauses }
+
+// End ends the current turn and leaves the queue. Call it before waiting for the client, and after an error. It is idempotent.
+func (t *Turns) End() {
+	t.endTurn()
+	if t.admitted {
+		<-t.queue.places
+	}
+	t.taken, t.admitted = 0, false
+}
+
+func (t *Turns) endTurn() {
+	if t.release != nil {
+		t.release()
+		t.release = nil
+	}
+}
+
+type pausesKey struct{}
+
+// WithPauses returns a context for a watcher that wants to know when the search for its initial state pauses. It then receives
+// a zero event. This is not a watch option, because only a node's HTTP watches need it.
+func WithPauses(ctx context.Context) context.Context {
+	return context.WithValue(ctx, pausesKey{}, true)
+}
+
+// WantsPauses reports whether ctx comes from [WithPauses].
+func WantsPauses(ctx context.Context) bool { return ctx.Value(pausesKey{}) != nil }
