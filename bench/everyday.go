@@ -18,7 +18,11 @@ import (
 var everyday = func() *measure {
 	var columns []column
 	for _, r := range everydayRows {
-		columns = append(columns, column{r.name, "ms", r.title, []ratio{{watchcast, atMost(1), etcd}}})
+		goals := []ratio{{watchcast, atMost(1), etcd}}
+		if r.name == bulkDelete {
+			goals = nil
+		}
+		columns = append(columns, column{r.name, "ms", r.title, goals})
 	}
 	columns = append(columns, column{"mean", "ms", "Geometric mean", []ratio{{watchcast, atMost(0.6), etcd}}})
 	c := comparison{name: "everyday", nodes: 3, stores: []*store{watchcast, etcd}, trials: []trial{{run: runEveryday, columns: columns}}}
@@ -32,6 +36,7 @@ var everyday = func() *measure {
 const (
 	everydayCrowd = 48
 	everydayKeys  = 1000
+	bulkDelete    = "delete-20000" // has no goal, because a faster one would overflow watchers
 )
 
 // everydayRow is one line of the table.
@@ -93,7 +98,7 @@ var everydayRows = slices.Concat(
 		return a.putAll(ctx, s.keys[i*100%everydayKeys:][:100], s.noise[:peerValueBytes])
 	}),
 	[]everydayRow{
-		{"delete-20000", "Delete 20,000 watched keys", deleteWatched},
+		{bulkDelete, "Delete 20,000 watched keys", deleteWatched},
 		{"held-idle-cpu", "Servers' CPU time per second for 2,000 held keys", holdKeys}, // before large values cause snapshots
 	},
 	aloneAndInCrowd("put-100kb", "Put 100 kB", func(ctx context.Context, s *site, a application, i int) error {

@@ -29,6 +29,8 @@ var measures = []*measure{
 	fleetLarge,
 	rollout,
 	millionKeys,
+	growth,
+	bystanders,
 	startSnapshot,
 	keyMemory,
 	failover,
