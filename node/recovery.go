@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -129,6 +130,24 @@ func (n *Node) awaitRecovery(ctx context.Context, timeout time.Duration) error {
 		case <-ctx.Done():
 		}
 	}
+}
+
+// awaitFirstState is awaitRecovery for the application's own calls, which may immediately follow [Start]. A new cluster has no
+// leader until its nodes have listened for another cluster and found each other, so a node that started empty waits as long as
+// it would for any other change of the membership.
+func (n *Node) awaitFirstState(ctx context.Context) error {
+	timeout := recoveryTimeout
+	if n.consensus.Store.Last == 0 {
+		timeout = max(timeout, n.config.tuning.ChangeTimeout)
+	}
+	err := n.awaitRecovery(ctx, timeout)
+	if err == nil || ctx.Err() != nil || errors.Is(err, errs.ErrRemoved) {
+		return err
+	}
+	if why := n.members.Waiting.Load(); why != nil {
+		err = fmt.Errorf("%w (%s)", err, *why)
+	}
+	return fmt.Errorf("%w; to wait for a leader, call Node.WaitReady first", err)
 }
 
 // catchingUp is like recovering, but also requires what was committed when a leader first contacted this node.

@@ -10,9 +10,11 @@ import (
 )
 
 // Watch registers an in-process watcher for all keys that match pattern; see [fanout.Registry.Watch]. It
-// works on every node, leader or not. With [fanout.WithInitial] on a node that has just started, it waits
-// until the node has replayed its log; without a leader it fails with [ErrBehind] after a few seconds. After
-// [Node.Close] it fails with [ErrClosed].
+// works on every node, leader or not. After [Node.Close] it fails with [ErrClosed].
+//
+// With [fanout.WithInitial] on a node that has just started, it waits until the node has replayed its log. Without a leader
+// it fails with [ErrBehind] after a few seconds, or after about ten if the node is new. To wait longer, call [Node.WaitReady]
+// first.
 //
 // The watcher receives what this node applies. [fanout.Watcher.Stale] reports when the node may be missing changes.
 //
@@ -61,7 +63,7 @@ func (n *Node) watch(ctx context.Context, register func() (*fanout.Watcher, erro
 	}
 	ctx, cancel := n.untilClose(ctx)
 	defer cancel()
-	if err := n.awaitRecovery(ctx, recoveryTimeout); err != nil {
+	if err := n.awaitFirstState(ctx); err != nil {
 		return nil, err
 	}
 	if w, err = register(); errors.Is(err, fanout.ErrClosed) {

@@ -1,0 +1,95 @@
+package embedded_test
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
+	"github.com/watchcast/watchcast/node/internal/inside"
+)
+
+// asInGuide undoes the harness's timings, which skip most of a bootstrap, and follows "Embed a cluster" in docs/in-process.md.
+func asInGuide(c *node.Config) {
+	*clustertest.Tuning(c), c.ElectionTimeout, c.Raft = inside.Tuning{}, 0, ""
+	for _, address := range c.Peers {
+		c.AutoJoin = append(c.AutoJoin, address)
+	}
+	off(c)
+}
+
+// TestWatchInNewCluster: with every timing at its default, each node can watch immediately after Start.
+func TestWatchInNewCluster(t *testing.T) {
+	t.Parallel()
+	var nodes []*node.Node
+	wait.Eventually(t, "the cluster's ports are free", func() bool {
+		nodes = clustertest.TryStartCluster(t, 3, asInGuide)
+		return nodes != nil
+	})
+	ctx, watchers := wait.Bounded(t), make([]*fanout.Watcher, len(nodes))
+	var calls sync.WaitGroup
+	for i, n := range nodes {
+		for name, call := range map[string]func() error{
+			"Watch":    func() (err error) { watchers[i], err = n.Watch(ctx, "app.>", fanout.WithInitial()); return err },
+			"WatchKey": func() error { _, err := n.WatchKey(ctx, "app.color", fanout.WithInitial()); return err },
+		} {
+			calls.Go(func() {
+				if err := call(); err != nil {
+					t.Errorf("%s on %s: %v", name, n.ID(), err)
+				}
+			})
+		}
+	}
+	if calls.Wait(); t.Failed() {
+		return
+	}
+	client, err := nodes[0].Client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	if _, err := client.Put(wait.Bounded(t), "app.color", []byte("blue")); err != nil {
+		t.Fatal(err)
+	}
+	for i, w := range watchers {
+		first, second := clustertest.Next(t, w), clustertest.Next(t, w)
+		if first.Op != fanout.Progress || string(second.Value) != "blue" {
+			t.Errorf("%s received %v and %v; want the end of the initial keys, and the put", nodes[i].ID(), first, second)
+		}
+	}
+}
+
+// TestWatchWithoutPeers: if the cluster does not form, the error says what the node is waiting for, and how to wait longer.
+func TestWatchWithoutPeers(t *testing.T) {
+	t.Parallel()
+	c := clustertest.BootstrapConfigs(t, 3)[0]
+	c.ElectionTimeout, clustertest.Tuning(&c).ChangeTimeout = 0, time.Second
+	n := clustertest.Start(t, c)
+	wait.Eventually(t, "the node misses its peers", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), "n2, n3") })
+	_, err := n.Watch(wait.Bounded(t), "app.>", fanout.WithInitial())
+	errstest.OneLine(t, err, node.ErrBehind, "n2, n3", "Node.WaitReady")
+}
+
+// TestMissingJoinRoutes: Raft works without JoinRoutes, but a follower's client cannot write, so its node must name the field.
+func TestMissingJoinRoutes(t *testing.T) {
+	t.Parallel()
+	var nodes []*node.Node
+	wait.Eventually(t, "the cluster's ports are free", func() bool {
+		nodes = clustertest.TryStartCluster(t, 3, off, func(c *node.Config) { c.JoinRoutes, c.ElectionTimeout = nil, 0 })
+		return nodes != nil
+	})
+	for _, n := range nodes {
+		wait.Eventually(t, "/readyz of "+n.ID()+" names JoinRoutes", func() bool {
+			w := httptest.NewRecorder()
+			n.AdminHandler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "/readyz", nil))
+			return w.Code == http.StatusServiceUnavailable && strings.Contains(w.Body.String(), "JoinRoutes")
+		})
+	}
+}
