@@ -2,9 +2,14 @@ package node
 
 import (
 	"context"
+	"net/http"
 
 	"github.com/watchcast/watchcast/node/internal/replicas"
 )
+
+func (n *Node) serveComparison(w http.ResponseWriter, r *http.Request) {
+	n.comparer().ServeComparison(w, r)
+}
 
 // comparer returns the handlers for comparing replicas. Raft must be running.
 func (n *Node) comparer() replicas.Comparer {

@@ -19,7 +19,7 @@ import (
 func (n *Node) startWeb() (err error) {
 	n.life.Spawn("startup", n.reportStartup)
 	options := n.webOptions()
-	if n.admin, err = httpapi.Admin(options, webBackend{n}, n.routeMembers); err != nil || n.config.HTTP == Off {
+	if n.admin, err = httpapi.Admin(options, webBackend{n}, n.routeMembers, n.serveComparison); err != nil || n.config.HTTP == Off {
 		return err
 	}
 	if n.web, err = httpapi.Start(options, webBackend{n}); err != nil {
@@ -64,7 +64,7 @@ func (n *Node) serveWeb() error {
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	n.web.Serve(registry, func(mux *http.ServeMux) http.Handler {
 		n.routeMembers(mux)
-		mux.HandleFunc("GET /v1/compare", n.comparer().ServeComparison)
+		mux.HandleFunc("GET /v1/compare", n.serveComparison)
 		return n.withKeys(httpapi.Routes(mux), n.askLeader)
 	})
 	n.life.OnClose("http", n.web.Stop) // registered again, so that HTTP stops before the parts that it uses
@@ -72,11 +72,12 @@ func (n *Node) serveWeb() error {
 }
 
 // AdminHandler returns a handler for the application's own HTTP server, which also works if [Config.HTTP] is [Off]. It serves
-// /healthz, /readyz, /v1/status and /v1/members, which is what probes and commands such as watchcast remove need. It serves
-// neither keys nor backups.
+// /healthz, /readyz, /v1/status, /v1/members and /v1/compare, which is what probes and commands such as watchcast remove need.
+// It serves neither keys nor backups; see [Config.BackupDir] and [Node.Backup].
 //
 // Requests authenticate with the node's HTTP tokens or users, but not with certificates. Unless [Config.HTTPTokenFile] or
-// [Config.HTTPUsersOnly] is set, anyone who reaches the handler can change the cluster's members.
+// [Config.HTTPUsersOnly] is set, anyone who reaches the handler can change the cluster's members. /v1/compare always needs a
+// token, or a user who may take backups.
 func (n *Node) AdminHandler() http.Handler { return n.admin }
 
 // webBackend implements [httpapi.Backend].

@@ -59,16 +59,24 @@ func (s *Server) routeStatus(mux *http.ServeMux) {
 	mux.HandleFunc("GET /v1/status", func(w http.ResponseWriter, _ *http.Request) { WriteJSON(w, http.StatusOK, s.backend.Status()) })
 }
 
-// Admin returns a handler for another server, with health, status and the routes that add registers. They must all be short
-// requests, because they are not aborted when their credentials are revoked.
-func Admin(o Options, b Backend, add func(*http.ServeMux)) (http.Handler, error) {
+// Admin returns a handler for another server, with health, status, compare and the routes that add registers. None of them may
+// be a stream, because requests are not aborted when their credentials are revoked.
+func Admin(o Options, b Backend, add func(*http.ServeMux), compare http.HandlerFunc) (http.Handler, error) {
 	// The address and the certificates belong to the node's own listener.
 	o.LocalOnly, o.Private = false, o.TokenFile != ""
 	s := &Server{options: o, backend: b, admitted: admitted{requests: make(map[*request]struct{})}}
 	mux := http.NewServeMux()
 	s.routeStatus(mux)
 	add(mux)
-	return s.guarded(Routes(mux))
+	mux.HandleFunc("GET /v1/compare", func(w http.ResponseWriter, r *http.Request) {
+		// An anonymous client cannot read keys here, but could confirm a guessed value with a hash.
+		if !o.Private && rights.Of(r.Context()) == nil {
+			WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: "Node.AdminHandler compares replicas only for an authenticated administrator; set Config.HTTPTokenFile and send its token, or log in as a user who may take backups"})
+			return
+		}
+		compare(w, r)
+	})
+	return s.guarded(routes(mux, "Node.AdminHandler serves only /healthz, /readyz, /v1/status, /v1/members and /v1/compare"))
 }
 
 // openAPI describes all requests that clients can send to a node.
@@ -77,7 +85,10 @@ func Admin(o Options, b Backend, add func(*http.ServeMux)) (http.Handler, error)
 var openAPI []byte
 
 // Routes wraps mux for clients. It returns 403 for what the user may not do, and 404 and 405 as JSON.
-func Routes(mux *http.ServeMux) http.Handler {
+func Routes(mux *http.ServeMux) http.Handler { return routes(mux, "/ lists the paths") }
+
+// routes is [Routes] with the advice for an unknown path.
+func routes(mux *http.ServeMux, advice string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		refuse, pattern := mux.Handler(r)
 		if pattern == "" {
@@ -85,7 +96,7 @@ func Routes(mux *http.ServeMux) http.Handler {
 			refuse.ServeHTTP(&refused, r)
 			switch refused.status {
 			case http.StatusNotFound:
-				WriteJSON(w, refused.status, errs.Body{Code: "not_found", Text: fmt.Sprintf("there is nothing at %.100s; / lists the paths", r.URL.Path)})
+				WriteJSON(w, refused.status, errs.Body{Code: "not_found", Text: fmt.Sprintf("there is nothing at %.100s; %s", r.URL.Path, advice)})
 				return
 			case http.StatusMethodNotAllowed:
 				allowed := refused.header.Get("Allow")

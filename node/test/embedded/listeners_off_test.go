@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -67,6 +68,8 @@ func TestAdminHandler(t *testing.T) {
 		want                int
 	}{
 		{"GET", "/v1/status", token, http.StatusOK},
+		{"GET", "/v1/compare", token, http.StatusOK},
+		{"GET", "/v1/compare", "", http.StatusUnauthorized},
 		{"GET", "/v1/kv", token, http.StatusNotFound},
 		{"GET", "/v1/backup", token, http.StatusNotFound},
 		{"DELETE", "/v1/members/" + others[1].ID(), "", http.StatusUnauthorized},
@@ -109,6 +112,55 @@ func TestAdminHandlerAccess(t *testing.T) {
 		c.adjust(r)
 		if c.n.AdminHandler().ServeHTTP(w, r); w.Code != c.want {
 			t.Errorf("%s: %d %s; want %d", name, w.Code, w.Body, c.want)
+		}
+	}
+}
+
+// TestAdminHandlerCompare: a hash can confirm a guessed value, so it needs a login even where the other routes are open.
+func TestAdminHandlerCompare(t *testing.T) {
+	t.Parallel()
+	open := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	c := clustertest.SingleInMemory(t)
+	c.NATSConfig = clustertest.NATSConfigFile(t, `authorization { users = [
+		{user: admin, password: secret, permissions: {publish: ["kv.node.backup"]}}
+		{user: app, password: secret, permissions: {publish: ["kv.node.status"]}}
+	] }`)
+	withUsers := clustertest.StartReady(t, c)
+	for name, c := range map[string]struct {
+		n          *node.Node
+		user, want string
+		code       int
+	}{
+		"no credentials":        {open, "", "HTTPTokenFile", http.StatusForbidden},
+		"made-up credentials":   {open, "admin", "HTTPTokenFile", http.StatusForbidden},
+		"anonymous among users": {withUsers, "", "HTTPTokenFile", http.StatusForbidden},
+		"user without backups":  {withUsers, "app", "kv.node.backup", http.StatusForbidden},
+		"administrator":         {withUsers, "admin", `"hash"`, http.StatusOK},
+	} {
+		r, w := httptest.NewRequestWithContext(t.Context(), "GET", "/v1/compare", nil), httptest.NewRecorder()
+		if c.user != "" {
+			r.SetBasicAuth(c.user, "secret")
+		}
+		if c.n.AdminHandler().ServeHTTP(w, r); w.Code != c.code || !strings.Contains(w.Body.String(), c.want) {
+			t.Errorf("%s: %d %s; want %d with %s", name, w.Code, w.Body, c.code, c.want)
+		}
+	}
+}
+
+// TestAdminHandlerNotFound: the response to an unknown path refers only to paths that the handler knows.
+func TestAdminHandlerNotFound(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(clustertest.StartReady(t, clustertest.SingleInMemory(t)).AdminHandler())
+	defer server.Close()
+	_, body := clustertest.Fetch(t, "GET", server.URL+"/v1/backup")
+	_, advice, _ := strings.Cut(body, ";")
+	paths := regexp.MustCompile(`/[\w/]*`).FindAllString(advice, -1)
+	if len(paths) == 0 {
+		t.Fatalf("the response lists no paths: %s", body)
+	}
+	for _, path := range paths {
+		if clustertest.Do(t, "GET", server.URL+path, "").Code == http.StatusNotFound {
+			t.Errorf("the response refers to %s, which does not exist: %s", path, body)
 		}
 	}
 }
