@@ -11,6 +11,7 @@ const (
 	maxQueued = 4 << 20               // bytes; the last write may exceed it
 	orderWait = 50 * time.Millisecond // how long a write to an empty queue waits for the reader
 	stallTime = 2 * time.Second       // a reader that accepts nothing for this long has stalled
+	exitStall = 5 * time.Second       // replaces stallTime in [Queue.Flush]
 	flushTime = 10 * time.Second      // limit for [Queue.Flush] while the reader makes progress
 )
 
@@ -54,14 +55,14 @@ func (q *Queue) Write(text []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for q.size >= maxQueued {
-		if q.stalled() {
+		if q.untilStall(stallTime) <= 0 {
 			if q.entries[len(q.entries)-1].dropped == 0 {
 				q.entries = append(q.entries, entry{})
 			}
 			q.entries[len(q.entries)-1].dropped += max(1, bytes.Count(text, []byte("\n")))
 			return len(text), nil
 		}
-		q.await(stallTime)
+		q.await(q.untilStall(stallTime))
 	}
 	q.entries = append(q.entries, entry{text: bytes.Clone(text)})
 	q.size += len(text)
@@ -74,21 +75,32 @@ func (q *Queue) Write(text []byte) (int, error) {
 }
 
 // Flush waits for the queued lines before the process exits. It abandons them, and the goroutine that writes them, if the
-// reader stalls or takes more than 10 s.
-func (q *Queue) Flush() {
+// reader accepts nothing for 5 s or takes more than 10 s in all. A command's last line often explains its exit, and a child
+// process may have filled the pipe to a reader that is merely slow.
+func (q *Queue) Flush() { q.flush(exitStall) }
+
+// FlushBriefly is [Queue.Flush] for a node, whose restart should not wait for its log. It gives up on a reader after 2 s.
+func (q *Queue) FlushBriefly() { q.flush(stallTime) }
+
+func (q *Queue) flush(stall time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.began = time.Now() // a reader that has paused gets a last chance
-	for end := q.began.Add(flushTime); len(q.entries) > 0 && !q.stalled() && time.Now().Before(end); {
-		q.await(time.Until(end))
+	for end := q.began.Add(flushTime); len(q.entries) > 0; {
+		left := min(q.untilStall(stall), time.Until(end))
+		if left <= 0 {
+			return
+		}
+		q.await(left)
 	}
 }
 
-func (q *Queue) stalled() bool { return time.Since(q.began) >= stallTime }
+// untilStall returns the time until the write in progress has taken as long as stall.
+func (q *Queue) untilStall(stall time.Duration) time.Duration { return stall - time.Since(q.began) }
 
-// await releases mu until the write in progress finishes or stalls, but no longer than limit.
+// await releases mu until the write in progress finishes, but no longer than limit.
 func (q *Queue) await(limit time.Duration) {
-	progress, timeout := q.progress, time.After(min(limit, stallTime-time.Since(q.began)))
+	progress, timeout := q.progress, time.After(limit)
 	q.mu.Unlock()
 	defer q.mu.Lock()
 	select {

@@ -46,7 +46,7 @@ func TestQueueCountsLinesDroppedForStalledReader(t *testing.T) {
 			t.Errorf("filling the queue took %v; want %v", took, orderWait)
 		}
 		writeLines(q, 7)
-		q.Flush()
+		q.FlushBriefly()
 		if took := time.Since(began); took != 2*stallTime {
 			t.Errorf("overflowing and flushing took %v; want %v", took, 2*stallTime)
 		}
@@ -79,4 +79,26 @@ func TestQueueLosesNothingForSlowReader(t *testing.T) {
 			t.Errorf("read %d bytes; want %d in order", got.Len(), len(want))
 		}
 	})
+}
+
+// TestFlushOutlastsSlowReader: a log shipper that takes seconds per upload still gets a command's last line.
+func TestFlushOutlastsSlowReader(t *testing.T) {
+	for _, c := range []struct {
+		pause, took time.Duration
+		want        string
+	}{
+		{4 * time.Second, 4*time.Second - orderWait, "the lock was lost\n"},
+		{time.Hour, 5 * time.Second, ""},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			q, got := queueFor(func() { time.Sleep(c.pause) })
+			fmt.Fprintln(q, "the lock was lost")
+			began := time.Now()
+			q.Flush()
+			if took := time.Since(began); took != c.took || c.want != "" && got.String() != c.want {
+				t.Errorf("with a pause of %v, the flush took %v; want %v and %q", c.pause, took, c.took, c.want)
+			}
+			time.Sleep(c.pause) // lets the queue's goroutine finish
+		})
+	}
 }
