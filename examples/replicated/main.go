@@ -10,6 +10,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,6 +23,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -76,40 +78,71 @@ func run(ctx context.Context, c node.Config, listen string) error {
 	defer client.Close()
 	prometheus.MustRegister(n.Collector())
 
-	// If a stored value is bad, the replica starts from its cache file. Without one, it waits for a correction, because
-	// exiting would take its vote out of the cluster.
-	options := nats.MirrorOptions{Cache: filepath.Join(c.DataDir, "settings.json")}
+	// Serve before the settings are open, or a liveness probe would kill a replica that waits for them.
+	var settings atomic.Pointer[nats.Settings[limits]]
+	server := &http.Server{Addr: listen, Handler: routes(n, client, &settings), ReadTimeout: requestTimeout}
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	go func() { stop(server.ListenAndServe()) }()
+
+	opened, err := openSettings(ctx, n, c.DataDir)
+	if err == nil {
+		defer opened.Close()
+		settings.Store(opened)
+		select {
+		case <-n.Failed():
+		case <-ctx.Done():
+		}
+	}
+	err = cmp.Or(context.Cause(ctx), err)
+	grace, cancel := context.WithTimeout(context.Background(), requestTimeout) // for the requests in flight
+	defer cancel()
+	return cmp.Or(n.Err(), server.Shutdown(grace), err)
+}
+
+// openSettings starts from the cache file if a stored value is bad. Without that file it waits for a correction, because
+// exiting would take this replica's vote out of the cluster.
+func openSettings(ctx context.Context, n *node.Node, dir string) (*nats.Settings[limits], error) {
+	options := nats.MirrorOptions{Cache: filepath.Join(dir, "settings.json")}
 	for {
 		settings, err := nats.OpenSettings(ctx, n, "gateway", limits{Limit: 10}, nil, options)
-		if err == nil {
-			defer settings.Close()
-			return serve(ctx, n, &http.Server{Addr: listen, Handler: routes(n, client, settings), ReadTimeout: requestTimeout})
-		}
-		if ctx.Err() != nil || n.Err() != nil || errors.Is(err, node.ErrRemoved) {
-			return err
+		if err == nil || ctx.Err() != nil || n.Err() != nil || errors.Is(err, node.ErrRemoved) {
+			return settings, err
 		}
 		log.Print("waiting for valid settings: ", err) // each attempt takes 3 s
 	}
 }
 
-func routes(n *node.Node, client *nats.Client, settings *nats.Settings[limits]) http.Handler {
+func routes(n *node.Node, client *nats.Client, settings *atomic.Pointer[nats.Settings[limits]]) http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("/", n.AdminHandler()) // /healthz, /readyz, /v1/status and /v1/members
+	mux.Handle("/", n.AdminHandler()) // /healthz, and commands such as watchcast status
 	mux.Handle("GET /metrics", promhttp.Handler())
-	mux.HandleFunc("GET /settings", func(w http.ResponseWriter, _ *http.Request) {
-		json.NewEncoder(w).Encode(settings.Get())
+
+	// The other routes fail until the settings are open.
+	handle := func(pattern string, handler http.HandlerFunc) {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			if settings.Load() == nil {
+				http.Error(w, "waiting for a leader and valid settings; see the log", http.StatusServiceUnavailable)
+				return
+			}
+			handler(w, r)
+		})
+	}
+	handle("/readyz", n.AdminHandler().ServeHTTP)
+	handle("GET /settings", func(w http.ResponseWriter, _ *http.Request) {
+		json.NewEncoder(w).Encode(settings.Load().Get())
 	})
 	// A real service would authenticate these requests. With the node's ports off, they are the only way to correct a bad key.
-	mux.HandleFunc("PUT /settings/{name}", func(w http.ResponseWriter, r *http.Request) {
+	handle("PUT /settings/{name}", func(w http.ResponseWriter, r *http.Request) {
 		value, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1024))
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		write(w, r, settings, func(ctx context.Context, key string) (uint64, error) { return client.Put(ctx, key, value) })
+		write(w, r, settings.Load(), func(ctx context.Context, key string) (uint64, error) { return client.Put(ctx, key, value) })
 	})
-	mux.HandleFunc("DELETE /settings/{name}", func(w http.ResponseWriter, r *http.Request) {
-		write(w, r, settings, func(ctx context.Context, key string) (uint64, error) { return client.Delete(ctx, key) })
+	handle("DELETE /settings/{name}", func(w http.ResponseWriter, r *http.Request) {
+		write(w, r, settings.Load(), func(ctx context.Context, key string) (uint64, error) { return client.Delete(ctx, key) })
 	})
 	return mux
 }
@@ -126,19 +159,4 @@ func write(w http.ResponseWriter, r *http.Request, settings *nats.Settings[limit
 	} else if err := settings.WaitApplied(ctx, revision); err != nil {
 		http.Error(w, "stored, but not in use: "+err.Error(), http.StatusConflict)
 	}
-}
-
-// serve runs the server until ctx ends or the node fails, and then lets the requests in flight finish.
-func serve(ctx context.Context, n *node.Node, server *http.Server) error {
-	failed := make(chan error, 1)
-	go func() { failed <- server.ListenAndServe() }()
-	select {
-	case err := <-failed:
-		return err
-	case <-n.Failed():
-	case <-ctx.Done():
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
-	defer cancel()
-	return errors.Join(n.Err(), server.Shutdown(ctx))
 }

@@ -133,9 +133,16 @@ func TestReplicated(t *testing.T) {
 	c.start()
 	c.AwaitStderr("waiting for valid settings")
 	a.await("GET", "/metrics", "", `watchcast_voters{node="a"} 3`)
+	c.await("GET", "/metrics", "", `watchcast_ready{node="c"} 1`) // the node is ready, but the service is not
+	for path, want := range map[string]string{"/healthz": "200", "/v1/status": "200", "/readyz": "503", "/settings": "503"} {
+		if got := c.do("GET", path, ""); !strings.HasPrefix(got, want) {
+			t.Errorf("without valid settings, %s returns %q; want %s", path, got, want)
+		}
+	}
 	b.stop() // the correction now needs the vote of c
 	a.set("4")
 	c.await("GET", "/settings", "", `{"limit":4}`)
+	c.await("GET", "/readyz", "", "200 OK")
 	c.set("5")
 
 	a.await("PUT", "/settings/limit.x", "1", "were rejected")   // no other value for either key can correct this
