@@ -18,7 +18,7 @@ var (
 
 // pages returns the files of the documentation.
 func pages(t *testing.T) (all []string) {
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/adr/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/adr/*.md", "examples/*.md"} {
 		some, err := filepath.Glob(pattern)
 		if err != nil || len(some) == 0 {
 			t.Fatalf("no page is %s: %v", pattern, err)
@@ -43,6 +43,19 @@ func TestIndexes(t *testing.T) {
 		dir, name := filepath.Split(page)
 		if dir != "" && name != "README.md" && !strings.Contains(readFile(t, dir+"README.md"), "]("+name+")") {
 			t.Errorf("%sREADME.md does not link to %s", dir, name)
+		}
+	}
+}
+
+// TestExamplesAreListed checks that the index of the examples links to each of them.
+func TestExamplesAreListed(t *testing.T) {
+	entries, err := os.ReadDir("examples")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range entries {
+		if e.IsDir() && !strings.Contains(readFile(t, "examples/README.md"), "]("+e.Name()+"/") {
+			t.Errorf("examples/README.md does not link to %s", e.Name())
 		}
 	}
 }
