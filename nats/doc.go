@@ -41,8 +41,9 @@
 // # Goroutines
 //
 // A [Client] starts three goroutines with its first watch, one for each request of its watches, and one for
-// each mirror, in addition to those of the client library. [Client.Close] waits for them. [OpenSettings] and
-// [OpenMirror] start a few more, so close their results before the client.
+// each mirror, in addition to those of the client library. [Client.Close] ends the watches, mirrors and held keys. Some
+// goroutines can outlast it, for as long as the logger or the connection blocks them, so a test for leaks should poll.
+// [OpenSettings] and [OpenMirror] start a few more, so close their results before the client.
 //
 // # Old names
 //

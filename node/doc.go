@@ -1,11 +1,14 @@
 // Package node runs a complete Watchcast node inside an application: Raft with its log on disk, the key-value
-// state machine, in-process watchers, a NATS server with the key-value service, and HTTP. The binary cmd/node
-// adds only flags.
+// state machine, in-process watchers, a NATS server with the key-value service, and HTTP.
 //
 //	n, err := node.Start(ctx, node.Config{})
 //	defer n.Close()
 //	w, err := n.Watch(ctx, "app.>")
 //	revision, err := n.Put(ctx, "app.color", []byte("blue"))
+//
+// The command watchcast node runs the same node, but also manages its process: it sets Go's memory limit, bounds the sum of the
+// NATS clients' backlogs by that limit, and queues its log. An embedded node does none of this, so a [Config.Logger] that blocks
+// can stall it.
 //
 // One process can run several nodes. Importing this package exposes /debug/pprof/ and /debug/vars on
 // [net/http.DefaultServeMux], because nats-server and the Prometheus client register them there. An
