@@ -135,7 +135,7 @@ func (n *Node) await(ctx context.Context, revision uint64) error {
 	}
 	ctx, cancel := n.untilClose(ctx)
 	defer cancel()
-	if err := n.awaitRecovery(ctx, recoveryTimeout); err != nil {
+	if err := n.awaitFirstState(ctx); err != nil {
 		return err
 	}
 	err := n.machine.Await(ctx, revision)

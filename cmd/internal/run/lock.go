@@ -26,7 +26,7 @@ Waiters get the lock in order of arrival. Their keys are under the lock's name, 
 
 If no node is reachable for half to three quarters of --ttl, the program and the processes that it has started get SIGTERM, and are killed before the next holder starts. Signals go to the program, which is killed 10 s after SIGTERM. Processes that outlive the program are stopped before the lock is released.
 
-Exit codes: the program's, or 128 plus the number of the signal that killed it; 1 no node, rejected by the server, timed out, or the lock was lost; 2 usage error; 75 the lock is held, with --wait 0.`
+Exit codes: the program's, or 128 plus the number of the signal that killed it; 1 no node, rejected by the server, timed out, or the lock was lost and the program exited with 0; 2 usage error; 75 the lock is held, with --wait 0.`
 
 type lockFlags struct {
 	Name string `arg:"" help:"Lock name, in NATS subject form. The lock uses the keys under it."`

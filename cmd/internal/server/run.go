@@ -72,7 +72,7 @@ func runNode(ctx context.Context, name, text string, how guide, args []string, s
 	queue := logging.NewQueue(stderr, func(w io.Writer, dropped int) {
 		slog.New(slog.NewTextHandler(w, nil)).Warn("dropped log lines because standard error was not being read", "lines", dropped)
 	})
-	defer queue.Flush()
+	defer queue.FlushBriefly()
 	log := slog.New(slog.NewTextHandler(queue, &slog.HandlerOptions{Level: flags.level()}))
 	flags.warn(log)
 	limitMemory(log, memlimit.FromCgroup)

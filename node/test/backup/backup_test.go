@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
@@ -154,6 +155,7 @@ func TestBackupWithoutStateIsRejected(t *testing.T) {
 	config := clustertest.Single(t)
 	config.Raft = freeport.Address(t)
 	config.Peers = map[string]string{node.DefaultID: config.Raft, "gone-1": freeport.Address(t), "gone-2": freeport.Address(t)}
+	clustertest.Tuning(&config).ChangeTimeout = time.Second
 	n := clustertest.Start(t, config)
 	_, err := n.Backup(wait.Bounded(t), &bytes.Buffer{}, node.Stale(0))
 	errstest.OneLine(t, err, node.ErrBehind, "nothing to back up")

@@ -25,7 +25,7 @@ func asInGuide(c *node.Config) {
 	off(c)
 }
 
-// TestWatchInNewCluster: with every timing at its default, each node can watch immediately after Start.
+// TestWatchInNewCluster: with every timing at its default, each node can watch and read immediately after Start.
 func TestWatchInNewCluster(t *testing.T) {
 	t.Parallel()
 	var nodes []*node.Node
@@ -38,6 +38,7 @@ func TestWatchInNewCluster(t *testing.T) {
 	for i, n := range nodes {
 		for name, call := range map[string]func() error{
 			"Watch":    func() (err error) { watchers[i], err = n.Watch(ctx, "app.>", fanout.WithInitial()); return err },
+			"List":     func() error { _, err := n.List(ctx, "app.>", node.Stale(0)); return err },
 			"WatchKey": func() error { _, err := n.WatchKey(ctx, "app.color", fanout.WithInitial()); return err },
 		} {
 			calls.Go(func() {
