@@ -90,7 +90,8 @@ type patternHistory struct {
 	loaded uint64 // revision of the first state
 	err    error
 
-	searched bool   // for the deletions before the first state
+	tried    bool   // to search for the deletions before the first state
+	searched bool   // that has succeeded
 	deleted  uint64 // revision of the last one after the newest put, or 0
 }
 
@@ -258,7 +259,8 @@ func (f *fleet) findDeletions(ctx context.Context) {
 			err = visitAll(changes, func(c nats.Change) { deleted = max(deleted, c.Revision) })
 		}
 		f.mu.Lock()
-		f.patterns[pattern].searched, f.patterns[pattern].deleted = err == nil, deleted
+		h := f.patterns[pattern]
+		h.tried, h.searched, h.deleted = true, err == nil, deleted
 		f.mu.Unlock()
 	}
 }
@@ -361,10 +363,11 @@ type summary struct {
 	Consumers []verdict `json:"consumers"`
 	Expired   []expiry  `json:"expired,omitempty"` // earlier losses that are not among Consumers
 
-	loaded    bool
-	unsettled bool // a verdict is about to change
-	failing   bool
-	rejected  bool // a consumer is failing because of its keys, not its health
+	loaded     bool
+	unsettled  bool // a verdict is about to change
+	unsearched bool // a failing consumer's keys or report arrived after the last findDeletions, so its revision may be wrong
+	failing    bool
+	rejected   bool // a consumer is failing because of its keys, not its health
 }
 
 // summarize judges all consumers, of which at least expect must have a report.
@@ -376,6 +379,7 @@ func (f *fleet) summarize(expect int) (summary, error) {
 		v := verdict{Name: c.Name, Key: fanout.SubjectForm(key), Revision: c.Revision, consumer: c}
 		if v.Status, v.Detail = f.judge(c); v.Status == failing {
 			v.Revision = f.rejectedChange(c)
+			s.unsearched = s.unsearched || slices.ContainsFunc(c.patterns, func(p string) bool { return !f.patterns[p].tried })
 		}
 		s.Consumers = append(s.Consumers, v)
 	}

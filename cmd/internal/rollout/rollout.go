@@ -110,8 +110,13 @@ func (f *rolloutFlags) run(ctx context.Context, reporter *connect.Reporter) (sum
 	}
 	all, stop := follow(ctx, session.Client, f.Prefix, reporter)
 	defer stop()
+	return f.await(ctx, all, began)
+}
+
+// await judges the fleet until the summary is final.
+func (f *rolloutFlags) await(ctx context.Context, all *fleet, began time.Time) (summary, error) {
 	progress := func(string) {}
-	if file, ok := reporter.Output.(*os.File); ok && f.Wait > 0 && term.IsTerminal(int(file.Fd())) {
+	if file, ok := all.reporter.Output.(*os.File); ok && f.Wait > 0 && term.IsTerminal(int(file.Fd())) {
 		progress = func(line string) { fmt.Fprintf(file, "\x1b[K%s\r", line) } // a warning overwrites it
 		defer progress("")
 	}
@@ -126,6 +131,9 @@ func (f *rolloutFlags) run(ctx context.Context, reporter *connect.Reporter) (sum
 		if err == nil && s.loaded && (f.isFinal(s, time.Since(began)) || s.unsettled) {
 			if err = f.read(ctx, all.confirm); err == nil {
 				s, err = all.summarize(f.Expect)
+			}
+			if err == nil && s.unsearched {
+				continue
 			}
 			if err == nil && f.isFinal(s, time.Since(began)) {
 				s.Expired = all.earlierLosses(s.Total - len(s.Consumers))
