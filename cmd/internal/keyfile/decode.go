@@ -79,7 +79,8 @@ type decoder struct {
 	lostType, lostName string // the first example of each
 }
 
-type place struct{ document, line int32 }
+// place is where a key was first set.
+type place struct{ document, line, entry int32 }
 
 // text converts a file to UTF-8. Java wrote .properties files in Latin-1 until version 9.
 func (d *decoder) text(data []byte) ([]byte, error) {
@@ -185,6 +186,8 @@ func (d *decoder) add(line int32, e Entry) error {
 		return document.Errorf(line, "the file expands to more than %d keys or %d MiB; split it", document.MaxValues, 2*MaxBytes>>20)
 	case d.profile != "" && len(d.Entries) > 0 && d.seen[d.Entries[0].Key].document != d.document:
 		return document.Errorf(line, "the file has one document per Spring profile (%s), and merging them would apply every profile", typed.FlatName(d.profile))
+	case twice && d.isHarmlessRepeat(d.Entries[first.entry], e):
+		return nil
 	case twice && first.document != d.document:
 		return document.Errorf(line, "%s is also set in line %d, in another document", fanout.SubjectForm(e.Key), first.line)
 	case twice && line == 0:
@@ -192,9 +195,14 @@ func (d *decoder) add(line int32, e Entry) error {
 	case twice:
 		return document.Errorf(line, "%s is already set in line %d; remove one of them", fanout.SubjectForm(e.Key), first.line)
 	}
-	d.seen[e.Key] = place{d.document, line}
+	d.seen[e.Key] = place{d.document, line, int32(len(d.Entries))}
 	d.Entries = append(d.Entries, e)
 	return nil
+}
+
+// isHarmlessRepeat reports whether e only repeats the first entry of its key, in a format whose other readers allow that.
+func (d *decoder) isHarmlessRepeat(first, e Entry) bool {
+	return (d.Format == Env || d.Format == Properties) && e.TTL == first.TTL && bytes.Equal(e.Value, first.Value)
 }
 
 // addText adds an entry from a format without types.
