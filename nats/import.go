@@ -72,7 +72,7 @@ func (c *Client) importOne(ctx context.Context, o Operation) (err error) {
 }
 
 // DeleteAll deletes the keys that match pattern (see [fanout.CheckPattern]), and returns how many it has deleted. It
-// deletes them in batches, several at a time, so after an error some are left; call it again then.
+// deletes them in batches, two at a time, so after an error some are left; call it again then.
 func (c *Client) DeleteAll(ctx context.Context, pattern string) (deleted int, err error) {
 	return c.deleteAll(ctx, pattern, false)
 }

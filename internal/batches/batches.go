@@ -78,10 +78,9 @@ func Stream(operations iter.Seq2[protocol.Operation, error], send Sender, progre
 	return written, err
 }
 
-// maxInFlight is how many batches [Unordered] sends at a time. They share disk syncs and round trips. Twice as many would
-// fill the backlog of an HTTP watch with one commit. The cost is
-// that they can overflow the backlog of an HTTP watch, which then reports a loss.
-const maxInFlight = 4
+// maxInFlight is how many batches [Unordered] sends at a time. They share disk syncs and round trips, so their events reach a
+// watcher together. With more than two, they overflow a buffer of 256 events, however promptly it is read.
+const maxInFlight = 2
 
 // Unordered is like [Stream] for operations whose order does not matter, and calls send concurrently. Once it has seen an
 // error it starts no more batches. It waits for those in flight, and counts all operations that were written.

@@ -96,7 +96,7 @@ func TestStreamSplits(t *testing.T) {
 	}
 }
 
-// TestUnordered checks that a bounded number of batches overlap, and that the count is exact after an error.
+// TestUnordered checks that no more batches overlap than fit a buffer of 256 events, and that the count is exact after an error.
 func TestUnordered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rejected := errors.New("rejected")
@@ -121,9 +121,9 @@ func TestUnordered(t *testing.T) {
 			applied += len(batch)
 			return Never, nil
 		})
-		if written != applied || !errors.Is(err, rejected) || most != maxInFlight || inFlight != 0 {
-			t.Errorf("Unordered() = %d, %v with up to %d batches in flight and %d left; want %d, %v, %d and 0",
-				written, err, most, inFlight, applied, rejected, maxInFlight)
+		if written != applied || !errors.Is(err, rejected) || most != 2 || inFlight != 0 {
+			t.Errorf("Unordered() = %d, %v with up to %d batches in flight and %d left; want %d, %v, 2 and 0",
+				written, err, most, inFlight, applied, rejected)
 		}
 	})
 }
