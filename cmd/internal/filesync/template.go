@@ -2,6 +2,7 @@ package filesync
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -26,14 +27,14 @@ type templateKey struct {
 // keyFunctions returns the template functions that read the keys in s.
 func (t *templateFile) keyFunctions(s *fanout.State) template.FuncMap {
 	values := make(map[string]any, s.Len()) // by subject form
-	var all []templateKey
+	index := keyIndex{byShape: make(map[string]map[string][]string)}
 	for e := range s.All() {
 		form := fanout.SubjectForm(keyfile.Short(t.pattern, e.Key))
 		values[form] = string(e.Value)
 		if t.typed {
 			values[form] = typedValue(e.Value)
 		}
-		all = append(all, templateKey{Key: form, Value: values[form]})
+		index.forms = append(index.forms, form)
 	}
 	return template.FuncMap{
 		"key": func(key string, or ...any) (any, error) {
@@ -53,14 +54,10 @@ func (t *templateFile) keyFunctions(s *fanout.State) template.FuncMap {
 			if err := connect.CheckPattern(matching); err != nil {
 				return nil, err
 			}
-			filter, err := fanout.PatternFilter(matching)
-			if err != nil {
-				return nil, err
-			}
-			for _, k := range all {
-				if key, err := fanout.ParseSubjectForm(k.Key); err == nil && filter.Match(key) {
+			for _, form := range index.find(fanout.PlainBlanks(matching)) {
+				if key, err := fanout.ParseSubjectForm(form); err == nil {
 					short := keyfile.Short(matching, key)
-					k.Name = fanout.SubjectForm(short)
+					k := templateKey{Key: form, Name: fanout.SubjectForm(short), Value: values[form]}
 					if t.typed {
 						k.Name = typed.FlatName(short)
 					}
@@ -70,6 +67,46 @@ func (t *templateFile) keyFunctions(s *fanout.State) template.FuncMap {
 			return found, nil
 		},
 	}
+}
+
+// keyIndex finds the keys that match a pattern. A loop in a template requests many patterns of the same shape, such as
+// services.a.* and services.b.*, so it passes over the keys only once for each shape.
+type keyIndex struct {
+	forms   []string                       // subject forms of all keys
+	byShape map[string]map[string][]string // for each shape, the matches of each pattern that has any
+}
+
+// find returns the subject forms that match a valid pattern, in the order of x.forms.
+func (x *keyIndex) find(pattern string) []string {
+	tokens := strings.Split(pattern, ".")
+	for i, token := range tokens {
+		if token != "*" && token != ">" {
+			tokens[i] = ""
+		}
+	}
+	shape := strings.Join(tokens, ".")
+	if x.byShape[shape] == nil {
+		matches := make(map[string][]string)
+		for _, form := range x.forms {
+			if p, ok := patternOf(form, tokens); ok {
+				matches[p] = append(matches[p], form)
+			}
+		}
+		x.byShape[shape] = matches
+	}
+	return x.byShape[shape][pattern]
+}
+
+// patternOf returns the only pattern of a shape that matches a subject form, if any. The shape's literal tokens are empty.
+func patternOf(form string, shape []string) (string, bool) {
+	tokens := strings.Split(form, ".")
+	if len(tokens) < len(shape) || len(tokens) > len(shape) && shape[len(shape)-1] != ">" {
+		return "", false
+	}
+	for i, wildcard := range shape {
+		tokens[i] = cmp.Or(wildcard, tokens[i])
+	}
+	return strings.Join(tokens[:len(shape)], "."), true
 }
 
 // Typed values print as they do in a .env file, rather than in Go's notation.
