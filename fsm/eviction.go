@@ -112,6 +112,7 @@ func (h *history) unlink(v *version) {
 		q.newest = v.older
 	}
 	v.older, v.newer = nil, nil
+	h.unindex(v.entry)
 	h.bytes -= v.entry.size()
 	h.queues.resize(q, -v.entry.size())
 }

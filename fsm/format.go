@@ -72,6 +72,7 @@ func (f *FSM) Format() int {
 func (s *store) upgrade(format int) {
 	if s.format < PrefixHistoryFormat && format >= PrefixHistoryFormat {
 		s.history = s.history.copy().rebuild(format)
+		s.history.reindex(&s.entries.tree)
 	}
 	s.format = max(s.format, format)
 }

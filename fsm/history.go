@@ -11,6 +11,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/batchindex"
+	"github.com/watchcast/watchcast/internal/keytree"
 	"github.com/watchcast/watchcast/internal/kverr"
 )
 
@@ -228,31 +230,41 @@ func (f *FSM) HistorySince(filter fanout.Filter, revision uint64) (Changes, erro
 		return Changes{}, fmt.Errorf("%w: the keys deleted since revision %d are no longer known; the oldest revision to return to is %d", ErrNoHistory, revision, oldest)
 	}
 	entries, trails, deleted := s.entries.copy(), s.history.copy().trails, s.tombstones.byKey.Copy()
-	prefix, steps := filter.Prefix(), endless
-	live, past, forgotten := entries.From(prefix, "", revision+1), trails.From(prefix, "", revision+1), deleted.From(prefix, "", revision+1)
+	patterns, steps := keytree.Compile(filter), endless
+	live, past, forgotten := entries.Search(patterns, "", revision+1), trails.Search(patterns, "", revision+1), deleted.Search(patterns, "", revision+1)
+	skipped := 0
 	return Changes{Revision: s.revision, next: func() (KeyChange, bool) {
-		for e, ok := live.Next(&steps); ok; e, ok = live.Next(&steps) {
-			if e.permanent() && filter.Match(e.Key) {
-				return KeyChange{fanout.Put, *e}, true
-			}
-		}
-		for t, ok := past.Next(&steps); ok; t, ok = past.Next(&steps) {
-			last := t.versions[len(t.versions)-1].entry
-			switch e := entries.Get(last.Key); {
-			case e.permanent() || !filter.Match(last.Key):
-			case e != nil:
-				return KeyChange{fanout.Put, *e}, true
+		for {
+			var ok bool
+			switch {
+			case !live.Done():
+				var e *Entry
+				if e, ok = live.Next(&steps); e.permanent() {
+					return KeyChange{fanout.Put, *e}, true
+				}
+			case !past.Done():
+				var t trail
+				if t, ok = past.Next(&steps); !ok {
+					break
+				}
+				if e := entries.Get(past.Key()); e == nil {
+					return KeyChange{fanout.Delete, *t.newest()}, true
+				} else if !e.permanent() {
+					return KeyChange{fanout.Put, *e}, true
+				}
+			case revision < floor && !forgotten.Done():
+				// Below the floor only tombstones remember deleted keys. Listing them lets GetAt report them as gone.
+				var t *tombstone
+				if t, ok = forgotten.Next(&steps); ok && trails.Get(t.key).versions == nil {
+					return t.change(), true
+				}
 			default:
-				return KeyChange{fanout.Delete, *last}, true
+				return KeyChange{}, false
+			}
+			if skipped++; !ok || skipped%keytree.PauseAfter == 0 {
+				return KeyChange{}, true // a pause
 			}
 		}
-		// Below the floor only tombstones remember deleted keys. Listing them lets GetAt report them as gone.
-		for t, ok := forgotten.Next(&steps); ok && revision < floor; t, ok = forgotten.Next(&steps) {
-			if filter.Match(t.key) && trails.Get(t.key).versions == nil {
-				return t.change(), true
-			}
-		}
-		return KeyChange{}, false
 	}}, nil
 }
 
@@ -274,6 +286,14 @@ type trail struct {
 	copies    uint64 // history.copies when versions was allocated; if that has changed, a copy shares the slice
 }
 
+// newest returns the entry of the last version, or nil.
+func (t trail) newest() *Entry {
+	if len(t.versions) == 0 {
+		return nil
+	}
+	return t.versions[len(t.versions)-1].entry
+}
+
 func (t trail) endsWithTTL() bool {
 	return len(t.versions) > 0 && t.versions[len(t.versions)-1].kind == VersionTTL
 }
@@ -292,7 +312,8 @@ type history struct {
 	// floors holds the last evicted revision of each prefix for which that is above floor.
 	floors tree[uint64]
 
-	queues queues
+	queues  queues
+	batches batchindex.Index
 }
 
 // recordPut updates the history after e has replaced old, which may be nil. No reader has seen e yet.
@@ -305,14 +326,22 @@ func (h *history) recordPut(old, e *Entry) {
 			e.origin = &moment{old.Revision, old.Time, old.author}
 		}
 	case e.Expires == 0 && old.permanent():
-		h.extend(e.Key, 1, &version{entry: old.original(), added: e.Revision})
+		replaced := old.original()
+		h.index(e, replaced)
+		h.extend(e.Key, 1, &version{entry: replaced, added: e.Revision})
 	case e.Expires == 0 && old != nil && !h.trails.Get(e.Key).endsWithTTL():
 		// Without a marker the key would seem not to have existed before.
 		v := marker(e.Key, VersionTTL, moment{old.Revision, old.Time, old.author})
 		v.added = e.Revision
+		h.index(e, v.entry)
+		h.index(v.entry, nil)
 		h.extend(e.Key, 1, v)
 	case e.Expires == 0:
-		h.extend(e.Key, 1)
+		past := h.trails.Get(e.Key)
+		h.index(e, past.newest())
+		if past.versions != nil {
+			h.extend(e.Key, 1)
+		}
 	default:
 		h.recordEnd(old, VersionTTL, moment{e.Revision, e.Time, e.author})
 	}
@@ -321,7 +350,9 @@ func (h *history) recordPut(old, e *Entry) {
 // recordEnd updates the history after old, which may be nil, was deleted or given a TTL.
 func (h *history) recordEnd(old *Entry, kind VersionKind, at moment) {
 	if h.limits.Enabled() && old.permanent() {
-		h.extend(old.Key, 0, &version{entry: old.original(), added: at.revision}, marker(old.Key, kind, at))
+		replaced, end := old.original(), marker(old.Key, kind, at)
+		h.index(end.entry, replaced)
+		h.extend(old.Key, 0, &version{entry: replaced, added: at.revision}, end)
 	}
 }
 
@@ -334,6 +365,7 @@ func (h *history) purge(key string, at moment) {
 		h.unlink(v)
 	}
 	v := marker(key, VersionPurge, at)
+	h.index(v.entry, nil)
 	h.link(v)
 	h.set(key, trail{versions: []*version{v}, truncated: true})
 }
@@ -387,6 +419,7 @@ func (h *history) setLimits(l HistoryLimits, revision uint64, entries *tree[*Ent
 		*h = history{format: h.format}
 	case !before.Enabled():
 		h.floor = revision
+		h.reindex(entries)
 	case l.Versions < before.Versions:
 		trails := h.trails.Copy()
 		for key := range trails.All("", "", 0) {
@@ -414,7 +447,8 @@ func (h *history) copy() historyCopy {
 	return historyCopy{h.limits, h.trails.Copy(), h.floor, h.floors.Copy()}
 }
 
-// rebuild returns a history with the same versions and its own eviction queues, under the rules of format.
+// rebuild returns a history with the same versions and its own eviction queues, under the rules of format. A store
+// must then call [history.reindex].
 func (c historyCopy) rebuild(format int) history {
 	h := history{limits: c.limits, format: format, floor: c.floor, floors: c.floors.Copy()}
 	var queue []*version

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/batchindex"
+	"github.com/watchcast/watchcast/internal/keytree"
 )
 
 // Timeline is the history of the keys that match a filter, to be searched by revision or by time. It does not change,
@@ -23,6 +25,7 @@ type Timeline struct {
 	entries tree[*Entry]
 	trails  tree[trail]
 	gaps    gaps
+	batches batchindex.Index
 }
 
 // KeyVersion is a [Version] with its key.
@@ -46,14 +49,16 @@ func (f *FSM) Timeline(filter fanout.Filter) (Timeline, error) {
 	if !s.history.limits.Enabled() {
 		return Timeline{}, errHistoryOff
 	}
-	return Timeline{s.revision, s.history.floorUnder(filter.Prefix()), filter, s.entries.tree.Copy(), s.history.copy().trails, s.gaps}, nil
+	return Timeline{
+		Revision: s.revision, Floor: s.history.floorUnder(filter.Prefix()), filter: filter,
+		entries: s.entries.tree.Copy(), trails: s.history.copy().trails, gaps: s.gaps, batches: s.history.batches.Copy(),
+	}, nil
 }
 
 // ScanAll calls visit for the versions of every key that has changed at one of the revisions, whether or not it matches the
 // filter. The revisions must be in ascending order. The versions of a key are consecutive, newest first.
 //
-// There is no index by revision, so it passes over the entries and the trails separately, and looks up only the keys that it
-// visits.
+// Its cost grows with the whole store, because keys are not indexed by revision.
 func (t Timeline) ScanAll(revisions []uint64, turn Turn, visit func(KeyVersion)) error {
 	if len(revisions) == 0 {
 		return nil
@@ -122,20 +127,17 @@ func (t Timeline) scanKeys(filter fanout.Filter, lowest *uint64, turn Turn, visi
 
 // walk calls visit in turns for the items that match filter and are not below *lowest.
 func walk[V any](items *tree[V], filter fanout.Filter, lowest *uint64, turn Turn, visit func(string, V)) error {
-	for start, more := "", true; more; {
+	patterns, steps := keytree.Compile(filter), endless
+	for s := items.Search(patterns, "", *lowest); !s.Done(); {
 		err := turn(func() {
-			more = false
-			left := keysPerTurn
-			for key, value := range items.All(filter.Prefix(), start, *lowest) {
-				left--
-				if left < 0 {
-					start, more = key, true
+			for range keysPerTurn {
+				value, ok := s.Next(&steps)
+				if !ok {
 					return
 				}
-				if filter.Match(key) {
-					visit(key, value)
-				}
+				visit(s.Key(), value)
 			}
+			s = items.Search(patterns, s.Key()+"\x00", *lowest) // visit may have raised it
 		})
 		if err != nil {
 			return err
@@ -155,6 +157,9 @@ type Page struct {
 // Recent returns the newest versions of the matching keys: a slice for each revision, newest first, each in key order.
 // more reports whether there are older ones.
 func (t Timeline) Recent(p Page, turn Turn) (revisions [][]KeyVersion, more bool, err error) {
+	if p.Before == 1 { // no revision is lower, so this is how a client reads only the floor
+		return nil, false, nil
+	}
 	var lowest uint64 // all revisions below it have been dropped from the result
 	size, before := 0, cmp.Or(p.Before, math.MaxUint64)
 	err = t.scan(t.filter, &lowest, turn, func(v KeyVersion) {

@@ -7,12 +7,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/batchindex"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // maxBytes limits the keys and values in a batch of [Stream], so that other clients can write in between. Larger values are
-// written alone.
-const maxBytes = 256 << 10
+// written alone. The history relies on two small values fitting into one batch.
+const maxBytes = 2 * batchindex.SmallBytes
 
 // MaxPause is the longest pause after which the history counts a batch as part of the same write.
 const MaxPause = 2 * time.Second

@@ -1,0 +1,102 @@
+package fsm
+
+import (
+	"math"
+	"slices"
+
+	"github.com/watchcast/watchcast/internal/batchindex"
+)
+
+func init() {
+	batchindex.Of = func(timeline any, revisions []uint64, turn func(func()) error) (batchindex.Index, []batchindex.Summary, error) {
+		t := timeline.(Timeline)
+		summaries, err := t.summaries(revisions, turn)
+		return t.batches, summaries, err
+	}
+}
+
+// summaries returns a summary of each revision. One that is not indexed has a single change, which it seeks among the
+// matching keys.
+func (t Timeline) summaries(revisions []uint64, turn Turn) ([]batchindex.Summary, error) {
+	found := make([]batchindex.Summary, len(revisions))
+	small, lowest := make(map[uint64]*batchindex.Summary), uint64(math.MaxUint64)
+	for i, revision := range revisions {
+		for s := range t.batches.Between(revision, revision) {
+			found[i] = s
+		}
+		if found[i].Count == 0 {
+			small[revision], lowest = &found[i], min(lowest, revision)
+		}
+	}
+	if len(small) == 0 {
+		return found, nil
+	}
+	merge := func(v batchindex.Summary) bool {
+		if s := small[v.Revision]; s != nil {
+			s.Merge(v)
+		}
+		return true
+	}
+	err := t.scanKeys(t.filter, &lowest, turn, func(key string, current *Entry) {
+		if current != nil {
+			merge(current.original().summary(nil))
+		}
+		t.trails.Get(key).summarize(current, merge)
+	})
+	return found, err
+}
+
+// summary describes the version in e, which was followed by that in next unless next is nil.
+func (e *Entry) summary(next *Entry) batchindex.Summary {
+	size := len(e.Key) + len(e.Value)
+	s := batchindex.Summary{Revision: e.Revision, Author: e.author.value().Name, Time: e.Time, Count: 1, Size: size, Largest: size}
+	if next != nil && next.author == e.author {
+		s.Rewritten = next.Revision
+	}
+	return s
+}
+
+// summarize yields a summary of each version in t. current is the key's entry, or nil. It returns false if yield does.
+func (t trail) summarize(current *Entry, yield func(batchindex.Summary) bool) bool {
+	var next *Entry
+	if current.permanent() {
+		next = current.original()
+	}
+	for _, v := range slices.Backward(t.versions) {
+		if !yield(v.entry.summary(next)) {
+			return false
+		}
+		next = v.entry
+	}
+	return true
+}
+
+// index records a new version. previous is the key's version before it, or nil.
+func (h *history) index(e, previous *Entry) {
+	h.batches.Add(e.summary(nil))
+	if previous != nil && previous.author == e.author {
+		h.batches.Rewrite(previous.Revision)
+	}
+}
+
+// unindex records that a version has been dropped.
+func (h *history) unindex(e *Entry) { h.batches.Drop(e.Revision, len(e.Key)+len(e.Value)) }
+
+// reindex builds the index for a history that has just been loaded, rebuilt or turned on.
+func (h *history) reindex(entries *tree[*Entry]) {
+	if !h.limits.Enabled() {
+		return
+	}
+	h.batches = batchindex.Build(func(yield func(batchindex.Summary) bool) {
+		for _, e := range entries.All("", "", 0) {
+			if e.permanent() && !yield(e.original().summary(nil)) {
+				return
+			}
+		}
+		for key, past := range h.trails.All("", "", 0) {
+			if !past.summarize(entries.Get(key), yield) {
+				return
+			}
+		}
+	}, entries.Len()+h.trails.Len())
+}
