@@ -18,6 +18,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/narrow"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -97,7 +98,7 @@ func (c *Client) read(ctx context.Context, op, pattern string, header nats.Heade
 	op, more := o.on(op)
 	maps.Copy(header, more)
 	header[protocol.HeaderCluster] = []string{"?"}
-	return c.changes(ctx, listRequest{op: op, patterns: []string{pattern}, header: header, any: o.any})
+	return c.changes(ctx, listRequest{op: op, patterns: []string{pattern}, only: narrow.Patterns(ctx), header: header, any: o.any})
 }
 
 // Revision returns the revision of the store. All changes up to now have this revision or a lower one. It
@@ -117,6 +118,7 @@ func (c *Client) Revision(ctx context.Context, opts ...ReadOption) (uint64, erro
 type listRequest struct {
 	op          string // list or since, or the same after "stale."
 	patterns    []string
+	only        []string // if set, it replaces patterns in the payload, but not in the subject
 	header      nats.Header
 	any         bool   // any node may reply; see [AnyNode]
 	background  bool   // see [attempts]
@@ -126,8 +128,12 @@ type listRequest struct {
 func (r listRequest) message(s Subjects) *nats.Msg {
 	header := nats.Header{protocol.HeaderEncoding: {string(protocol.Binary)}}
 	maps.Copy(header, r.header)
+	patterns := r.patterns
+	if r.only != nil {
+		patterns = r.only
+	}
 	// Older nodes expect unescaped spaces.
-	m := &nats.Msg{Subject: s.KV + "." + r.op, Header: header, Data: []byte(fanout.PlainBlanks(strings.Join(r.patterns, "\n")))}
+	m := &nats.Msg{Subject: s.KV + "." + r.op, Header: header, Data: []byte(fanout.PlainBlanks(strings.Join(patterns, "\n")))}
 	if scope := protocol.CommonScope(r.patterns); scope != "" {
 		m.Subject += "." + scope // the user may have permission only for the keys within this scope
 	}

@@ -90,6 +90,47 @@ func (d *Differences) clashes(ctx context.Context, c *connect.Session, wanted ma
 	return append(found, d.keptUnder...)
 }
 
+// keysAndParents returns the subject forms of the wanted keys, and of those of their parents that a pattern matches.
+func keysAndParents(pattern string, wanted map[string]keyfile.Entry) (forms []string) {
+	prefix, seen := strings.TrimSuffix(pattern, ">"), make(map[string]bool)
+	for key := range wanted {
+		forms = append(forms, fanout.SubjectForm(key))
+		for parent := range parents(key) {
+			if seen[parent] {
+				break
+			}
+			seen[parent] = true
+			if form := fanout.SubjectForm(parent); strings.HasPrefix(form, prefix) {
+				forms = append(forms, form)
+			}
+		}
+	}
+	return forms
+}
+
+// findKeptUnder looks for a stored key that stays under a wanted one. There may be any number, and only the first is reported.
+func (d *Differences) findKeptUnder(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry) error {
+	var patterns []string
+	for key, e := range wanted {
+		if child := key + ".x"; !typed.IsPlaceholder(e.Value) && len(child) <= fanout.MaxKeyBytes {
+			patterns = append(patterns, commonPattern(slices.Values([]string{child})))
+		}
+	}
+	_, _, err := newLookup(c, d.pattern, patterns).list(ctx, func(old nats.Change) error {
+		if _, ok := wanted[old.Key]; !ok {
+			d.keep(old, wanted)
+		}
+		if len(d.keptUnder) > 0 {
+			return errEnough
+		}
+		return nil
+	})
+	if errors.Is(err, errEnough) {
+		return nil
+	}
+	return err
+}
+
 // keep records a stored key that the import leaves in place, for [Differences.clashes].
 func (d *Differences) keep(old nats.Change, wanted map[string]keyfile.Entry) {
 	if IsLockKey(old) {

@@ -4,14 +4,17 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"iter"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // Differences are the changes that make the stored keys match a file.
@@ -21,11 +24,11 @@ type Differences struct {
 	Locks     int      // lock keys that were skipped
 	Expiring  []string // deleted keys that have a TTL, in key order
 
-	pattern  string // of the keys that were compared
+	pattern  string // covers the keys that were compared
 	revision uint64 // of the store at the time of the comparison
 
-	keptValues map[string]bool // true for each stored key that stays although it is not wanted, unless it is a placeholder
-	keptUnder  []clash         // between a wanted key and a stored key under it that stays
+	keptValues map[string]bool // true for a stored key that stays although it is not wanted, unless it is a placeholder
+	keptUnder  []clash         // between a wanted key and a stored key under it that stays; at least the first
 }
 
 // Difference is the change to one key.
@@ -39,42 +42,58 @@ type Difference struct {
 
 // compare compares the stored keys with the wanted ones. A wanted key with a TTL is always written, to restart its TTL.
 //
-// Unless root is empty, unwanted keys under it are deleted. Lock keys are skipped.
+// Unless root is empty, unwanted keys under it are deleted. Otherwise the cost does not depend on unrelated keys. Lock keys
+// are skipped.
 func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry, root string, p *progress) (*Differences, error) {
-	d, pattern := &Differences{keptValues: make(map[string]bool)}, commonPattern(maps.Keys(wanted))
-	if root != "" {
-		pattern = fanout.SubjectForm(root) + ".>"
-	}
 	if len(wanted) == 0 {
-		return d, nil
+		return &Differences{}, nil
 	}
-	list, err := c.List(ctx, pattern)
-	if err != nil {
-		return nil, err
+	if root != "" {
+		return compareWith(ctx, wholeLookup(c, fanout.SubjectForm(root)+".>"), wanted, true, math.MaxInt, p)
 	}
-	defer list.Close()
-	d.pattern, d.revision = pattern, list.Revision()
-	present, read := make(map[string]bool, len(wanted)), 0
-	for old, err := range list.All() {
-		if err != nil {
-			return nil, err
+	whole := wholeLookup(c, commonPattern(maps.Keys(wanted)))
+	if len(wanted) > protocol.MaxPatterns { // one list is faster than many lookups, unless most of its keys are unwanted
+		if d, err := compareWith(ctx, whole, wanted, false, 4*len(wanted), p); !errors.Is(err, errEnough) {
+			return d, err
 		}
-		read++
+	}
+	d, err := compareWith(ctx, newLookup(c, whole.within, keysAndParents(whole.within, wanted)), wanted, false, math.MaxInt, p)
+	if err == nil {
+		err = d.findKeptUnder(ctx, c, wanted)
+	}
+	if needsWhole(err) {
+		return compareWith(ctx, whole, wanted, false, math.MaxInt, p)
+	}
+	return d, err
+}
+
+// compareWith is compare for the stored keys that a lookup finds. It fails with errEnough if they are more than limit.
+func compareWith(ctx context.Context, l lookup, wanted map[string]keyfile.Entry, deletes bool, limit int, p *progress) (_ *Differences, err error) {
+	d := &Differences{pattern: l.within, keptValues: make(map[string]bool)}
+	present, read := make(map[string]bool, len(wanted)), 0
+	d.revision, err = l.listAtOneRevision(ctx, func(old nats.Change) error {
+		if read++; read > limit {
+			return errEnough
+		}
 		p.show("%d keys compared", read)
 		e, ok := wanted[old.Key]
 		present[old.Key] = ok
 		switch {
 		case ok && e.TTL == 0 && old.TTL == 0 && bytes.Equal(e.Value, old.Value):
 			d.Unchanged++
-		case IsLockKey(old) && (ok && bytes.Equal(e.Value, old.Value) || !ok && root != ""):
+		case IsLockKey(old) && (ok && bytes.Equal(e.Value, old.Value) || !ok && deletes):
 			d.Locks++ // rewriting the key, as the import of an export would, would take the lock from its holder
 		case ok:
 			d.Changes = append(d.Changes, Difference{putOf(e), true, old.Value, old.Revision})
-		case root != "":
+		case deletes:
 			d.Delete(old, nil)
 		default:
 			d.keep(old, wanted)
 		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	for key, e := range wanted {
 		if !present[key] {

@@ -126,26 +126,23 @@ func (d *Differences) requireUnchanged(ctx context.Context, c *nats.Client, sinc
 	return err
 }
 
-// changedSince describes how the given keys changed after a revision. Unlike a list, it also finds deletions.
-func changedSince(ctx context.Context, c *nats.Client, pattern string, revision uint64, keys map[string]bool) ([]string, error) {
-	if len(keys) == 0 {
-		return nil, nil
+// changedSince describes how the given keys, which match pattern, changed after a revision. Unlike a list, it also finds deletions.
+func changedSince(ctx context.Context, c *nats.Client, pattern string, revision uint64, keys map[string]bool) (found []string, err error) {
+	var forms []string
+	for key := range keys {
+		forms = append(forms, fanout.SubjectForm(key))
 	}
-	changes, err := c.Since(ctx, pattern, revision)
-	if err != nil {
-		return nil, err
-	}
-	defer changes.Close()
-	var found []string
-	for change, err := range changes.All() {
-		if err != nil {
-			return nil, err
-		}
+	describe := func(change nats.Change) error {
 		if keys[change.Key] {
 			found = append(found, fmt.Sprintf("%s (%v at revision %d)", fanout.SubjectForm(change.Key), change.Op, change.Revision))
 		}
+		return nil
 	}
-	return found, nil
+	if err = newLookup(c, pattern, forms).since(ctx, revision, describe); needsWhole(err) {
+		found = nil
+		err = wholeLookup(c, pattern).since(ctx, revision, describe)
+	}
+	return found, err
 }
 
 func planConflict(format string, args ...any) error {

@@ -53,7 +53,7 @@ func checkUndo(ctx context.Context, c *nats.Client, pattern, key string, revisio
 		return err
 	}
 	if prefix, _, _ := strings.Cut(pattern, "."); !connect.IsKey(prefix) { // each prefix is evicted separately
-		if page, err := c.Timeline(ctx, pattern, nats.TimelineQuery{Limit: 1}); err == nil && page.Floor > revision {
+		if page, err := c.Timeline(ctx, pattern, nats.TimelineQuery{Limit: 1, Before: 1}); err == nil && page.Floor > revision {
 			return nats.ErrGone
 		}
 	}
