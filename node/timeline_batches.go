@@ -6,6 +6,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/batches"
 	"github.com/watchcast/watchcast/internal/batchindex"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // Limits of the search for the batches of one write.
@@ -55,8 +56,8 @@ func findContinued(t fsm.Timeline, revisions [][]fsm.KeyVersion, before uint64, 
 	return continued, err
 }
 
-// linkBatches returns "" unless full batches of one author lead from one revision to another. An import sends a large value
-// as an ordinary put, so such a link is only a possibility.
+// linkBatches returns "" unless full batches of one author lead from one revision to another. A batch that is full only by its
+// bytes looks like any large write that another one follows, so such a link is only a possibility.
 //
 // Small puts in between are not indexed, and do not break a link: another process may have the same author.
 func linkBatches(index *batchindex.Index, from, to batchindex.Summary) string {
@@ -68,7 +69,7 @@ func linkBatches(index *batchindex.Index, from, to batchindex.Summary) string {
 		if b.Author != last.Author {
 			return true
 		}
-		if !batches.LooksFull(last.Count, last.Size, last.Largest) {
+		if last.Count < protocol.MaxOperations {
 			link = batches.MaybeContinued
 		}
 		full := batches.IsFull(last.Count, last.Size, b.Largest)

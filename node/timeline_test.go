@@ -147,6 +147,8 @@ func TestBatchesAreLinkedAlsoAfterASnapshot(t *testing.T) {
 		"a short batch in between":      {[]write{full, {"ann", 1, numbered("other.m", 2)}, end}, ""},
 		"other writers in between":      {[]write{full, {"bob", 1, numbered("other.m", 2)}, {"ann", 1, []string{"other.put"}}, end}, "yes"},
 		"another key is written again":  {[]write{full, {"ann", 1, []string{"other.a0", "app.z"}}}, "no"},
+		"a batch that is full by bytes": {[]write{{"ann", 90_000, batch("a", 2)}, {"ann", 90_000, batch("z", 1)}}, "maybe"},
+		"128 large operations":          {[]write{{"ann", 2000, full.keys}, end}, "yes"},
 		"a large put":                   {[]write{{"ann", 300 << 10, batch("a", 1)}, end}, "maybe"},
 		"a small put before a huge one": {[]write{{"ann", 1, batch("a", 1)}, {"ann", 300 << 10, end.keys}}, "maybe"},
 		"the same key, small and huge":  {[]write{end, {"ann", 300 << 10, end.keys}}, "no"},

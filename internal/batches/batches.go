@@ -23,12 +23,6 @@ func IsFull(count, size, next int) bool {
 	return count == protocol.MaxOperations || size+next > maxBytes
 }
 
-// LooksFull reports whether a batch with that largest operation is evidence enough that its write continued. [IsFull] holds for any
-// write that is followed by a large enough one.
-func LooksFull(count, size, largest int) bool {
-	return count == protocol.MaxOperations || count > 1 && size > maxBytes*2/3 && IsFull(count, size, largest)
-}
-
 // Values of [protocol.TimelineRevision].Continued.
 const (
 	Continued      = "yes"

@@ -161,22 +161,19 @@ func yamlSections(t *testing.T, count int, sections ...string) string {
 func TestHistoryUndoesAWholeImport(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		name        string
-		count, size int
-		limit       string // a low one spreads the batches over two pages
+		name  string
+		count int
+		limit string // a low one spreads the batches over two pages
 	}{
-		{"two batches", 100, 1, "20"},
-		{"batches without a match", 1000, 1, "1"}, // a route is the largest value, which is written first
-		{"only full batches", 192, 1, "20"},
-		{"large values", 20, 10_000, "1"},
-		{"two values per batch", 3, 33_000, "20"},
+		{"two batches", 100, "20"},
+		{"batches without a match", 1000, "1"}, // a route is the largest value, which is written first
+		{"only full batches", 192, "20"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			wait.Retry(t, func() error { // a busy host may pause too long between two batches
 				n := clitest.StartNode(t)
 				term := terminal{t, []string{"-s", n.NATSURL()}}
 				for _, value := range []string{"good", "bad"} {
-					value = strings.Repeat(value, c.size)
 					term.run(cli.OK, "import", yamlSections(t, c.count, "flags", value, "routes", value+"-route"), "--prefix", "gw")
 				}
 				term.undo(term.run(cli.OK, "history", "gw.routes.>", "--limit", c.limit))
@@ -206,7 +203,11 @@ func TestHistoryDoesNotJoinLargePuts(t *testing.T) {
 		"two puts":                 {put("gw.a", 200<<10), put("gw.last", 200<<10)},
 		"a small put after a huge": {put("gw.a", 300<<10), put("gw.last", 1)},
 		"a huge put in between":    {put("gw.a", 1), put("other", 300<<10), put("gw.last", 1)},
-		"a put after an import":    {{"import", yamlSections(t, 20, "a", strings.Repeat("v", 10<<10)), "--prefix", "gw"}, put("gw.last", 100<<10)},
+		"two imports": {
+			{"import", yamlSections(t, 2, "a", strings.Repeat("v", 90_000)), "--prefix", "gw"},
+			{"import", clitest.TempFile(t, "last.yaml", "last: "+strings.Repeat("v", 90_000)), "--prefix", "gw"},
+		},
+		"a put after an import": {{"import", yamlSections(t, 20, "a", strings.Repeat("v", 10<<10)), "--prefix", "gw"}, put("gw.last", 100<<10)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
@@ -239,6 +240,31 @@ func TestHistoryWarnsOfAnImportThatLooksLikePuts(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// The batches are full only by their bytes, and the pattern matches only some keys of each.
+func TestHistorySuggestsAnUndoForAllLargeBatches(t *testing.T) {
+	t.Parallel()
+	for count, size := range map[int]int{20: 10_000, 3: 33_000} {
+		wait.Retry(t, func() error { // a busy host may pause too long between two batches
+			n := clitest.StartNode(t)
+			term := terminal{t, []string{"-s", n.NATSURL()}}
+			for _, value := range []string{"good", "bad"} {
+				value = strings.Repeat(value, size)
+				term.run(cli.OK, "import", yamlSections(t, count, "flags", value, "routes", value+"-route"), "--prefix", "gw")
+			}
+			out := term.run(cli.OK, "history", "gw.routes.>")
+			_, all, found := strings.Cut(out, "may be one import")
+			if !found {
+				return fmt.Errorf("history printed:\n%s", out)
+			}
+			term.undo(all)
+			if good := strings.Count(values(t, n), "good-route"); good != count {
+				return fmt.Errorf("%d of %d routes are good again", good, count)
+			}
+			return nil
+		})
+	}
 }
 
 func TestWritesSayThatTheyAreTooLargeToUndo(t *testing.T) {
