@@ -240,3 +240,20 @@ func TestIfRevDetectsADeleteInALargeImport(t *testing.T) {
 	clitest.Delete(t, n, "b.k999")
 	term.want(term.run(cli.Conflict, "import", yamlSections(t, 1000, "a", "v", "b", "v"), "--if-rev", reviewed), `1 key changed .*: b.k999 \(delete `)
 }
+
+// The keys of the import have no common prefix, so a catch-up of all of them would be rejected.
+func TestIfRevSurvivesChurnUnderAnotherPrefix(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	c, _ := clientOf(t, n.NATSURL())
+	reviewed := n.Revision()
+	putAll(t, c, "", numbered("rows.%d", 66_000)...)
+	if _, err := c.DeleteAll(t.Context(), "rows.>"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Since(t.Context(), ">", reviewed); !errors.Is(err, nats.ErrGone) {
+		t.Fatalf("Since(>) returned %v; want the store to have forgotten deletes", err)
+	}
+	term := terminal{t, []string{"-s", n.NATSURL()}}
+	term.want(term.run(cli.OK, "import", yamlSections(t, 1, "db", "v", "log", "v"), "--if-rev", fmt.Sprint(reviewed)), `2 keys written`)
+}
