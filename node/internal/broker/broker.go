@@ -21,6 +21,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"github.com/watchcast/watchcast/internal/natslink"
+	"github.com/watchcast/watchcast/internal/resolver"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/publisher"
@@ -70,6 +71,7 @@ type Broker struct {
 
 	options Options
 	log     *slog.Logger
+	names   *resolver.Resolver
 	url     string // URL for clients
 	keys    map[string]nkeys.KeyPair
 	public  map[string]string // public keys, by user
@@ -91,7 +93,7 @@ type Broker struct {
 // Start starts the embedded server, unless NATS is external, and opens the node's connections. With external
 // NATS it fails if the node's user may not subscribe to requests.
 func Start(ctx context.Context, o Options) (_ *Broker, err error) {
-	b := &Broker{options: o, log: o.Logger, url: o.External.URL, rejected: rejectedSubscriptions{needed: neededSubjects(o.Subjects)}}
+	b := &Broker{options: o, log: o.Logger, names: resolver.New(o.Logger), url: o.External.URL, rejected: rejectedSubscriptions{needed: neededSubjects(o.Subjects)}}
 	b.alive, b.cancel = context.WithCancel(context.Background())
 	defer func() {
 		if err != nil {
@@ -142,6 +144,7 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 // Close closes the connections, and shuts down the embedded server.
 func (b *Broker) Close() {
 	b.cancel()
+	b.names.Close() // the server's shutdown waits for its lookups
 	b.tasks.Wait()
 	for _, conn := range []*natsgo.Conn{b.Service, b.Publisher} {
 		if conn != nil {

@@ -125,6 +125,7 @@ func (b *Broker) tryServer() error {
 	if err != nil {
 		return err
 	}
+	resolveRoutesWith(o, b.names)
 	if e.File != nil {
 		if b.auth, err = installClientAuth(b.alive, o, e.File); err != nil {
 			return err

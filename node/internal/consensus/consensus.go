@@ -21,6 +21,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/resolver"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
@@ -71,6 +72,7 @@ type Participant struct {
 	Bootstrapping bool // started to bootstrap with other nodes, and has not done so yet
 
 	Auth           *transport.PeerAuth
+	Names          *resolver.Resolver // for all connections to Raft addresses
 	Compaction     *compaction
 	MembersChanged chan struct{} // one slot; signaled when a membership change is committed
 
@@ -108,6 +110,7 @@ func New(store *raftstore.Store, o Options) *Participant {
 		transfers:      transfers{turn: NewTurn()},
 		pace:           pace{timeout: o.ElectionTimeout},
 		Auth:           o.Auth,
+		Names:          resolver.New(o.Logger.With("node", o.ID)),
 		TLS:            o.TLS,
 		MembersChanged: make(chan struct{}, 1),
 		Leaders:        make(chan bool, 64),
@@ -216,6 +219,7 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 		Peers:         c.Peers,
 		SnapshotStall: c.SnapshotStall,
 		Via:           c.Via,
+		Names:         p.Names,
 	})
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:          p.Layer,
@@ -348,6 +352,7 @@ func (p *Participant) Shutdown() error {
 
 // Stop closes the transport and the store. If Raft was started, it must have been shut down.
 func (p *Participant) Stop() error {
+	p.Names.Close()
 	var ended []error
 	for _, c := range p.closers {
 		ended = append(ended, c.Close())

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"net"
 	"slices"
 	"syscall"
 	"time"
@@ -85,9 +84,10 @@ func (p *Participant) isSuccessorOf(id string) (address raft.ServerAddress, ok b
 // hasExited reports whether nothing listens at the leader's address. It gives up if the leader changes.
 func (p *Participant) hasExited(ctx context.Context, id string, address raft.ServerAddress) bool {
 	hostPort, _ := transport.CutAddress(address)
-	dialer := net.Dialer{Timeout: deadLeaderProbes * deadLeaderPause}
 	for range deadLeaderProbes {
-		conn, err := dialer.DialContext(ctx, "tcp", hostPort)
+		probing, cancel := context.WithTimeout(ctx, deadLeaderProbes*deadLeaderPause)
+		conn, err := p.Names.Dial(probing, hostPort)
+		cancel()
 		if err == nil {
 			conn.Close()
 		}

@@ -45,6 +45,18 @@ func (m *Members) maintainAddresses(ctx context.Context) {
 	}
 }
 
+// resolveMembers keeps the IP addresses of all members at hand. Followers do not dial each other until the leader
+// fails, and DNS may fail with it.
+func (m *Members) resolveMembers(ctx context.Context) {
+	for ; ctx.Err() == nil; lifecycle.Tick(ctx, addressPeriod) {
+		for _, s := range m.configuration() {
+			for _, hostPort := range m.addressesOf(s) {
+				m.Consensus.Names.Refresh(hostPort)
+			}
+		}
+	}
+}
+
 // mayHaveMoved reports whether this node, the leader, has probably moved without knowing it: it has two possible
 // addresses, the first one does not reach this process, and no leader has contacted it since it started. Only another
 // leader can confirm that the first address is wrong; see [Members.checkExpectedAddress].

@@ -119,6 +119,7 @@ func (m *Members) Run() {
 	m.life.Spawn("members", m.followMembers)
 	if m.Consensus.Port != nil {
 		m.life.Spawn("addresses", m.maintainAddresses)
+		m.life.Spawn("names", m.resolveMembers)
 		m.life.Spawn("routes", m.followRoutes)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/internal/resolver"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
@@ -24,8 +25,9 @@ const PeerIdle = 10 * time.Second
 
 // Client sends HTTP requests to the Raft addresses of other nodes.
 type Client struct {
-	Secrets *Secrets // a proof is sent with each request; set this before the first one
-	Via     Detours  // likewise
+	Secrets *Secrets           // a proof is sent with each request; set this before the first one
+	Via     Detours            // likewise
+	Names   *resolver.Resolver // likewise; if nil, every dial depends on DNS
 
 	client *http.Client
 	pooled *http.Client // reuses connections
@@ -41,7 +43,7 @@ func NewClient(secure *TLS) *Client {
 	c := &Client{}
 	c.running, c.end = context.WithCancel(context.Background())
 	once := &http.Transport{ // ignores proxies from the environment
-		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
 			if !c.dials.TryRLock() {
 				return nil, net.ErrClosed
 			}
@@ -49,7 +51,7 @@ func NewClient(secure *TLS) *Client {
 			ctx, cancel := context.WithTimeout(ctx, Timeout)
 			defer cancel()
 			defer context.AfterFunc(c.running, cancel)()
-			conn, err := new(net.Dialer).DialContext(ctx, network, c.Via.to(address))
+			conn, err := c.Names.Dial(ctx, c.Via.to(address))
 			if err != nil || secure == nil {
 				return conn, err
 			}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/resolver"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
@@ -51,6 +52,7 @@ type LayerOptions struct {
 	Auth      *PeerAuth         // nil if all peers are accepted
 	Peers     map[string]string // fallback addresses by node ID; see [Layer.Dial]
 	Via       Detours
+	Names     *resolver.Resolver // if nil, every dial depends on DNS
 	// SnapshotStall is how long a snapshot transfer may stall before it is aborted. It defaults to the constant
 	// [SnapshotStall].
 	SnapshotStall time.Duration
@@ -141,7 +143,7 @@ func (s *Layer) dial(hostPort string, at raft.ServerAddress, timeout time.Durati
 func (s *Layer) connect(hostPort string, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Via.to(hostPort))
+	conn, err := s.Names.Dial(ctx, s.Via.to(hostPort))
 	if err != nil || s.TLS == nil {
 		return conn, err
 	}

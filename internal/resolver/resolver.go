@@ -1,0 +1,254 @@
+// Package resolver keeps a DNS outage from separating nodes whose addresses have not changed.
+//
+// Every dial queries DNS. A name's last addresses are used only while DNS is slow, silent or returns an error:
+//
+//   - An operator who moves or removes a node changes its record. The new address, or "no such host", always wins.
+//     If it arrives late, it applies to the next dial.
+//   - If the node moves during the outage, the dial fails as it would have without DNS, or reaches another process.
+//     Callers must therefore authenticate the peer by its name, as they do anyway.
+//   - The fallback ends with the next answer.
+//   - No other node can do better, because all of them usually share their DNS servers.
+package resolver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// patience is how long a name's last addresses are held back while DNS has not answered. It is well below the
+	// default election timeout, because a candidate may have to dial the other voters.
+	patience = 100 * time.Millisecond
+	// retryAfter is when an unanswered lookup is no longer shared. Its query was probably lost, and the system's
+	// resolver would resend it only after 5 s.
+	retryAfter = time.Second
+	// lookupTimeout leaves time for the system's resolver to try three servers.
+	lookupTimeout = 15 * time.Second
+	// refreshAfter is the interval at which [Resolver.Refresh] looks up a name that has resolved.
+	refreshAfter = 5 * time.Second
+	// stagger is the head start of each address of a name over the next one, as in [net.Dialer].
+	stagger = 300 * time.Millisecond
+)
+
+// Resolver resolves and dials host names, and remembers their last addresses.
+type Resolver struct {
+	dns *net.Resolver
+	log *slog.Logger
+
+	alive   context.Context // canceled by Close
+	cancel  context.CancelFunc
+	lookups sync.WaitGroup
+
+	mu    sync.Mutex
+	names map[string]*name
+}
+
+// name is what is known about a host name.
+type name struct {
+	ips    []string  // the last answer; nil if there was none, or it was "no such host"
+	asOf   time.Time // when the lookup for that answer started
+	latest *lookup
+}
+
+// lookup is one query, shared by the callers that need it.
+type lookup struct {
+	started time.Time
+	overdue time.Time     // when callers stop waiting if they have an earlier answer
+	done    chan struct{} // closed once err is set and the name is updated
+	err     error
+}
+
+// New returns a Resolver that uses the settings of [net.DefaultResolver]. The caller must close it.
+func New(log *slog.Logger) *Resolver {
+	r := &Resolver{dns: net.DefaultResolver, log: log, names: make(map[string]*name)}
+	r.alive, r.cancel = context.WithCancel(context.Background())
+	return r
+}
+
+// Close cancels the lookups in flight, which releases the callers that wait for them.
+func (r *Resolver) Close() {
+	r.mu.Lock() // so that no lookup starts during Wait
+	r.cancel()
+	r.mu.Unlock()
+	r.lookups.Wait()
+}
+
+// Refresh looks up the host of an address in the background, unless its last answer is recent. Call it regularly for
+// addresses that may have to be dialed during an outage.
+func (r *Resolver) Refresh(hostPort string) {
+	host, _, ok := splitName(hostPort)
+	if !ok {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if n := r.names[host]; n == nil || n.ips == nil || time.Since(n.latest.started) >= refreshAfter {
+		r.start(host)
+	}
+}
+
+// splitName splits host:port, and reports whether the host is a name.
+func splitName(hostPort string) (host, port string, ok bool) {
+	host, port, _ = net.SplitHostPort(hostPort)
+	_, err := netip.ParseAddr(host)
+	return host, port, host != "" && err != nil
+}
+
+// LookupHost is like [net.Resolver.LookupHost], but falls back to the host's last addresses.
+func (r *Resolver) LookupHost(ctx context.Context, host string) ([]string, error) {
+	r.mu.Lock()
+	n := r.start(host)
+	l := n.latest
+	var overdue <-chan time.Time
+	if n.ips != nil {
+		overdue = time.After(time.Until(l.overdue))
+	}
+	r.mu.Unlock()
+	var err error
+	select {
+	case <-l.done:
+		err = l.err
+	case <-overdue:
+	case <-ctx.Done():
+		err = &net.DNSError{Name: host, Err: "no response from DNS", UnwrapErr: ctx.Err(), IsTimeout: true}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if n.ips == nil { // if err is nil, another lookup has just found that the name is gone
+		return nil, cmp.Or[error](err, &net.DNSError{Name: host, Err: "no such host", IsNotFound: true})
+	}
+	return slices.Clone(n.ips), nil
+}
+
+// start starts a lookup unless a recent one is in flight. r.mu must be held.
+func (r *Resolver) start(host string) *name {
+	n := r.names[host]
+	if n == nil {
+		n = &name{}
+		r.names[host] = n
+	}
+	now := time.Now()
+	l := &lookup{started: now, overdue: now.Add(patience), done: make(chan struct{})}
+	if n.latest != nil {
+		select {
+		case <-n.latest.done:
+		default:
+			if now.Sub(n.latest.started) < retryAfter {
+				return n
+			}
+			l.overdue = now // DNS is already late
+		}
+	}
+	n.latest = l
+	if r.alive.Err() != nil {
+		l.err = net.ErrClosed
+		close(l.done)
+		return n
+	}
+	known := n.ips != nil
+	r.lookups.Go(func() {
+		defer close(l.done)
+		var ips []string
+		ips, l.err = r.query(host, false)
+		if known && isNotFound(l.err) {
+			// Go also reports "no such host" if the query for the right record failed, and the one for another search
+			// domain or address family found nothing. Strict lookups do not, but fail wherever AAAA queries are dropped.
+			ips, l.err = r.query(host, true)
+		}
+		if r.record(n, l, ips) && r.alive.Err() == nil {
+			r.log.Warn("cannot resolve a name; using its last addresses until DNS responds", "name", host, "error", l.err)
+		}
+	})
+	return n
+}
+
+// record stores the result of a lookup unless a later one was faster. It reports whether an earlier answer stays in use
+// because this lookup failed.
+func (r *Resolver) record(n *name, l *lookup, ips []string) (fallback bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if l.started.Before(n.asOf) {
+		return false
+	}
+	if l.err != nil && !isNotFound(l.err) {
+		return n.ips != nil
+	}
+	n.ips, n.asOf = ips, l.started
+	return false
+}
+
+func (r *Resolver) query(host string, strict bool) (ips []string, err error) {
+	ctx, cancel := context.WithTimeout(r.alive, lookupTimeout)
+	defer cancel()
+	// A shared net.Resolver would merge this lookup with an earlier one whose query was lost.
+	dns := &net.Resolver{PreferGo: r.dns.PreferGo, Dial: r.dns.Dial, StrictErrors: strict}
+	found, err := dns.LookupIPAddr(ctx, host)
+	for _, ip := range found {
+		ips = append(ips, ip.String())
+	}
+	return ips, err
+}
+
+func isNotFound(err error) bool {
+	failed, ok := errors.AsType[*net.DNSError](err)
+	return ok && failed.IsNotFound
+}
+
+// Dial opens a TCP connection to one of the addresses that [Resolver.LookupHost] returns. If all of them fail, it returns
+// the error of the first. A nil Resolver dials like [net.Dialer].
+func (r *Resolver) Dial(ctx context.Context, hostPort string) (net.Conn, error) {
+	host, port, ok := splitName(hostPort)
+	if r == nil || !ok {
+		return new(net.Dialer).DialContext(ctx, "tcp", hostPort)
+	}
+	ips, err := r.LookupHost(ctx, host)
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: err}
+	}
+	return dialAny(ctx, ips, port)
+}
+
+// dialAny dials the first address, and the others as soon as that fails or its head start is over.
+func dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
+	if len(ips) == 1 {
+		return new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(ips[0], port))
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var (
+		first  net.Conn
+		err    error
+		failed = make(chan struct{})
+		wg     sync.WaitGroup
+	)
+	wg.Go(func() {
+		if first, err = dialAny(ctx, ips[:1], port); err == nil {
+			cancel()
+		} else {
+			close(failed)
+		}
+	})
+	select {
+	case <-failed:
+	case <-time.After(stagger):
+	case <-ctx.Done():
+	}
+	other, otherErr := dialAny(ctx, ips[1:], port) // fails immediately if the first has succeeded
+	if otherErr != nil {
+		wg.Wait()
+		return first, err
+	}
+	cancel()
+	wg.Wait()
+	if err == nil {
+		first.Close()
+	}
+	return other, nil
+}
