@@ -27,9 +27,11 @@ func useTestDNS() {
 
 // dnsServer is a DNS server for tests.
 type dnsServer struct {
-	conn  net.PacketConn
-	mu    sync.Mutex
-	known map[string][4]byte
+	conn     net.PacketConn
+	mu       sync.Mutex
+	known    map[string][4]byte
+	answered map[dnsmessage.Question]bool
+	silent   bool
 }
 
 func startDNS(t *testing.T) *dnsServer {
@@ -38,7 +40,7 @@ func startDNS(t *testing.T) *dnsServer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := &dnsServer{conn: conn, known: make(map[string][4]byte)}
+	n := &dnsServer{conn: conn, known: make(map[string][4]byte), answered: make(map[dnsmessage.Question]bool)}
 	var wg sync.WaitGroup
 	wg.Go(n.serve)
 	t.Cleanup(func() {
@@ -66,6 +68,23 @@ func (n *dnsServer) forget(name string) {
 	delete(n.known, name+".")
 }
 
+// silence makes the server drop all further queries.
+func (n *dnsServer) silence() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.silent = true
+}
+
+// hasAnswered reports whether the server has answered both queries of a lookup for name.
+func (n *dnsServer) hasAnswered(name string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	a := dnsmessage.Question{Name: dnsmessage.MustNewName(name + "."), Type: dnsmessage.TypeA, Class: dnsmessage.ClassINET}
+	aaaa := a
+	aaaa.Type = dnsmessage.TypeAAAA
+	return n.answered[a] && n.answered[aaaa]
+}
+
 func (n *dnsServer) serve() {
 	buf := make([]byte, 512)
 	for {
@@ -80,7 +99,12 @@ func (n *dnsServer) serve() {
 		q := m.Questions[0]
 		n.mu.Lock()
 		addr, ok := n.known[q.Name.String()]
+		silent := n.silent
+		n.answered[q] = !silent
 		n.mu.Unlock()
+		if silent {
+			continue
+		}
 		m.Response, m.RecursionAvailable, m.Additionals = true, true, nil
 		switch {
 		case !ok:

@@ -39,8 +39,8 @@ const (
 
 // Resolver resolves and dials host names, and remembers their last addresses.
 type Resolver struct {
-	dns *net.Resolver
-	log *slog.Logger
+	query func(ctx context.Context, host string, strict bool) ([]string, error) // tests replace it
+	log   *slog.Logger
 
 	alive   context.Context // canceled by Close
 	cancel  context.CancelFunc
@@ -67,7 +67,7 @@ type lookup struct {
 
 // New returns a Resolver that uses the settings of [net.DefaultResolver]. The caller must close it.
 func New(log *slog.Logger) *Resolver {
-	r := &Resolver{dns: net.DefaultResolver, log: log, names: make(map[string]*name)}
+	r := &Resolver{query: queryDNS, log: log, names: make(map[string]*name)}
 	r.alive, r.cancel = context.WithCancel(context.Background())
 	return r
 }
@@ -155,12 +155,14 @@ func (r *Resolver) start(host string) *name {
 	known := n.ips != nil
 	r.lookups.Go(func() {
 		defer close(l.done)
+		ctx, cancel := context.WithTimeout(r.alive, lookupTimeout)
+		defer cancel()
 		var ips []string
-		ips, l.err = r.query(host, false)
+		ips, l.err = r.query(ctx, host, false)
 		if known && isNotFound(l.err) {
 			// Go also reports "no such host" if the query for the right record failed, and the one for another search
 			// domain or address family found nothing. Strict lookups do not, but fail wherever AAAA queries are dropped.
-			ips, l.err = r.query(host, true)
+			ips, l.err = r.query(ctx, host, true)
 		}
 		if r.record(n, l, ips) && r.alive.Err() == nil {
 			r.log.Warn("cannot resolve a name; using its last addresses until DNS responds", "name", host, "error", l.err)
@@ -184,11 +186,9 @@ func (r *Resolver) record(n *name, l *lookup, ips []string) (fallback bool) {
 	return false
 }
 
-func (r *Resolver) query(host string, strict bool) (ips []string, err error) {
-	ctx, cancel := context.WithTimeout(r.alive, lookupTimeout)
-	defer cancel()
+func queryDNS(ctx context.Context, host string, strict bool) (ips []string, err error) {
 	// A shared net.Resolver would merge this lookup with an earlier one whose query was lost.
-	dns := &net.Resolver{PreferGo: r.dns.PreferGo, Dial: r.dns.Dial, StrictErrors: strict}
+	dns := &net.Resolver{PreferGo: net.DefaultResolver.PreferGo, Dial: net.DefaultResolver.Dial, StrictErrors: strict}
 	found, err := dns.LookupIPAddr(ctx, host)
 	for _, ip := range found {
 		ips = append(ips, ip.String())

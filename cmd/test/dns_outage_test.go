@@ -1,0 +1,98 @@
+package test
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+)
+
+// TestFailoverWithoutDNS: if DNS goes silent as the leader dies, the others elect a leader and forward requests to it.
+func TestFailoverWithoutDNS(t *testing.T) {
+	t.Parallel()
+	name := func(i int) string { return fmt.Sprintf("n%d.watchcast.test", i+1) }
+	c := clitest.NewCluster(t, 3, name)
+	servers := make([]*dnsServer, len(c.Nodes)) // one per process, to see what each has resolved
+	start := func(i int) {
+		servers[i] = startDNS(t)
+		for j := range c.Nodes {
+			servers[i].setText(name(j), "127.0.0.1")
+		}
+		c.Nodes[i] = clitest.StartProcess(t, slices.Concat(c.Env, []string{servers[i].env()}), withFlag(c.Args[i], "--http", "127.0.0.1:0")...)
+	}
+	for i := range c.Nodes {
+		start(i)
+	}
+	for _, p := range c.Nodes {
+		p.AwaitReady()
+	}
+	first := c.Leader()
+	for i, p := range c.Nodes { // so that the followers have no Raft connection with each other
+		if i != first {
+			p.Kill()
+			start(i)
+			c.Nodes[i].AwaitReady()
+		}
+	}
+	for _, dns := range servers {
+		for j := range c.Nodes {
+			wait.Eventually(t, "each node has resolved "+name(j), func() bool { return dns.hasAnswered(name(j)) })
+		}
+	}
+	dead := c.Leader()
+	for _, dns := range servers {
+		dns.silence()
+	}
+	c.Nodes[dead].Kill()
+	clitest.PutSome(t, c.Dial(), "after", 3)
+	for i, p := range c.Nodes {
+		if i != dead {
+			wait.Eventually(t, name(i)+" accepts a write over HTTP", func() bool { return putOverHTTP(t, p) })
+		}
+	}
+}
+
+func putOverHTTP(t *testing.T, p *clitest.Process) bool {
+	req, err := http.NewRequestWithContext(wait.Bounded(t), http.MethodPut, "http://"+p.HTTPAddr()+"/v1/kv/k", strings.NewReader("v"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return false
+	}
+	resp.Body.Close()
+	return resp.StatusCode/100 == 2
+}
+
+// TestRoutesReconnectWithoutDNS: a route between NATS servers that breaks while DNS is silent is reestablished.
+func TestRoutesReconnectWithoutDNS(t *testing.T) {
+	t.Parallel()
+	const name = "n1.watchcast.test"
+	dns := startDNS(t)
+	dns.setText(name, "127.0.0.1")
+	c := clitest.NewCluster(t, 2, nil, dns.env())
+	routes := c.Args[0][slices.Index(c.Args[0], "--routes")+1]
+	link := faultnet.NewLink(t, routes, faultnet.Recording)
+	_, port, _ := net.SplitHostPort(link.Addr())
+	for i, join := range []string{routes, net.JoinHostPort(name, port)} { // only n2 dials
+		c.Nodes[i] = clitest.StartProcess(t, c.Env, withFlag(c.Args[i], "--join-routes", join)...)
+	}
+	conn := clitest.ConnectSoon(t, "nats://"+c.NATS[1])
+	awaitRoute := func(subject string) {
+		if _, err := conn.SubscribeSync(subject); err != nil {
+			t.Fatal(err)
+		}
+		wait.Eventually(t, "the route carries the subscription to "+subject, func() bool { return link.Saw(subject) })
+	}
+	awaitRoute("before.outage")
+	dns.silence()
+	link.Cut()
+	awaitRoute("during.outage")
+}
