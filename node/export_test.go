@@ -13,11 +13,7 @@ import (
 
 func (c *Config) Validate() error               { return c.check() }
 func (c *Config) Secured(field errs.Field) bool { return c.secured(field) }
-func (c *Config) CertificateExpiry() float64    { return c.certificateExpiry() }
 func (c *Config) BrokerOptions() broker.Options { return c.brokerOptions(c.Logger, nil) }
-
-// ConfigWithClients returns a configuration with a parsed NATSConfig.
-func ConfigWithClients(clients *broker.Config) Config { return Config{clients: clients} }
 
 // LearnCluster does what a node with this participant does when it learns the ID of its cluster.
 func LearnCluster(p *consensus.Participant, cluster string) {

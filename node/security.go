@@ -2,14 +2,10 @@ package node
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"math"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/logging"
@@ -110,7 +106,7 @@ func (n *Node) secure() (err error) {
 		}
 	}
 	raft, routes := c.secured("Raft"), c.secured("Routes")
-	if !raft && !routes {
+	if !raft && !routes && c.Certs == "" { // certificateExpiry needs the CA in Certs even if only HTTP uses it
 		return nil
 	}
 	secrets := c.secrets
@@ -192,90 +188,14 @@ func (c *Config) httpToken() (string, error) {
 	return ReadHTTPToken(c.HTTPTokenFile)
 }
 
-// certificateExpiry returns the earliest expiry of this node's certificates and their CAs as a Unix time, or
-// +Inf if none comes from a file. It rereads the files on each call, because they may have been replaced.
-func (c *Config) certificateExpiry() float64 {
-	first := math.Inf(1)
-	note := func(at time.Time) {
-		if !at.IsZero() {
-			first = min(first, float64(at.Unix()))
-		}
+// certificateExpiry returns the earliest expiry of the certificates and CAs in use as a Unix time, or +Inf if none
+// comes from a file. After a failed renewal, they differ from the files.
+func (n *Node) certificateExpiry() float64 {
+	first := certs.Earliest(n.config.raftTLS.Expiry(), n.config.sharedTLS.Expiry(), n.web.CertificateExpiry(), n.broker.CertificateExpiry())
+	if first.IsZero() {
+		return math.Inf(1)
 	}
-	for _, cert := range c.clients.Certificates() {
-		note(lastValid(cert, nil))
-	}
-	http, nodes := c.httpTLS(), RaftTLS{}
-	if c.Certs != "" {
-		nodes.Cert, nodes.Key, nodes.CA = certs.Files(c.Certs)
-	}
-	for _, f := range []RaftTLS{nodes, c.RaftTLS, {Cert: http.Cert, Key: http.Key}, {Cert: c.NATSTLS.Cert, Key: c.NATSTLS.Key}} {
-		// If a file cannot be read, the node still uses the last valid certificate.
-		ca, _ := textfile.CertPool(f.CA)
-		if cert, err := textfile.KeyPair(f.Cert, f.Key); err == nil {
-			note(lastValid(cert, ca))
-		}
-	}
-	note(latestExpiry(c.NATSTLS.CA))
-	for _, ca := range c.clients.CAFiles() {
-		note(latestExpiry(ca))
-	}
-	return first
-}
-
-// lastValid returns the time until which peers accept a certificate. If ca is not nil, that also requires an
-// unexpired CA from it. The pool may hold several during a CA rotation.
-func lastValid(cert tls.Certificate, ca *x509.CertPool) (end time.Time) {
-	if cert.Leaf == nil {
-		return end
-	}
-	if ca != nil {
-		intermediates := x509.NewCertPool()
-		for _, der := range cert.Certificate[1:] {
-			if more, err := x509.ParseCertificate(der); err == nil {
-				intermediates.AddCert(more)
-			}
-		}
-		// Verify ignores CAs that are not valid at the given time.
-		for _, at := range []time.Time{time.Now(), cert.Leaf.NotBefore} {
-			chains, _ := cert.Leaf.Verify(x509.VerifyOptions{
-				Roots:         ca,
-				Intermediates: intermediates,
-				CurrentTime:   at,
-				KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
-			})
-			for _, chain := range chains {
-				until := chain[0].NotAfter
-				for _, c := range chain {
-					until = earlier(until, c.NotAfter)
-				}
-				if until.After(end) {
-					end = until
-				}
-			}
-		}
-	}
-	if end.IsZero() {
-		return cert.Leaf.NotAfter
-	}
-	return end
-}
-
-func earlier(a, b time.Time) time.Time {
-	if b.Before(a) {
-		return b
-	}
-	return a
-}
-
-// latestExpiry returns the latest expiry of the certificates in a file, or zero if there are none.
-func latestExpiry(file string) (end time.Time) {
-	text, _ := textfile.Certificates(file)
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && cert.NotAfter.After(end) {
-			end = cert.NotAfter
-		}
-	}
-	return end
+	return float64(first.Unix())
 }
 
 // secretFiles returns the files that hold nothing but secrets or a private key.

@@ -7,12 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
-	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
@@ -104,64 +101,4 @@ func TestRaftTLSBadFiles(t *testing.T) {
 	}
 	open.NATS = "10.0.0.1:4222"
 	errstest.OneLine(t, open.Validate(), node.ErrConfig, "NATS", "Insecure")
-}
-
-// TestEveryCertificateExpires: the earliest expiry is reported, whatever the certificate is used for.
-func TestEveryCertificateExpires(t *testing.T) {
-	t.Parallel()
-	authority, first := clustertest.NewAuthority(t), time.Now().Add(10*time.Minute)
-	soon := authority.Issue(func(c *x509.Certificate) { c.NotAfter = first })
-	later := authority.Issue()
-	dir := t.TempDir()
-	cert, key, _ := certs.Files(dir)
-	for from, to := range map[string]string{soon.Cert: cert, soon.Key: key} {
-		if err := os.Link(from, to); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for name, c := range map[string]node.Config{
-		"Certs":   {Certs: dir, HTTPTLS: node.HTTPTLS{Cert: later.Cert, Key: later.Key}},
-		"RaftTLS": {RaftTLS: soon},
-		"HTTPTLS": {HTTPTLS: node.HTTPTLS{Cert: soon.Cert, Key: soon.Key}},
-		"NATSTLS": {NATSTLS: node.NATSTLS{Cert: soon.Cert, Key: soon.Key}, HTTPTLS: node.HTTPTLS{Cert: later.Cert, Key: later.Key}},
-	} {
-		if at := c.CertificateExpiry(); at != float64(first.Unix()) {
-			t.Errorf("%s: the first certificate expires at %d, but the node reports %v", name, first.Unix(), at)
-		}
-	}
-}
-
-// TestCAExpiry: a certificate is useless once its CA has expired.
-func TestCAExpiry(t *testing.T) {
-	t.Parallel()
-	authority := clustertest.NewAuthority(t)
-	end := authority.Cert.NotAfter
-	files := authority.Issue(func(c *x509.Certificate) { c.NotAfter = end.Add(time.Hour) })
-	for name, c := range map[string]node.Config{"RaftTLS": {RaftTLS: files}, "NATSTLS": {NATSTLS: node.NATSTLS{CA: files.CA}}} {
-		if at := c.CertificateExpiry(); at != float64(end.Unix()) {
-			t.Errorf("%s: the CA expires at %d, but the node reports %v", name, end.Unix(), at)
-		}
-	}
-}
-
-// TestNATSConfigCAExpiry: every CA in NATSConfig also counts.
-func TestNATSConfigCAExpiry(t *testing.T) {
-	t.Parallel()
-	authority := clustertest.NewAuthority(t)
-	end := authority.Cert.NotAfter
-	mutual := clustertest.TLSBlock(authority.Issue(func(c *x509.Certificate) { c.NotAfter = end.Add(time.Hour) }), true)
-	for name, text := range map[string]string{
-		"clients":  mutual,
-		"browsers": clustertest.OneUser + `websocket { listen: "` + freeport.Address(t) + `", ` + mutual + ` }`,
-		"brokers":  `cluster { ` + mutual + ` }`,
-	} {
-		clients, err := broker.ReadConfig(clustertest.NATSConfigFile(t, text), nats.Subjects{})
-		if err != nil {
-			t.Fatal(name, err)
-		}
-		c := node.ConfigWithClients(clients)
-		if at := c.CertificateExpiry(); at != float64(end.Unix()) {
-			t.Errorf("%s: the CA expires at %d, but the node reports %v", name, end.Unix(), at)
-		}
-	}
 }

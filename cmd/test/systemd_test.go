@@ -6,10 +6,12 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
@@ -66,6 +68,38 @@ func TestServiceRestartsOnlyAfterCrash(t *testing.T) {
 		}
 		if code := clitest.StartProcess(t, nil, args...).Wait(); code != 2 {
 			t.Errorf("%s: exit code %d without the unit's environment, want 2", args, code)
+		}
+	}
+}
+
+// TestServiceRetriesWithLateClock: a certificate that is not valid yet does not end the unit's restarts, because the clock
+// may be set after boot. An expired one does.
+func TestServiceRetriesWithLateClock(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		from time.Duration
+		code int
+		text string
+	}{{time.Hour, 1, "is not valid yet"}, {-2 * time.Hour, 78, "expired"}} {
+		key, err := certs.NewKey()
+		if err != nil {
+			t.Fatal(err)
+		}
+		from := time.Now().Add(c.from)
+		ca, err := certs.New("CA", key, from, from.Add(time.Hour))
+		if err != nil {
+			t.Fatal(err)
+		}
+		dir := filepath.Join(t.TempDir(), "n1")
+		if err := ca.WriteNode(dir, "n1", "127.0.0.1"); err != nil {
+			t.Fatal(err)
+		}
+		certFile, keyFile, caFile := certs.Files(dir)
+		for _, flags := range [][]string{{"--certs", dir}, {"--raft", freeport.Address(t), "--raft-cert", certFile, "--raft-key", keyFile, "--raft-ca", caFile}} {
+			p := clitest.StartProcess(t, []string{"WATCHCAST_SUPERVISED=yes"}, clitest.NodeArgs(t.TempDir(), flags...)...)
+			if code := p.Wait(); code != c.code || !strings.Contains(p.Stderr.String(), c.text) {
+				t.Errorf("%s: exit code %d; want %d and %q: %s", flags[0], code, c.code, c.text, p.Stderr)
+			}
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
+	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/dedicated"
 	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/node"
@@ -82,6 +83,8 @@ func runNode(ctx context.Context, name, text string, how guide, args []string, s
 	if err := serve(ctx, flags, log, stdout, how); err != nil {
 		fmt.Fprintln(queue, name+":", explain(err))
 		switch {
+		case errors.Is(err, certs.ErrNotValidYet): // a supervisor must retry, because the clock may be set only after boot
+			return cli.Failed
 		case errors.Is(err, node.ErrConfig):
 			return cli.Usage
 		case errors.Is(err, node.ErrJoin): // checked first: a node that could not join never ran, whatever the reason

@@ -21,6 +21,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"github.com/watchcast/watchcast/internal/natslink"
+	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/internal/resolver"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -77,6 +78,8 @@ type Broker struct {
 	public  map[string]string // public keys, by user
 	running any               // *server.Options of Server; see [NATSServer]
 
+	externalTLS *reload.Value[externalTLS] // nil without [External.TLS]
+
 	auth     *clientAuth // nil without a config file
 	rejected rejectedSubscriptions
 	rights   atomic.Pointer[map[string][]byte] // replies to rights requests, by private inbox
@@ -105,6 +108,7 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 	} else {
 		o.External.warnShared(b.log)
 		warnOneRoot(o.Subjects, b.log)
+		b.externalTLS, err = o.External.TLS.follow(b.log)
 	}
 	if err != nil {
 		return nil, err
@@ -224,7 +228,11 @@ func (b *Broker) closed(user string, conn *natsgo.Conn) {
 // dialOptions returns the address and the options with which a user connects.
 func (b *Broker) dialOptions(user string) (target string, options []natsgo.Option, err error) {
 	if b.Server == nil {
-		return b.options.External.connection(user)
+		target, options, err = b.options.External.connection(user)
+		if b.externalTLS != nil {
+			options = append(options, b.options.External.TLS.option(b.externalTLS))
+		}
+		return target, options, err
 	}
 	key := b.keys[user]
 	public, err := key.PublicKey()

@@ -3,7 +3,6 @@ package broker
 import (
 	"bytes"
 	"cmp"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -23,7 +22,6 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/listen"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
@@ -40,6 +38,9 @@ type Config struct {
 	http     rights.Users   // see HTTPUsers
 
 	passwords map[string]*rights.Password // by user; NATS and HTTP share them
+
+	blocks   map[string]*tlsBlock
+	reloaded map[string]*reload.Value[*tlsBlock] // the blocks that the running server reloads
 }
 
 // natsOptions returns the nats-server options in a file. It is not a method, and the field is untyped, for the
@@ -152,7 +153,10 @@ func parseConfig(file string, s nats.Subjects) (*Config, error) {
 	for _, u := range o.Users {
 		passwords[u.Username] = rights.NewPassword(u.Password)
 	}
-	return &Config{file: file, subjects: s, text: data, options: o, settings: settings, passwords: passwords}, nil
+	return &Config{
+		file: file, subjects: s, text: data, options: o, settings: settings, passwords: passwords,
+		blocks: readTLSBlocks(o, settings), reloaded: make(map[string]*reload.Value[*tlsBlock]),
+	}, nil
 }
 
 // WORKAROUND(nats-io/nats-server): remove when its parser wraps the errors of crypto/tls. The patterns match only the end of a
@@ -232,22 +236,6 @@ func plain(v any) any {
 		return all
 	}
 	return value
-}
-
-// caFiles returns the values of ca_file in the settings. The nats-server options hold only certificate pools,
-// which do not reveal when a CA expires.
-func caFiles(settings map[string]any) (files []string) {
-	for key, value := range settings {
-		switch value := value.(type) {
-		case map[string]any:
-			files = append(files, caFiles(value)...)
-		case string:
-			if strings.EqualFold(key, "ca_file") {
-				files = append(files, value)
-			}
-		}
-	}
-	return files
 }
 
 func onlyTLS(cluster any) bool {
@@ -344,37 +332,6 @@ func logins(c *Config) (all []rights.Login) {
 // SecuresRoutes reports whether the file configures TLS for routes. Both servers then present a certificate.
 func (c *Config) SecuresRoutes() bool { return c != nil && natsOptions(c).Cluster.TLSConfig != nil }
 
-// Certificates returns the certificates that the server currently presents to clients and to other servers.
-func (c *Config) Certificates() (all []tls.Certificate) {
-	if c == nil {
-		return nil
-	}
-	for _, config := range []*tls.Config{natsOptions(c).TLSConfig, natsOptions(c).Websocket.TLSConfig, natsOptions(c).Cluster.TLSConfig} {
-		if config != nil {
-			all = append(all, currentTLS(config).Certificates...)
-		}
-	}
-	return all
-}
-
-// currentTLS returns the latest version of config, which may be nil.
-func currentTLS(config *tls.Config) *tls.Config {
-	if config != nil && config.GetConfigForClient != nil {
-		if latest, err := config.GetConfigForClient(nil); err == nil && latest != nil {
-			return latest
-		}
-	}
-	return config
-}
-
-// CAFiles returns the CA files that the configuration specifies for clients, browsers and routes.
-func (c *Config) CAFiles() []string {
-	if c == nil {
-		return nil
-	}
-	return caFiles(c.settings)
-}
-
 // serverOptions returns a copy of the file's options, for the caller to complete and to set the users in. The
 // client-facing certificates are reloaded while the server runs.
 func serverOptions(c *Config, log *slog.Logger) *server.Options {
@@ -387,38 +344,9 @@ func serverOptions(c *Config, log *slog.Logger) *server.Options {
 	if slices.ContainsFunc(natsOptions(c).Users, func(u *server.User) bool { return u.Password != "" && !rights.Hashed(u.Password) }) {
 		log.Warn("the --nats-config file contains plaintext passwords; replace them with bcrypt hashes or NKeys", "file", c.file)
 	}
-	if listener := natsOptions(c).TLSConfig; listener != nil {
-		files := reload.New("NATS TLS files", listener.Clone(), c.readTLS, log)
-		listener.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-			if hello == nil { // currentTLS
-				return files.Get(), nil
-			}
-			listen.YieldBeforeHandshake()
-			latest := files.Get().Clone()
-			latest.VerifyConnection = listener.VerifyConnection // nats-server sets it for ocsp_peer
-			// Small first records help a browser render early. For a list of keys, they only multiply the system calls.
-			latest.DynamicRecordSizingDisabled = true
-			return latest, nil
-		}
-	}
+	c.reloadClientTLS(log)
 	o := *natsOptions(c) // a copy, because the caller replaces the users
 	return &o
-}
-
-func (c *Config) readTLS() (*tls.Config, error) {
-	now, err := ReadConfig(c.file, c.subjects)
-	if err == nil && natsOptions(now).TLSConfig == nil {
-		err = fmt.Errorf("%s no longer has a tls section", c.file)
-	}
-	if err != nil {
-		return nil, err
-	}
-	for _, pair := range natsOptions(now).TLSConfig.Certificates { // keep the previous certificate if clients would reject the new one
-		if err := textfile.CheckDates(pair); err != nil {
-			return nil, fmt.Errorf("%s: %w", c.file, err)
-		}
-	}
-	return natsOptions(now).TLSConfig, nil
 }
 
 // checkWebsocket rejects a WebSocket listener that would admit clients that the NATS listener does not.

@@ -2,6 +2,8 @@ package broker
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -11,6 +13,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/internal/textfile"
 	"github.com/watchcast/watchcast/nats"
@@ -40,7 +43,7 @@ type Login struct {
 
 func (l Login) on() bool { return l != Login{} }
 
-// TLS holds PEM files. They are reread for each connection.
+// TLS holds PEM files. They are reread for each connection, and their last valid content stays in use.
 type TLS struct {
 	Cert string // certificate of the node
 	Key  string
@@ -79,7 +82,7 @@ func (e *External) Check() error {
 			return errs.BadConfig("%s and the URL %s both contain credentials; use only one", l.field, nats.Redact(l.urls))
 		}
 	}
-	if err := e.TLS.check(); err != nil {
+	if _, err := e.TLS.read(); err != nil {
 		return errs.BadConfig("%s: %w", errs.Field("NATSTLS"), err)
 	}
 	return nil
@@ -101,21 +104,62 @@ func (l Login) check() error {
 	return nil
 }
 
-func (t TLS) check() error {
+// externalTLS is the content of the files in [TLS].
+type externalTLS struct {
+	pairs []tls.Certificate // one, or none
+	cas   certs.CAs
+}
+
+func (t TLS) read() (content externalTLS, err error) {
 	if (t.Cert == "") != (t.Key == "") {
-		return fmt.Errorf("it sets Cert %q and Key %q; set both or neither", t.Cert, t.Key)
+		return content, fmt.Errorf("it sets Cert %q and Key %q; set both or neither", t.Cert, t.Key)
 	}
 	if t.Cert != "" {
-		if _, err := textfile.KeyPair(t.Cert, t.Key); err != nil {
-			return fmt.Errorf("certificate %s and key %s: %w", t.Cert, t.Key, err)
+		pair, err := textfile.KeyPair(t.Cert, t.Key)
+		if err != nil {
+			return content, fmt.Errorf("certificate %s and key %s: %w", t.Cert, t.Key, err)
 		}
+		content.pairs = append(content.pairs, pair)
 	}
 	if t.CA != "" {
-		if _, err := textfile.CertPool(t.CA); err != nil {
-			return fmt.Errorf("the CA: %w", err)
+		if content.cas, err = certs.ReadCAs(t.CA); err != nil {
+			return content, fmt.Errorf("the CA: %w", err)
 		}
 	}
-	return nil
+	return content, nil
+}
+
+// follow returns the last valid content of the files, or nil if none is set.
+func (t TLS) follow(log *slog.Logger) (*reload.Value[externalTLS], error) {
+	if !t.on() {
+		return nil, nil
+	}
+	first, err := t.read()
+	if err != nil {
+		return nil, errs.BadConfig("%s: %w", errs.Field("NATSTLS"), err)
+	}
+	return reload.New("TLS files for external NATS", first, func() (externalTLS, error) {
+		next, err := t.read()
+		if err == nil && t.Cert != "" {
+			err = textfile.CheckDates(next.pairs[0])
+		}
+		return next, err
+	}, log), nil
+}
+
+// option returns the option that secures a connection with the result of follow.
+func (t TLS) option(files *reload.Value[externalTLS]) natsgo.Option {
+	var (
+		own     natsgo.TLSCertHandler
+		trusted natsgo.RootCAsHandler
+	)
+	if t.Cert != "" {
+		own = func() (tls.Certificate, error) { return files.Read().pairs[0], nil }
+	}
+	if t.CA != "" {
+		trusted = func() (*x509.CertPool, error) { return files.Read().cas.Pool(), nil }
+	}
+	return natsgo.ClientTLSConfig(own, trusted)
 }
 
 // ownPublisher reports whether the connection that publishes events has its own user.
@@ -158,9 +202,6 @@ func (e *External) connection(user string) (urls string, options []natsgo.Option
 			return "", nil, fmt.Errorf("node: the NKey in %s: %w", login.NKey, err)
 		}
 		options = append(options, key)
-	}
-	if t := e.TLS; t.on() {
-		options = append(options, reload.TLS(t.Cert, t.Key, t.CA))
 	}
 	return urls, options, nil
 }

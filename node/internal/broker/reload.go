@@ -40,6 +40,10 @@ func (b *Broker) followFile(ctx context.Context, file *Config) {
 	for lifecycle.Tick(ctx, reload.Period) {
 		f.poll()
 		f.pollCAs()
+		f.noteRestart()
+		if files := file.reloaded[websocketBlock]; files != nil {
+			files.Get() // logs a renewal without waiting for a client
+		}
 	}
 }
 
@@ -126,17 +130,20 @@ func (f *reloader) use(next *Config) error {
 		f.log.Info("reloaded the "+next.kind()+" users", "file", next.file, "users", len(natsOptions(next).Users)+len(natsOptions(next).Nkeys))
 	}
 	f.seen = next
-	if needsRestart := strings.Join(next.needRestart(f.started), ", "); needsRestart != f.needsRestart {
-		f.needsRestart = needsRestart
-		if needsRestart != "" {
-			f.log.Warn("the --nats-config file has changes that take effect after a restart", "file", next.file, "settings", needsRestart)
-		}
-	}
 	return nil
 }
 
+// noteRestart logs the changes that the running server cannot apply, whenever that list changes.
+func (f *reloader) noteRestart() {
+	settings := strings.Join(append(f.seen.needRestart(f.started), f.started.replacedFiles()...), ", ")
+	if settings != f.needsRestart && settings != "" {
+		f.log.Warn("the --nats-config file has changes that take effect after a restart", "file", f.seen.file, "settings", settings)
+	}
+	f.needsRestart = settings
+}
+
 // needRestart returns the settings that have changed since the server started and cannot be reloaded. That
-// excludes the files that tls refers to.
+// excludes the files that they refer to; see [Config.replacedFiles].
 func (c *Config) needRestart(started *Config) (names []string) {
 	for _, name := range []string{"cluster", "websocket"} {
 		if !reflect.DeepEqual(c.settings[name], started.settings[name]) {

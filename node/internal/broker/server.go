@@ -138,6 +138,7 @@ func (b *Broker) tryServer() error {
 	if b.auth != nil {
 		b.auth.server = s
 	}
+	reloadWebsocketTLS(o, e.File, b.log)
 	fatal := make(chan string, 1)
 	var skippedListener atomic.Bool
 	s.SetLoggerV2(logger{

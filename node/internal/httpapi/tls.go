@@ -4,7 +4,9 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
+	"time"
 
+	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/internal/textfile"
 	"github.com/watchcast/watchcast/node/internal/errs"
@@ -63,6 +65,14 @@ func (f TLS) Check() error {
 		return errs.BadConfig("%s: %w", errs.Field("HTTPTLS"), err)
 	}
 	return nil
+}
+
+// CertificateExpiry returns when the certificate in use expires, or zero if there is none. s may be nil.
+func (s *Server) CertificateExpiry() time.Time {
+	if s == nil || s.tls == nil {
+		return time.Time{}
+	}
+	return certs.CAs(nil).Expiry(s.tls.Get().Certificates...)
 }
 
 // withTLS wraps l in TLS. On error it returns l, for the caller to close.

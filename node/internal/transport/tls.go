@@ -73,6 +73,15 @@ func fixedTLS(c *credentials, log *slog.Logger) *TLS {
 // Reload rereads the files. Each connection also does that, but it can be slow after a secret changes.
 func (t *TLS) Reload() { t.files.Read() }
 
+// Expiry returns when the certificate in use or its CA expires, or zero if it is not from a file. t may be nil.
+func (t *TLS) Expiry() time.Time {
+	if t == nil {
+		return time.Time{}
+	}
+	c := t.files.Read()
+	return c.fileCAs.Expiry(c.file)
+}
+
 // Brokers returns the configuration for the routes between NATS servers, which nats-server encrypts itself. It works
 // for both ends of a route, and requires every certificate to cover [certs.NodeName].
 func (t *TLS) Brokers() *tls.Config {
@@ -179,30 +188,26 @@ type TLSFiles struct{ Cert, Key, CA string }
 
 // read reads and checks the files. An error names the file that is wrong.
 func (f TLSFiles) read() (*credentials, error) {
-	ca, err := textfile.CertPool(f.CA)
+	cas, err := certs.ReadCAs(f.CA)
 	if err != nil {
 		return nil, fmt.Errorf("the CA: %w", err)
 	}
-	c := &credentials{ca: ca}
+	c := &credentials{ca: cas.Pool(), fileCAs: cas}
 	if c.cert, err = textfile.KeyPair(f.Cert, f.Key); err != nil {
 		return nil, fmt.Errorf("certificate %s and key %s: %w", f.Cert, f.Key, err)
 	}
-	c.leaf = c.cert.Leaf
-	between := x509.NewCertPool()
+	c.file = c.cert
 	for _, der := range c.cert.Certificate[1:] {
-		more, err := x509.ParseCertificate(der)
-		if err != nil {
+		if _, err := x509.ParseCertificate(der); err != nil {
 			return nil, fmt.Errorf("certificate %s: %w", f.Cert, err)
 		}
-		between.AddCert(more)
 	}
 	// Check the certificate as other nodes will. To them this node is both a server and a client.
 	for _, use := range []struct {
 		of   x509.ExtKeyUsage
 		name string
 	}{{x509.ExtKeyUsageServerAuth, "serverAuth"}, {x509.ExtKeyUsageClientAuth, "clientAuth"}} {
-		_, err := c.cert.Leaf.Verify(x509.VerifyOptions{Roots: c.ca, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{use.of}})
-		if err != nil {
+		if err := cas.Verify(c.cert, use.of); err != nil {
 			return nil, fmt.Errorf("certificate %s is not valid for %s with the CA in %s: %w", f.Cert, use.name, f.CA, err)
 		}
 	}
@@ -211,7 +216,9 @@ func (f TLSFiles) read() (*credentials, error) {
 
 // credentials are the contents of the files.
 type credentials struct {
-	leaf *x509.Certificate // nil if no certificate file is configured
+	// file and fileCAs omit what is derived from secrets. They are empty if no files are configured.
+	file    tls.Certificate
+	fileCAs certs.CAs
 	// cert may hold several certificates for its key, from different CAs; see verify.
 	cert tls.Certificate
 	ca   *x509.CertPool
@@ -221,7 +228,7 @@ type credentials struct {
 }
 
 // Leaf returns the certificate from the files, for logging.
-func (c *credentials) Leaf() *x509.Certificate { return c.leaf }
+func (c *credentials) Leaf() *x509.Certificate { return c.file.Leaf }
 
 // verify accepts a peer if a trusted CA has signed a certificate for the key that the peer proved it owns. host is
 // empty for an incoming connection.
