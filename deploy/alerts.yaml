@@ -20,6 +20,21 @@ groups:
           summary: "The node at {{ $labels.instance }} is not responding"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#a-node-exits-or-does-not-start
 
+      - alert: WatchcastNodesMissing
+        # Service discovery drops a pod that has no address, so WatchcastNodeGone cannot see it. This rule compares the
+        # scrape targets that have been nodes with the leader and its followers or, without a leader, with the voters.
+        # The second half covers a cluster that has no such target left.
+        expr: >
+          count by (job) (up and on (job, instance) last_over_time(watchcast_ready[30d]))
+            < (1 + count by (job) (group by (job, follower) (watchcast_follower_lag_entries)) or min by (job) (watchcast_voters))
+          or group by (job) (last_over_time(watchcast_ready[1d]))
+            unless on (job) (up and on (job, instance) last_over_time(watchcast_ready[30d]))
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has members that Prometheus cannot find"
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#a-node-is-missing
+
       - alert: WatchcastNodeRestarts
         expr: changes(process_start_time_seconds[15m]) > 2 and on (job, instance) last_over_time(watchcast_ready[15m])
         labels: {severity: warning}

@@ -1,6 +1,7 @@
 package monitoring
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -97,6 +98,48 @@ func TestEveryNodeIsDead(t *testing.T) {
 	}
 	if fired := firing(t, series); !slices.Equal(fired, []string{"WatchcastNodeGone"}) {
 		t.Errorf("%q fires", fired)
+	}
+}
+
+// TestMissingPods: an alert fires for a member that is no scrape target, but not after an intended change.
+func TestMissingPods(t *testing.T) {
+	const always, gone, added = "Vx120", "Vx60", "_x65 Vx55"
+	for name, c := range map[string]struct {
+		pods, followers []string // when each pod is a target, and each follower a member; the first pod is the leader
+		voters          string
+		failing         bool // there is also a target that has never responded
+		want            bool
+	}{
+		"one voter":                  {pods: []string{always, always, gone}, followers: []string{always, always}, voters: "3x120", want: true},
+		"one voter, with non-voters": {pods: []string{always, always, gone, always}, followers: []string{always, always, always}, voters: "3x120", want: true},
+		"never scheduled":            {pods: []string{always, always}, followers: []string{always, always}, voters: "3x120", want: true},
+		"no leader":                  {pods: []string{gone, gone, always}, followers: []string{gone, gone}, voters: "3x120", want: true},
+		"all":                        {pods: []string{gone, gone, gone}, followers: []string{gone, gone}, voters: "3x120", want: true},
+		"failing at a new address":   {pods: []string{always, always, gone}, followers: []string{always, always}, voters: "3x120", failing: true, want: true},
+		"only failing ones are left": {pods: []string{gone}, voters: "1x120", failing: true, want: true},
+		"single node":                {pods: []string{always}, voters: "1x120"},
+		"non-voter":                  {pods: []string{always, always, always, always}, followers: []string{always, always, always}, voters: "3x120"},
+		"non-voter removed":          {pods: []string{always, always, always, gone}, followers: []string{always, always, gone}, voters: "3x120"},
+		"scaled down":                {pods: []string{always, always, always, gone, gone}, followers: []string{always, always, gone, gone}, voters: "5x59 3x60"},
+		"new address":                {pods: []string{always, always, gone, added}, followers: []string{always, always}, voters: "3x120"},
+	} {
+		series := make(map[string]string)
+		for i, life := range c.pods {
+			labels, points := fmt.Sprintf(`{job="c",instance="%d"}`, i), strings.ReplaceAll(life, "V", "1")
+			series["up"+labels], series["watchcast_ready"+labels], series["watchcast_voters"+labels] = points, points, points
+			if life != gone {
+				series["watchcast_voters"+labels] = c.voters
+			}
+		}
+		for i, life := range c.followers {
+			series[fmt.Sprintf(`watchcast_follower_lag_entries{job="c",instance="0",follower="%d"}`, i)] = strings.ReplaceAll(life, "V", "0")
+		}
+		if c.failing {
+			series[`up{job="c",instance="new"}`] = strings.ReplaceAll(added, "V", "0")
+		}
+		if fired := firing(t, series); slices.Contains(fired, "WatchcastNodesMissing") != c.want {
+			t.Errorf("%s: %q fires; want WatchcastNodesMissing = %t", name, fired, c.want)
+		}
 	}
 }
 
