@@ -10,7 +10,9 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
+	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -90,6 +92,19 @@ func TestLifecycle(t *testing.T) {
 		return exec.Command("docker", "exec", s.container(0), "/watchcast", "put", "app.greeting", "bonjour", "--user", "app", "--password", secretFiles["password"]).Run()
 	})
 	s.eventually(func() error { return s.checkGreeting(app, sidecar, "bonjour") })
+
+	step("a backup is taken on the read-only root")
+	page, err := os.ReadFile("../../docs/kubernetes.md")
+	documented := regexp.MustCompile(`(?m)^kubectl exec watchcast-0 -- (/watchcast backup .*)$`).FindSubmatch(page)
+	if documented == nil {
+		t.Fatalf("docs/kubernetes.md has no backup command: %v", err)
+	}
+	s.eventually(func() error {
+		if out, err := exec.Command("docker", append([]string{"exec", s.container(0)}, strings.Fields(string(documented[1]))...)...).CombinedOutput(); err != nil {
+			return fmt.Errorf("%s: %w: %s", documented[1], err, out)
+		}
+		return nil
+	})
 
 	step("a pod loses its volume")
 	s.delete(1)
