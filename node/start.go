@@ -277,7 +277,7 @@ func (n *Node) startConsensus(ctx context.Context) error {
 // newPeerClient returns a client for HTTP requests to the other nodes' Raft ports.
 func (n *Node) newPeerClient() *transport.Client {
 	client := transport.NewClient(n.consensus.TLS)
-	client.Secrets, client.Via = n.config.peerSecrets, n.config.tuning.Via
+	client.Secrets, client.Via, client.Names = n.config.peerSecrets, n.config.tuning.Via, n.consensus.Names
 	return client
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
@@ -95,4 +96,27 @@ func TestRoutesReconnectWithoutDNS(t *testing.T) {
 	dns.silence()
 	link.Cut()
 	awaitRoute("during.outage")
+}
+
+// TestExternalNATSFailoverWithoutDNS: a node whose NATS server fails together with DNS moves to another that it knows by name.
+func TestExternalNATSFailoverWithoutDNS(t *testing.T) {
+	t.Parallel()
+	dns := startDNS(t)
+	names := []string{"a.watchcast.test", "b.watchcast.test"}
+	var urls []string
+	var links []*faultnet.Link
+	broker, _ := natstest.StartBroker(t)
+	for _, name := range names {
+		dns.setText(name, "127.0.0.1")
+		link := faultnet.NewLink(t, broker.Addr().String())
+		_, port, _ := net.SplitHostPort(link.Addr())
+		links, urls = append(links, link), append(urls, "nats://"+net.JoinHostPort(name, port))
+	}
+	links[1].Refuse()
+	clitest.StartProcess(t, []string{dns.env()}, "--data", t.TempDir(), "--nats-url", strings.Join(urls, ","), "--http", "off").AwaitReady()
+	wait.Eventually(t, "the node has resolved its other server", func() bool { return dns.hasAnswered(names[1]) })
+	dns.silence()
+	links[0].Refuse()
+	links[1].Allow()
+	clitest.PutSome(t, natstest.Connect(t, broker.ClientURL()), "after", 3)
 }

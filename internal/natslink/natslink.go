@@ -4,9 +4,12 @@
 package natslink
 
 import (
+	"context"
 	"errors"
+	"math/rand/v2"
 	"net"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go"
 )
@@ -15,6 +18,7 @@ import (
 type Link struct {
 	dialer   nats.CustomDialer
 	provider nats.InProcessConnProvider
+	lookup   func(ctx context.Context, host string) ([]string, error) // see [Resolve]
 
 	dials   atomic.Uint64 // attempts, including refused ones
 	holders atomic.Int32
@@ -39,6 +43,17 @@ func Wrap() nats.Option {
 	}
 }
 
+// Resolve returns the option that makes a Link resolve host names with lookup. nats.go's own lookups have no timeout, so
+// during a DNS outage each name in the pool would delay a reconnect by 10 s or more. It must follow [Wrap].
+func Resolve(lookup func(ctx context.Context, host string) ([]string, error)) nats.Option {
+	return func(o *nats.Options) error {
+		if l := of(o); l != nil {
+			l.lookup, o.SkipHostLookup = lookup, true
+		}
+		return nil
+	}
+}
+
 // Of returns the Link of a connection, or nil if [Wrap] was not the last option to set its dialer.
 func Of(conn *nats.Conn) *Link { return of(&conn.Opts) }
 
@@ -51,10 +66,37 @@ func of(o *nats.Options) (l *Link) {
 	return l
 }
 
-// Dial implements [nats.CustomDialer]. It skips a server that [Link.Monitor] has just left, because nats.go lists a server
-// both by its name and by the IP address that it advertises, and would wait out its timeout there. It does so only once,
-// since the other servers may reject this client.
-func (l *Link) Dial(network, address string) (net.Conn, error) {
+// reconnectLookup limits a lookup during a reconnect, when another server may be reachable without it.
+const reconnectLookup = time.Second
+
+// Dial implements [nats.CustomDialer]. Like nats.go, it tries the addresses of a name in random order.
+func (l *Link) Dial(network, address string) (conn net.Conn, err error) {
+	host, port, err := net.SplitHostPort(address)
+	if l.lookup == nil || err != nil || host == "" || net.ParseIP(host) != nil {
+		return l.dial(network, address)
+	}
+	ctx := context.Background()
+	if l.socket.Load() != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, reconnectLookup)
+		defer cancel()
+	}
+	ips, err := l.lookup(ctx, host)
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
+	}
+	for _, i := range rand.Perm(len(ips)) {
+		if conn, err = l.dial(network, net.JoinHostPort(ips[i], port)); err == nil {
+			break
+		}
+	}
+	return conn, err
+}
+
+// dial skips a server that [Link.Monitor] has just left, because nats.go lists a server both by its name and by the IP
+// address that it advertises, and would wait out its timeout there. It does so only once, since the other servers may
+// reject this client.
+func (l *Link) dial(network, address string) (net.Conn, error) {
 	return l.open(address, func() (net.Conn, error) {
 		if last := l.socket.Load(); last != nil && last.address == address && last.skip.Swap(false) {
 			return nil, errSilent

@@ -141,6 +141,7 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 	b.tasks.Go(func() { b.retrySubscriptions(b.alive) })
 	for _, conn := range []*natsgo.Conn{b.Service, b.Publisher} {
 		b.tasks.Go(func() { natslink.Of(conn).Monitor(b.alive, conn, max(o.Silence, natslink.DefaultLimit), b.log) })
+		b.tasks.Go(func() { b.resolveServers(b.alive, conn) })
 	}
 	return b, nil
 }
@@ -176,7 +177,7 @@ func (b *Broker) Connect(user string, options ...natsgo.Option) (*natsgo.Conn, e
 		}),
 		natsgo.NoCallbacksAfterClientClose(),
 		natsgo.ClosedHandler(func(conn *natsgo.Conn) { b.closed(user, conn) }),
-	}, own, options, []natsgo.Option{natslink.Wrap()})
+	}, own, options, []natsgo.Option{natslink.Wrap(), natslink.Resolve(b.names.LookupHost)})
 	begun := time.Now()
 	conn, err := natsgo.Connect(target, options...)
 	for err != nil && b.Server != nil && time.Since(begun) < startTimeout {

@@ -19,6 +19,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // External configures the connections to external NATS.
@@ -204,6 +205,16 @@ func (e *External) connection(user string) (urls string, options []natsgo.Option
 		options = append(options, key)
 	}
 	return urls, options, nil
+}
+
+// resolveServers keeps the IP addresses of a connection's servers at hand, because DNS may fail together with the current one.
+func (b *Broker) resolveServers(ctx context.Context, conn *natsgo.Conn) {
+	for ; ctx.Err() == nil; lifecycle.Tick(ctx, time.Second) {
+		for _, server := range conn.Servers() {
+			_, hostPort, _ := strings.Cut(server, "://")
+			b.names.Refresh(hostPort)
+		}
+	}
 }
 
 // withoutCredentials removes the credentials from a list of URLs, so that it can be dialed as another
