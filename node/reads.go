@@ -75,7 +75,8 @@ type readOptions struct {
 // revision that a write returned to read that write.
 //
 // After a start, a node first replays its log, so that a read never returns an older state than the node had.
-// This needs a leader; if there is none for a few seconds, the read fails with [ErrBehind].
+// This needs a leader; if there is none for a few seconds, the read fails with [ErrBehind]. A new node waits
+// until about 10 s after its start.
 func Stale(min uint64) ReadOption {
 	return func(o *readOptions) { o.stale, o.min = true, min }
 }

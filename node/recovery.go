@@ -20,8 +20,9 @@ import (
 // a leader can tell. If the leader overwrites the tail of the log, those entries were not committed, and
 // recovery ends at the end of the truncated log.
 type recovery struct {
-	over chan struct{} // closed when recovery has ended
-	once sync.Once
+	began time.Time
+	over  chan struct{} // closed when recovery has ended
+	once  sync.Once
 
 	caughtUp atomic.Bool // the node has also applied what it missed while it was down; see [Node.awaitCatchUp]
 
@@ -38,6 +39,7 @@ var errRemovedBehind = fmt.Errorf("%w: %w", errs.ErrBehind, errs.ErrRemoved)
 
 // startRecovery waits in the background for recovery to end, unless there is nothing to apply.
 func (n *Node) startRecovery() {
+	n.reads.recovery.began = time.Now()
 	n.reads.recovery.over, n.reads.recovery.serving = make(chan struct{}), make(chan struct{})
 	if n.hasRecovered() {
 		n.reads.recovery.end()
@@ -133,12 +135,12 @@ func (n *Node) awaitRecovery(ctx context.Context, timeout time.Duration) error {
 }
 
 // awaitFirstState is awaitRecovery for the application's own calls, which may immediately follow [Start]. A new cluster has no
-// leader until its nodes have listened for another cluster and found each other, so a node that started empty waits as long as
-// it would for any other change of the membership.
+// leader until its nodes have listened for another cluster and found each other, so a node that started empty allows as long as
+// for any other change of the membership. That time counts from the start, or every read would wait for a cluster that never forms.
 func (n *Node) awaitFirstState(ctx context.Context) error {
 	timeout := recoveryTimeout
 	if n.consensus.Store.Last == 0 {
-		timeout = max(timeout, n.config.tuning.ChangeTimeout)
+		timeout = max(timeout, n.config.tuning.ChangeTimeout-time.Since(n.reads.recovery.began))
 	}
 	err := n.awaitRecovery(ctx, timeout)
 	if err == nil || ctx.Err() != nil || errors.Is(err, errs.ErrRemoved) {

@@ -13,8 +13,8 @@ import (
 // works on every node, leader or not. After [Node.Close] it fails with [ErrClosed].
 //
 // With [fanout.WithInitial] on a node that has just started, it waits until the node has replayed its log. Without a leader
-// it fails with [ErrBehind] after a few seconds, or after about ten if the node is new. To wait longer, call [Node.WaitReady]
-// first.
+// it fails with [ErrBehind] after a few seconds, though a new node waits until about 10 s after its start. To wait longer, call
+// [Node.WaitReady] first.
 //
 // The watcher receives what this node applies. [fanout.Watcher.Stale] reports when the node may be missing changes.
 //
