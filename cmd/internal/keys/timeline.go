@@ -62,7 +62,7 @@ type listing struct {
 
 // timeline prints the recent changes under a pattern.
 func (f *historyFlags) timeline(ctx context.Context, c *nats.Client, stdout io.Writer, reporter *connect.Reporter) error {
-	l, err := f.readListing(ctx, c)
+	l, err := f.readListing(ctx, c, f.Limit)
 	if err != nil {
 		return err
 	}
@@ -107,14 +107,28 @@ func (f *historyFlags) timeline(ctx context.Context, c *nats.Client, stdout io.W
 		reporter.Printf("the node runs an older version, which does not report missing changes; to check an undo, run revert with --dry-run")
 	case f.Before == 0 && !newest.NoUndo && !l.writes[0].partial:
 		reporter.Printf("to undo the newest of these: %s", f.revertCommand(f.Key, fmt.Sprint(newest.Revision-1)))
-		f.printUndoOfPossibleImport(reporter, l.writes)
+		f.printUndoOfPossibleImport(reporter, f.withStartOfImport(ctx, c, l.writes))
 	}
 	return nil
 }
 
+func hasCertainStart(w *write) bool { return !w.uncertain }
+
+// withStartOfImport returns more writes if all of these may be the end of one import. It starts over from the newest, because
+// the node tells two imports of the same keys apart only within one page.
+func (f *historyFlags) withStartOfImport(ctx context.Context, c *nats.Client, writes []*write) []*write {
+	if slices.ContainsFunc(writes, hasCertainStart) {
+		return writes
+	}
+	if l, err := f.readListing(ctx, c, protocol.MaxTimelineRevisions); err == nil && len(l.writes) > 0 && l.writes[0].last.Revision == writes[0].last.Revision {
+		return l.writes
+	}
+	return writes
+}
+
 // printUndoOfPossibleImport warns if the newest write may be only the end of an import.
 func (f *historyFlags) printUndoOfPossibleImport(reporter *connect.Reporter, writes []*write) {
-	switch i := slices.IndexFunc(writes, func(w *write) bool { return !w.uncertain }); {
+	switch i := slices.IndexFunc(writes, hasCertainStart); {
 	case i == 0:
 	case i < 0:
 		reporter.Printf("it may be only the end of an import of large values; to find the start, pass a higher --limit")
@@ -144,14 +158,14 @@ func (l *listing) takeKeyGaps(revision uint64) (notes []string) {
 	return notes
 }
 
-// readListing returns up to --limit writes.
-func (f *historyFlags) readListing(ctx context.Context, c *nats.Client) (*listing, error) {
+// readListing returns up to limit writes.
+func (f *historyFlags) readListing(ctx context.Context, c *nats.Client, limit int) (*listing, error) {
 	l, shown := &listing{more: true}, shownChanges
 	if f.JSON {
 		shown = math.MaxInt
 	}
 	// One more revision shows whether the last write has earlier batches.
-	q := nats.TimelineQuery{Limit: min(f.Limit+1, protocol.MaxTimelineRevisions), Before: f.Before}
+	q := nats.TimelineQuery{Limit: min(limit+1, protocol.MaxTimelineRevisions), Before: f.Before}
 	for read := 0; l.more && read < maxRevisions; q.Limit = protocol.MaxTimelineRevisions {
 		page, err := c.Timeline(ctx, f.Key, q, readOptions(f.Stale)...)
 		if err != nil {
@@ -168,7 +182,7 @@ func (f *historyFlags) readListing(ctx context.Context, c *nats.Client) (*listin
 				if n > 0 {
 					l.writes[n-1].uncertain = r.Continued == batches.MaybeContinued
 				}
-				if n == f.Limit {
+				if n == limit {
 					return l, nil
 				}
 				l.writes = append(l.writes, &write{last: r})

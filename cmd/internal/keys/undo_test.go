@@ -232,8 +232,11 @@ func TestHistoryWarnsOfAnImportThatLooksLikePuts(t *testing.T) {
 		if strings.Count(out, "may start earlier") != 4 {
 			return fmt.Errorf("history printed:\n%s", out)
 		}
-		term.want(term.run(cli.OK, "history", "gw.>", "--limit", "2"), `only the end of an import.*--limit\n$`)
 		_, all, _ := strings.Cut(out, "may be one import")
+		short := term.run(cli.OK, "history", "gw.>", "--limit", "2")
+		if strings.Count(short, "(undo with") != 2 || !strings.Contains(short, "--before") || !strings.HasSuffix(short, all) {
+			t.Errorf("want two writes, and the same undo for the whole import; history --limit 2 printed:\n%s", short)
+		}
 		term.undo(all)
 		if good := strings.Count(values(t, n), "good"); good != 3 {
 			t.Errorf("%d of 3 routes are good again", good)
