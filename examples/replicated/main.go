@@ -1,6 +1,7 @@
 // Command replicated is a service whose replicas each embed a node. Any replica accepts a change to the settings, and
 // reads its own writes. Start three of them, with the IDs a, b and c:
 //
+//	cd examples
 //	export CLUSTER_SECRET=$(openssl rand -hex 24)
 //	openssl rand -hex 24 >admin.token
 //	go run ./replicated -id a -http 127.0.0.1:8081 -peers a=127.0.0.1,b=127.0.0.2,c=127.0.0.3
