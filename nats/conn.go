@@ -20,6 +20,9 @@ import (
 // The dialer is one of these options. If you replace it ([nats.SetCustomDialer]), large values may not get
 // through a slow link, and handshakes with a busy server may time out. A client that waits for a reply, or has a
 // [Watch], notices within seconds that a NATS server has disappeared; a connection without either takes a minute.
+//
+// If you keep the dialer, add [nats.SkipHostLookup], as [Dial] does. The dialer then resolves host names, and a reconnect
+// does not wait for DNS.
 func ClientConn() []nats.Option { return dial.Options() }
 
 // TLSFirst returns the option for a load balancer that terminates TLS. Like [nats.TLSHandshakeFirst], it starts TLS before

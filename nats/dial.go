@@ -101,7 +101,7 @@ func (d *dialing) connect(ctx context.Context, url string, options []nats.Option
 			return err
 		})
 	}
-	conn, err := dial.Connect(ctx, url, append(all, d.inBackground))
+	conn, err := dial.Connect(ctx, url, append(all, withOwnLookups, d.inBackground))
 	if err != nil || !d.allowOffline {
 		return conn, err
 	}
@@ -110,6 +110,12 @@ func (d *dialing) connect(ctx context.Context, url string, options []nats.Option
 		return nil, err
 	}
 	return conn, nil
+}
+
+// withOwnLookups leaves host names to the client's dialer, unless the application has replaced that.
+func withOwnLookups(o *nats.Options) error {
+	o.SkipHostLookup = o.SkipHostLookup || dial.DialerOf(o) != nil
+	return nil
 }
 
 // inBackground is the last option. With allowOffline, it leaves all attempts to the reconnect loop of nats.go.

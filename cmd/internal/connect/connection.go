@@ -104,6 +104,7 @@ func (c *ServerFlags) checkInbox(subjects nats.Subjects) error {
 
 func (c *ServerFlags) options(reporter *Reporter) ([]natsgo.Option, error) {
 	options := append(nats.ClientConn(), natsgo.Name("watchcast "+reporter.name), natsgo.CustomInboxPrefix(c.InboxPrefix))
+	options = append(options, natsgo.SkipHostLookup()) // so that a reconnect does not wait for DNS
 	switch {
 	case c.PasswordFile != "":
 		login, err := passwordFromFile(c.User, c.PasswordFile, reporter)

@@ -106,7 +106,7 @@ func quiet(o *nats.Options) error {
 // withDialer is the option that sets the dialer. Each connection gets its own, even if several share the same
 // options.
 func withDialer(o *nats.Options) error {
-	o.CustomDialer = protocol.FailStopDialer{Dialer: new(Dialer)}
+	o.CustomDialer = protocol.FailStopDialer{Dialer: &Dialer{options: o}}
 	return nil
 }
 
@@ -116,8 +116,12 @@ const (
 	minDialTimeout = 250 * time.Millisecond
 )
 
-// Dialer dials the successive connections of one client.
+// Dialer dials the successive connections of one client. It gets host names only with [nats.SkipHostLookup]. [Options] omits
+// that, because it would also affect a dialer that replaces this one.
 type Dialer struct {
+	Names   Names
+	options *nats.Options // read late, to honor the options that follow; may be nil
+
 	progress atomic.Uint64 // shared by the connections
 	worked   atomic.Bool   // the last connection has received data after its handshake
 	timedOut atomic.Bool   // a dial or a read has timed out
@@ -133,6 +137,27 @@ func (d *Dialer) Dial(network, address string) (net.Conn, error) {
 	if d.postpone.Load() {
 		return nil, ErrPostponed
 	}
+	host, port, err := net.SplitHostPort(address)
+	var ips []string
+	if err == nil {
+		ips, err = d.Names.resolve(host, d.progress.Load() == 0) // until a server has responded, waiting is all there is to do
+	}
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
+	}
+	if d.options == nil || !d.options.NoRandomize {
+		shuffle(ips)
+	}
+	var c net.Conn
+	for _, ip := range ips {
+		if c, err = d.dialIP(network, net.JoinHostPort(ip, port)); err == nil {
+			break
+		}
+	}
+	return c, err
+}
+
+func (d *Dialer) dialIP(network, address string) (net.Conn, error) {
 	began := time.Now()
 	c, err := dialWithin(d.timeout(began), network, address)
 	if err != nil {
