@@ -2,18 +2,9 @@ package nats
 
 import (
 	"context"
-	"crypto/tls"
 	"log/slog"
-	"maps"
-	"math/rand/v2"
-	"net"
-	"net/url"
 	"runtime"
-	"slices"
-	"sync"
 	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/nats/internal/dial"
 )
@@ -105,102 +96,6 @@ func (c *Client) suspectServer(timeout time.Duration) {
 	if !c.probingUntil(time.Now().Add(timeout)) {
 		c.probe(timeout)
 	}
-}
-
-const (
-	rememberInterval = time.Second // minimum time between two copies of the server pool
-	forgetAfter      = time.Minute // a server that is not advertised for this long, in a working cluster, has been removed
-	maxServers       = 64          // restoring addresses never grows the pool beyond this
-)
-
-// knownServers remembers the addresses in the connection's server pool, so that the client can leave a partitioned server.
-//
-// nats.go drops a discovered address as soon as the current server stops advertising it. A partitioned server advertises
-// only its own side, so the addresses disappear just when they are needed. They are restored only then, because nats.go
-// never drops a restored address again, and dead addresses slow down every reconnect.
-type knownServers struct {
-	mu     sync.Mutex
-	copied time.Time
-	byHost map[string]knownServer
-}
-
-type knownServer struct {
-	url  *url.URL // may contain credentials
-	seen time.Time
-}
-
-// remember copies the server pool. Call it only while the cluster works, because it also forgets removed servers.
-func (k *knownServers) remember(now time.Time, pool func() []nats.Server) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if now.Sub(k.copied) < rememberInterval {
-		return
-	}
-	servers := pool()
-	if k.byHost == nil {
-		k.byHost = make(map[string]knownServer)
-	}
-	// The pool may have shrunk a moment ago, so an address ages only up to the previous copy.
-	maps.DeleteFunc(k.byHost, func(_ string, s knownServer) bool { return k.copied.Sub(s.seen) > forgetAfter })
-	for _, s := range servers {
-		k.byHost[s.URL.Host] = knownServer{s.URL, now}
-	}
-	k.copied = now
-}
-
-// beyondPartition returns the remembered servers that are missing from pool, provided that they could form a quorum: there
-// are at least two, and more than the discovered servers that remain. Losing fewer is an ordinary failure, during which a
-// reconnect would only add load.
-func (k *knownServers) beyondPartition(pool []nats.Server, discovered int) (missing []*url.URL) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for host, known := range k.byHost {
-		if !slices.ContainsFunc(pool, func(s nats.Server) bool { return s.URL.Host == host }) {
-			missing = append(missing, known.url)
-		}
-	}
-	if len(missing) < 2 || len(missing) <= discovered || len(missing)+len(pool) > maxServers {
-		return nil
-	}
-	return missing
-}
-
-// rememberServers notes the servers that the connection knows now.
-func (c *Client) rememberServers() { c.servers.remember(time.Now(), c.o.Conn.ServerPool) }
-
-// leavePartition reconnects to the other side if the current server seems to be in a minority partition. Call it when the
-// leader cannot be reached. If the other servers are down, nats.go returns to the current one.
-func (c *Client) leavePartition() {
-	c.reconnect(slog.LevelWarn, "leaving a NATS server that has lost contact with most of its cluster", c.restoreOtherSide)
-}
-
-// restoreOtherSide puts the servers beyond a partition first in the pool, and reports whether it has.
-func (c *Client) restoreOtherSide() bool {
-	conn := c.o.Conn
-	pool := conn.ServerPool()
-	missing := c.servers.beyondPartition(pool, len(conn.DiscoveredServers()))
-	if missing == nil {
-		return false
-	}
-	if state, err := conn.TLSConnectionState(); err == nil && losesTLSName(state, conn.Opts.TLSConfig, missing) {
-		return false
-	}
-	var urls []string
-	for _, u := range missing { // nats.go tries the pool in order
-		urls = append(urls, u.String())
-	}
-	rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
-	for _, s := range pool {
-		urls = append(urls, s.URL.String())
-	}
-	return conn.SetServerPool(urls) == nil // fails only if the connection is closed
-}
-
-// losesTLSName reports whether restoring these servers could break their certificate check permanently. nats.go verifies a
-// discovered IP address against the host name through which it was discovered, but a restored one against the address.
-func losesTLSName(state tls.ConnectionState, config *tls.Config, servers []*url.URL) bool {
-	return state.ServerName != "" && (config == nil || config.ServerName == "") &&
-		slices.ContainsFunc(servers, func(u *url.URL) bool { return net.ParseIP(u.Hostname()) != nil })
 }
 
 const (
