@@ -1,6 +1,7 @@
 package nats
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -60,7 +61,8 @@ func WithLogger(logger *slog.Logger) nats.Option {
 
 // AllowOffline returns the option that lets [Dial] succeed while no node responds, after at most 3 s. The client keeps
 // trying to connect, and requests and mirrors wait for a node or start from [MirrorOptions.Cache]. Dial still fails if a
-// server rejects the login or the TLS handshake within that time.
+// server rejects the login or the TLS handshake within that time. A server certificate that has only expired, or is not valid
+// yet, counts as an outage and causes one warning. The client never uses such a server.
 func AllowOffline() nats.Option {
 	return func(*nats.Options) error { return dialOption(func(d *dialing) { d.allowOffline = true }) }
 }
@@ -84,6 +86,7 @@ type dialing struct {
 	dialer    *dial.Dialer // nil if the application has replaced it
 	attempts  chan error   // the results of the first attempts to connect
 	connected atomic.Bool  // there has been a connection
+	warned    atomic.Bool  // about the dates of a certificate
 }
 
 func (d *dialing) connect(ctx context.Context, url string, options []nats.Option) (*nats.Conn, error) {
@@ -144,7 +147,12 @@ func (d *dialing) inBackground(o *nats.Options) error {
 		if errors.Is(err, dial.ErrPostponed) {
 			return
 		}
-		note(err)
+		if !d.connected.Load() && natserr.HasWrongDates(err, o) {
+			d.warnAboutDates(err)
+			note(natserr.ErrCertificateDates)
+		} else {
+			note(err)
+		}
 		if onError != nil {
 			onError(conn, err)
 		}
@@ -162,6 +170,12 @@ func (d *dialing) inBackground(o *nats.Options) error {
 		}
 	}
 	return nil
+}
+
+func (d *dialing) warnAboutDates(err error) {
+	if !d.warned.Swap(true) {
+		cmp.Or(d.logger, slog.Default()).Warn(natserr.ErrCertificateDates.Error(), "error", err)
+	}
 }
 
 // awaitFirstRound waits until there is a connection, every server has failed once, or that takes too long. It returns an

@@ -14,7 +14,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -249,7 +251,13 @@ func (a *applier) sourceOf(ctx context.Context, source fanout.Source) (s lastgoo
 	if !a.lenient {
 		s.Open = func(ctx context.Context) (*fanout.Mirror, error) { return c.mirrorUnlessRejected(ctx, a.pattern) }
 	}
-	s.Diagnose = c.rejection
+	s.Diagnose = func(ctx context.Context) error {
+		err := c.rejection(ctx)
+		if d := c.dialing; errors.Is(err, natserr.ErrCertificateDates) && d != nil && !d.connected.Load() {
+			return nil // Dial logs it
+		}
+		return err
+	}
 	s.Reconnect = func() {
 		c.reconnect(slog.LevelDebug, "this NATS server has the wrong keys; trying another one", c.hasOtherServer)
 	}
@@ -263,21 +271,26 @@ func (a *applier) sourceOf(ctx context.Context, source fanout.Source) (s lastgoo
 func (c *Client) rejection(ctx context.Context) error {
 	// nats.go blocks these calls for as long as a server is silent.
 	rejected, _ := interruptible(ctx, func() (rejected, _ error) {
-		if err := c.o.Conn.LastError(); isRejection(err) && !c.o.Conn.IsConnected() {
-			return fmt.Errorf("nats: cannot connect: %w", err), nil
+		err := c.o.Conn.LastError()
+		if !isRejection(err) || c.o.Conn.IsConnected() {
+			return nil, nil
 		}
-		return nil, nil
+		if natserr.HasWrongDates(err, &c.o.Conn.Opts) {
+			err = kverr.New(natserr.ErrCertificateDates.Error(), errors.Join(natserr.ErrCertificateDates, err))
+		}
+		return fmt.Errorf("nats: cannot connect: %w", err), nil
 	}, nil)
 	return rejected
 }
 
-// mirrorUnlessRejected is [Client.Mirror], except that it does not wait for a server that rejects the client.
+// mirrorUnlessRejected is [Client.Mirror], except that it does not wait for a server that rejects the client. With
+// [AllowOffline], it does wait for a certificate to be renewed.
 func (c *Client) mirrorUnlessRejected(ctx context.Context, pattern string) (*fanout.Mirror, error) {
 	waiting, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
 		for ; waiting.Err() == nil; timing.Sleep(waiting, lastgood.RetryPause) {
-			if err := c.rejection(waiting); err != nil {
+			if err := c.rejection(waiting); err != nil && (c.dialing == nil || !errors.Is(err, natserr.ErrCertificateDates)) {
 				cancel(err)
 			}
 		}

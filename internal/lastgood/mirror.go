@@ -12,6 +12,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
@@ -63,7 +64,8 @@ func Progress(ctx context.Context) func() {
 // Source is where [Source.Mirror] gets the current keys. Open, Fallback, Timeout and Log are required.
 type Source struct {
 	// Open returns a mirror once its keys are loaded. At the start, only an error that matches [kverr.ErrUnavailable] is
-	// retried, or [kverr.ErrRemoved] if there are saved keys. Later every error is, unless it matches [fanout.ErrClosed] or Closed.
+	// retried, or [kverr.ErrRemoved] and [natserr.ErrCertificateDates] if there are saved keys. Later every error is, unless it
+	// matches [fanout.ErrClosed] or Closed.
 	Open   func(context.Context) (*fanout.Mirror, error)
 	Closed func(error) bool
 	// ClusterID is for a source whose states do not name their cluster.
@@ -253,6 +255,7 @@ func (m *Mirror) follow(ctx context.Context, w *fanout.MirrorWriter) error {
 		case errors.Is(err, kverr.ErrUnavailable):
 			why, pause = ErrNoNode, RetryPause
 		case errors.Is(err, kverr.ErrRemoved) && m.last != nil: // an outage of this node, which the saved keys are for
+		case errors.Is(err, natserr.ErrCertificateDates) && m.source.File.Usable(m.last, ""): // an outage until it is renewed
 		case m.starting.Err() == nil:
 			final = true
 			m.endStart()

@@ -156,7 +156,9 @@ func (c *ServerFlags) connect(subjects nats.Subjects, reporter *Reporter) (*nats
 		return nil, UsageErrorf("%s", ErrorText(err))
 	}
 	rejected := &rejections{reporter: reporter, file: c.credentialsFile(), giveUp: c.giveUp}
+	var applied *natsgo.Options
 	options = append(options,
+		func(o *natsgo.Options) error { applied = o; return nil },
 		natsgo.RetryOnFailedConnect(c.RetryConnect),
 		natsgo.Timeout(c.attemptTimeout()),
 		natsgo.DisconnectErrHandler(func(_ *natsgo.Conn, err error) {
@@ -179,6 +181,9 @@ func (c *ServerFlags) connect(subjects nats.Subjects, reporter *Reporter) (*nats
 	conn, err := natsgo.Connect(c.Server, options...)
 	if errors.Is(err, natsgo.ErrSecureConnWanted) {
 		err = natsgo.ErrSecureConnWanted // without the names of Go options
+	}
+	if applied != nil && natserr.HasWrongDates(err, applied) {
+		return nil, fmt.Errorf("cannot connect to %s: %w (%w)", nats.Redact(c.Server), natserr.ErrCertificateDates, err)
 	}
 	if err != nil {
 		err = nats.RedactError(c.Server, err)

@@ -1,6 +1,7 @@
 package follow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -83,10 +85,17 @@ func (f *Flags) Open(ctx context.Context, pattern string, from lastgood.Source, 
 	from.Timeout, from.Wait = lastgood.StartTimeout, f.Wait
 	from.Log = func(_ slog.Level, text string) { reporter.Printf("%s", text) }
 	from.Fallback = func(why error) *Keys { return f.fallback(ctx, k, from.File, from.Saved, why) }
+	var wrongDates error // the first one stands for all attempts until there is a connection, so that it is logged once
 	from.Open = func(ctx context.Context) (*fanout.Mirror, error) {
 		m, err := f.load(ctx, k)
-		if err == nil || connect.IsPermanent(err) {
+		switch {
+		case errors.Is(err, natserr.ErrCertificateDates):
+			wrongDates = cmp.Or(wrongDates, err)
+			return nil, wrongDates
+		case err == nil || connect.IsPermanent(err):
 			return m, err
+		case wrongDates != nil && k.session.Load() == nil: // another server is down
+			return nil, wrongDates
 		}
 		if k.Keys() == nil && ctx.Err() == nil {
 			reporter.WarnOnce(fmt.Sprintf("waiting for a node: %v", err))
