@@ -41,9 +41,6 @@ func (b *Broker) followFile(ctx context.Context, file *Config) {
 		f.poll()
 		f.pollCAs()
 		f.noteRestart()
-		if files := file.reloaded[websocketBlock]; files != nil {
-			files.Get() // logs a renewal without waiting for a client
-		}
 	}
 }
 

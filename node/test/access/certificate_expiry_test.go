@@ -158,20 +158,37 @@ func TestWebSocketCertificateReloads(t *testing.T) {
 	renewed := ca.Issue(expiring(later))
 	rename(t, renewed.Cert, files.Cert)
 	rename(t, renewed.Key, files.Key)
-	wait.Eventually(t, "the node logs the reload", func() bool { return len(log.Lines("reloaded the WebSocket TLS files")) > 0 })
 	own, err := tls.LoadX509KeyPair(client.Cert, client.Key)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"", certs.NodeName} {
-		shown, err := peerOf(addr, &tls.Config{RootCAs: certs.CAs{ca.Cert}.Pool(), ServerName: name, Certificates: []tls.Certificate{own}})
-		if err != nil || shown.NotAfter.Unix() != later.Unix() {
-			t.Errorf("a client that sends the host name %q did not get the new certificate: %v", name, err)
-		}
+		wait.Eventually(t, fmt.Sprintf("a client that sends the host name %q gets the new certificate", name), func() bool {
+			shown, err := peerOf(addr, &tls.Config{RootCAs: certs.CAs{ca.Cert}.Pool(), ServerName: name, Certificates: []tls.Certificate{own}})
+			return err == nil && shown.NotAfter.Unix() == later.Unix()
+		})
 	}
+	wait.Eventually(t, "the node logs the reload", func() bool { return len(log.Lines("reloaded the WebSocket TLS files")) > 0 })
 	if lines := log.Lines("after a restart"); len(lines) > 0 {
 		t.Errorf("the node asks for a needless restart: %s", lines)
 	}
 	rename(t, clustertest.NewAuthority(t).Issue().CA, files.CA)
 	wait.Eventually(t, "the node asks for a restart", func() bool { return len(log.Lines("settings=websocket.tls.ca_file")) > 0 })
+}
+
+// TestIdleWebSocketReadsNoFiles: only a handshake or a scrape rereads the listener's files, because that parses every user.
+func TestIdleWebSocketReadsNoFiles(t *testing.T) {
+	t.Parallel()
+	var file string
+	_, log := certificateUse{configure: func(t *testing.T, c *node.Config, f node.RaftTLS) {
+		file = websocketConfig(t, freeport.Address(t), f)
+		c.NATSConfig = file
+	}}.start(t, clustertest.NewAuthority(t).Issue())
+	for i := range 3 { // each edit takes a poll, and any read of the file now logs an error
+		rename(t, clustertest.NATSConfigFile(t, fmt.Sprintf("broken%d {", i)), file)
+		wait.Eventually(t, "the node rejects the edit", func() bool { return len(log.Lines("cannot use the new NATS users")) > i })
+	}
+	if lines := log.Lines("WebSocket TLS files"); len(lines) > 0 {
+		t.Errorf("the node read the files without a client: %s", lines)
+	}
 }
