@@ -99,7 +99,11 @@ func (cas CAs) chainExpiry(pair tls.Certificate) (end time.Time) {
 			return end
 		}
 	}
-	return between.issuedUntil(pair.Leaf)
+	// Bundles often keep a cross-signature from a root that expired long ago. If it predates the certificate, peers must be
+	// using another root. The certificate's own issuer is always needed.
+	return slices.DeleteFunc(between, func(ca *x509.Certificate) bool {
+		return ca.NotAfter.Before(pair.Leaf.NotBefore) && !slices.Equal(ca.RawSubject, pair.Leaf.RawIssuer)
+	}).issuedUntil(pair.Leaf)
 }
 
 // issuedUntil is chainExpiry for a certificate whose root only the peers know. It follows the issuers among cas.
