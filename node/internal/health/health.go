@@ -28,7 +28,7 @@ func Tolerance(electionTimeout time.Duration) time.Duration {
 // Descriptions of faults that a node also reports before they have lasted.
 const (
 	NoLeader = "no leader; is a quorum of the nodes up and connected?"
-	NoRoute  = "this node's NATS server has no route to the other nodes' servers, so its clients get no replies or events; check that --join-routes (Config.JoinRoutes) lists their route addresses and that it can reach them, and see its log"
+	NoRoute  = "this node's NATS server has no route to the other nodes' servers, so its clients get no replies or events; check that --join-routes lists their route addresses and that it can reach them, and see its log"
 )
 
 const dataLost = "this node's data directory was deleted, moved or replaced, so its data will not survive a restart; take a backup now (watchcast backup --stale FILE), before you stop the node"

@@ -71,7 +71,7 @@ func Admin(o Options, b Backend, add func(*http.ServeMux), compare http.HandlerF
 	mux.HandleFunc("GET /v1/compare", func(w http.ResponseWriter, r *http.Request) {
 		// An anonymous client cannot read keys here, but could confirm a guessed value with a hash.
 		if !o.Private && rights.Of(r.Context()) == nil {
-			WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: "Node.AdminHandler compares replicas only for an authenticated administrator; set Config.HTTPTokenFile and send its token, or log in as a user who may take backups"})
+			WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: "Node.AdminHandler compares replicas only for an authenticated administrator; start the node with an HTTP token file and send a token, or log in as a user who may take backups"})
 			return
 		}
 		compare(w, r)

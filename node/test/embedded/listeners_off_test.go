@@ -131,9 +131,9 @@ func TestAdminHandlerCompare(t *testing.T) {
 		user, want string
 		code       int
 	}{
-		"no credentials":        {open, "", "HTTPTokenFile", http.StatusForbidden},
-		"made-up credentials":   {open, "admin", "HTTPTokenFile", http.StatusForbidden},
-		"anonymous among users": {withUsers, "", "HTTPTokenFile", http.StatusForbidden},
+		"no credentials":        {open, "", "HTTP token file", http.StatusForbidden},
+		"made-up credentials":   {open, "admin", "HTTP token file", http.StatusForbidden},
+		"anonymous among users": {withUsers, "", "HTTP token file", http.StatusForbidden},
 		"user without backups":  {withUsers, "app", "kv.node.backup", http.StatusForbidden},
 		"administrator":         {withUsers, "admin", `"hash"`, http.StatusOK},
 	} {

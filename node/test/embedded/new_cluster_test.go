@@ -78,7 +78,7 @@ func TestWatchWithoutPeers(t *testing.T) {
 	errstest.OneLine(t, err, node.ErrBehind, "n2, n3", "Node.WaitReady")
 }
 
-// TestMissingJoinRoutes: Raft works without JoinRoutes, but a follower's client cannot write, so its node must name the field.
+// TestMissingJoinRoutes: Raft works without JoinRoutes, but a follower's client cannot write, so its node must name the setting.
 func TestMissingJoinRoutes(t *testing.T) {
 	t.Parallel()
 	var nodes []*node.Node
@@ -87,10 +87,10 @@ func TestMissingJoinRoutes(t *testing.T) {
 		return nodes != nil
 	})
 	for _, n := range nodes {
-		wait.Eventually(t, "/readyz of "+n.ID()+" names JoinRoutes", func() bool {
+		wait.Eventually(t, "/readyz of "+n.ID()+" names --join-routes", func() bool {
 			w := httptest.NewRecorder()
 			n.AdminHandler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "/readyz", nil))
-			return w.Code == http.StatusServiceUnavailable && strings.Contains(w.Body.String(), "JoinRoutes")
+			return w.Code == http.StatusServiceUnavailable && strings.Contains(w.Body.String(), "--join-routes")
 		})
 	}
 }
