@@ -27,7 +27,7 @@ groups:
         expr: >
           count by (job) (up and on (job, instance) last_over_time(watchcast_ready[30d]))
             < (1 + count by (job) (group by (job, follower) (watchcast_follower_lag_entries)) or min by (job) (watchcast_voters))
-          or group by (job) (last_over_time(watchcast_ready[1d]))
+          or group by (job) (last_over_time(watchcast_ready[1d]) and on (job, instance) last_over_time(up[1d]))
             unless on (job) (up and on (job, instance) last_over_time(watchcast_ready[30d]))
         for: 5m
         labels: {severity: critical}

@@ -101,6 +101,14 @@ func TestEveryNodeIsDead(t *testing.T) {
 	}
 }
 
+// TestForwardedMetricsAreNotMissing: metrics that arrive through federation or a collector may have no scrape targets at all.
+func TestForwardedMetricsAreNotMissing(t *testing.T) {
+	series := map[string]string{`watchcast_ready{job="c",instance="0"}`: "1x120", `watchcast_voters{job="c",instance="0"}`: "1x120"}
+	if fired := firing(t, series); len(fired) > 0 {
+		t.Errorf("%q fires for a healthy node", fired)
+	}
+}
+
 // TestMissingPods: an alert fires for a member that is no scrape target, but not after an intended change.
 func TestMissingPods(t *testing.T) {
 	const always, gone, added = "Vx120", "Vx60", "_x65 Vx55"
