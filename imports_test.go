@@ -26,6 +26,7 @@ var layers = []string{
 	// The node.
 	"node/internal/errs node/internal/listen node/internal/page node/internal/rights node/internal/writelog",
 	"node/internal/datadir node/internal/httpapi node/internal/kvapi node/internal/lifecycle",
+	"node/internal/walfiles",
 	"node/internal/backups node/internal/broker node/internal/raftstore node/internal/transport",
 	"node/internal/consensus node/internal/health node/internal/publishing node/internal/replicas",
 	"node/internal/membership",

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -38,7 +38,7 @@ func TestFailedStartShutsDownRaft(t *testing.T) {
 func TestStartRejectsTermWithoutEntries(t *testing.T) {
 	t.Parallel()
 	p, err := startedIn(t, func(dir *datadir.Dir) error {
-		log, err := raftstore.OpenLog(dir.Raft(), hclog.NewNullLogger(), func(error) {})
+		log, err := wal.Open(dir.Raft())
 		if err != nil {
 			return err
 		}

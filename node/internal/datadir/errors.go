@@ -10,6 +10,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
+// ErrUnsynced marks a failed sync, which does not imply corruption.
+var ErrUnsynced = errors.New("the disk did not confirm a write")
+
 // Unreadable returns the error for a part of the directory that cannot be opened or read, with advice for the operator.
 // If d is nil, it returns a plain Raft startup error.
 func (d *Dir) Unreadable(what string, err error) error {
@@ -17,6 +20,8 @@ func (d *Dir) Unreadable(what string, err error) error {
 		return fmt.Errorf("node: start Raft: %w", err)
 	}
 	switch {
+	case errors.Is(err, ErrUnsynced):
+		return fmt.Errorf("%w %s: %s, then restart the node: %w", errs.ErrDataDir, d.Path, Remedy(err), err)
 	case IsFull(err):
 		return fmt.Errorf("%w %s: %s cannot be written; %s: %w", errs.ErrDataDir, d.Path, what, Remedy(err), err)
 	case isReadOnly(err):

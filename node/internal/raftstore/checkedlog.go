@@ -9,10 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/node/internal/walfiles"
 )
-
-// ErrCorruptEntry is wrapped by the error for a log entry that no longer reads as it was written.
-var ErrCorruptEntry = errors.New("corrupt entry")
 
 const coveredDamage = "the Raft log has corrupt entries, but a snapshot covers them, so nothing is lost; check the disk"
 
@@ -30,7 +28,7 @@ type checkedLog struct {
 // GetLog implements [raft.LogStore].
 func (c *checkedLog) GetLog(index uint64, l *raft.Log) error {
 	err := c.writeBehind.GetLog(index, l)
-	if !errors.Is(err, ErrCorruptEntry) {
+	if !errors.Is(err, walfiles.ErrCorruptEntry) {
 		return err
 	}
 	newest := c.snapshots.newest()

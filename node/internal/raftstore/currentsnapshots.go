@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
 // currentSnapshots hides the snapshots that a received snapshot has superseded.
@@ -208,7 +210,7 @@ func (s *listedSink) Close() error {
 	}
 	s.ended = true
 	if err := s.SnapshotSink.Close(); err != nil {
-		if !errors.Is(err, errUnsynced) {
+		if !errors.Is(err, datadir.ErrUnsynced) {
 			return err
 		}
 		s.snapshots.unsynced.Store(true)

@@ -3,7 +3,6 @@ package raftstore
 import (
 	"errors"
 	"fmt"
-	"io"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,6 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 	"github.com/hashicorp/raft-wal/segment"
+
+	"github.com/watchcast/watchcast/node/internal/walfiles"
 )
 
 // failStop stores Raft's log, term and votes on disk, and rejects all writes after the first one that fails. After a
@@ -20,7 +21,7 @@ import (
 // WORKAROUND(hashicorp/raft): remove when Raft stops after a failed write. Version 1.8.0 keeps standing for election,
 // and panics if it cannot store its term.
 type failStop struct {
-	WAL
+	walfiles.Log
 	fail func(error) // called once
 
 	delay atomic.Int64 // see [Store.SlowDown]
@@ -31,15 +32,6 @@ type failStop struct {
 	mu         sync.Mutex
 	err        error // the first failed write or corrupt entry
 	segmentErr error // why the next segment could not be created
-}
-
-// WAL is a [*wal.WAL]. It is an interface because Go recompiles a generic type's methods for every package that can
-// reach the type through struct fields, here those of [Store].
-type WAL interface {
-	raft.LogStore
-	raft.StableStore
-	raft.MonotonicLogStore
-	io.Closer
 }
 
 // noSegment records why the next segment could not be created. The next write only fails with [wal.ErrSealed], which
@@ -118,12 +110,12 @@ func (s *failStop) GetLog(index uint64, l *raft.Log) error {
 	} else if index < first {
 		return raft.ErrLogNotFound
 	}
-	return s.WAL.GetLog(index, l)
+	return s.Log.GetLog(index, l)
 }
 
 // StoreLog implements [raft.LogStore].
 func (s *failStop) StoreLog(l *raft.Log) error {
-	return s.timedWrite("append to the Raft log", l.Index, func() error { return s.WAL.StoreLog(l) })
+	return s.timedWrite("append to the Raft log", l.Index, func() error { return s.Log.StoreLog(l) })
 }
 
 // StoreLogs implements [raft.LogStore].
@@ -131,12 +123,12 @@ func (s *failStop) StoreLogs(l []*raft.Log) error {
 	if len(l) == 0 {
 		return nil
 	}
-	return s.timedWrite("append to the Raft log", l[len(l)-1].Index, func() error { return storeInParts(s.WAL, l) })
+	return s.timedWrite("append to the Raft log", l[len(l)-1].Index, func() error { return storeInParts(s.Log, l) })
 }
 
 const (
 	// MaxCommandBytes is the size of the largest command that a leader proposes. raft-wal adds up to 43 bytes and
-	// cannot read entries over 64 MiB. This release can (see [segments]), but other nodes may run an older one.
+	// cannot read entries over 64 MiB. This release can (see package walfiles), but other nodes may run an older one.
 	MaxCommandBytes = segment.MaxEntrySize - 64
 
 	// maxSyncBytes limits how many bytes are stored with one sync. The last entry may exceed it.
@@ -165,19 +157,19 @@ func storeInParts(to raft.LogStore, l []*raft.Log) error {
 
 // DeleteRange implements [raft.LogStore].
 func (s *failStop) DeleteRange(from, to uint64) error {
-	return s.write("delete entries of the Raft log", func() error { return s.WAL.DeleteRange(from, to) })
+	return s.write("delete entries of the Raft log", func() error { return s.Log.DeleteRange(from, to) })
 }
 
 // Set implements [raft.StableStore].
 func (s *failStop) Set(key, value []byte) error {
-	return s.timedWrite("store Raft's vote", 0, func() error { return s.WAL.Set(key, value) })
+	return s.timedWrite("store Raft's vote", 0, func() error { return s.Log.Set(key, value) })
 }
 
 // SetUint64 implements [raft.StableStore]. It hides a failure to store the term, because Raft would panic. The new term
 // then exists only in memory, which is safe: a stored term is needed only to vote and to append entries, and both fail
 // from now on.
 func (s *failStop) SetUint64(key []byte, value uint64) error {
-	err := s.timedWrite("store Raft's term", 0, func() error { return s.WAL.SetUint64(key, value) })
+	err := s.timedWrite("store Raft's term", 0, func() error { return s.Log.SetUint64(key, value) })
 	if string(key) == CurrentTerm {
 		return nil
 	}
@@ -185,4 +177,4 @@ func (s *failStop) SetUint64(key []byte, value uint64) error {
 }
 
 // CurrentTerm is the key under which Raft stores its term.
-const CurrentTerm = "CurrentTerm"
+const CurrentTerm = walfiles.CurrentTerm

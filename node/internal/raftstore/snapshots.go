@@ -101,7 +101,7 @@ func membersFile(members raft.Configuration, index uint64) string {
 	for _, s := range members.Servers {
 		text = fmt.Appendf(text, "\n%d %s %s", s.Suffrage, s.ID, s.Address)
 	}
-	return fmt.Sprintf("%s%08x", membersPrefix, crc32.Checksum(text, castagnoli))
+	return fmt.Sprintf("%s%08x", membersPrefix, crc32.Checksum(text, crc32.MakeTable(crc32.Castagnoli)))
 }
 
 // Open implements [raft.SnapshotStore]. Raft verifies the state, and Open the size and membership in the metadata.
@@ -143,8 +143,8 @@ type SnapshotSink struct {
 	dir string // directory until the snapshot is complete
 }
 
-// Close implements [io.Closer]. If it returns nil, the snapshot is complete. If the error wraps errUnsynced, it is also
-// complete, but may not survive a power failure.
+// Close implements [io.Closer]. If it returns nil, the snapshot is complete. If the error wraps [datadir.ErrUnsynced], it
+// is also complete, but may not survive a power failure.
 func (s *SnapshotSink) Close() error {
 	end, left := s.end(s.SnapshotSink.Close)
 	return errors.Join(end, left)
@@ -171,7 +171,7 @@ func (s *SnapshotSink) end(finish func() error) (end, left error) {
 		return nil, nil
 	}
 	if _, err := os.Stat(strings.TrimSuffix(s.dir, UnfinishedSuffix)); !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: %w", errUnsynced, end), nil // the directory has its final name
+		return fmt.Errorf("%w: %w", datadir.ErrUnsynced, end), nil // the directory has its final name
 	}
 	if state != nil {
 		left = state.Truncate(0)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/walfiles"
 )
 
 // loading tracks how much of its snapshot and log a starting node has read.
@@ -43,7 +44,7 @@ func (l *loading) GetLog(index uint64, entry *raft.Log) error {
 		return ErrStartStopped
 	}
 	err := l.CoveredLog.GetLog(index, entry)
-	if errors.Is(err, ErrCorruptEntry) {
+	if errors.Is(err, walfiles.ErrCorruptEntry) {
 		return errors.New(err.Error()) // [LeanLog] must not hide it, because the start can still fail
 	}
 	return err
@@ -162,7 +163,7 @@ func dropReplacedLog(logs raft.LogStore, snapshots raft.SnapshotStore, newest *r
 func hasLaterTerm(logs raft.LogStore, s *raft.SnapshotMeta) bool {
 	for _, index := range []uint64{s.Index - 1, s.Index} {
 		var l raft.Log
-		err := guard("log entry", func() error { return logs.GetLog(index, &l) })
+		err := walfiles.Guard("log entry", func() error { return logs.GetLog(index, &l) })
 		if err != nil || l.Term <= s.Term {
 			return false
 		}
@@ -225,7 +226,7 @@ func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, ter
 			return nil, 0, context.Cause(ctx)
 		}
 		var l raft.Log
-		if err := guard("log entry", func() error { return s.disk.GetLog(index, &l) }); err != nil {
+		if err := walfiles.Guard("log entry", func() error { return s.disk.GetLog(index, &l) }); err != nil {
 			return nil, 0, dir.Unreadable(fmt.Sprintf("entry %d of the Raft log", index), err)
 		}
 		if cause := NewerCommand([]any{machine.Apply(&l)}); cause != nil {

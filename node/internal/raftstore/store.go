@@ -31,6 +31,7 @@ import (
 
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/walfiles"
 )
 
 // Store holds a node's log, term, votes and snapshots.
@@ -44,8 +45,6 @@ type Store struct {
 	loading   *loading     // the layer between Log and Lean
 	disk      *writeBehind // nil if the node stores everything in memory
 	checked   *checkedLog  // above disk
-	segments  *segments    // below disk
-	metadata  *metadata    // below disk
 }
 
 // Open opens the store in dir, or in memory if dir is nil. If a write fails or a needed entry turns out to be corrupt,
@@ -65,14 +64,9 @@ func Open(dir *datadir.Dir, logger hclog.Logger, failed func(error)) (*Store, er
 }
 
 func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(error)) error {
-	unreadable := func(err error) error {
-		if errors.Is(err, errUnsynced) {
-			return fmt.Errorf("%w %s: %s, then restart the node: %w", errs.ErrDataDir, dir.Path, datadir.Remedy(err), err)
-		}
-		return dir.Unreadable("the Raft log in "+dir.Raft(), err)
-	}
+	unreadable := func(err error) error { return dir.Unreadable("the Raft log in "+dir.Raft(), err) }
 	store := newWriteBehind(&failStop{fail: func(err error) {
-		if errors.Is(err, ErrCorruptEntry) {
+		if errors.Is(err, walfiles.ErrCorruptEntry) {
 			failed(unreadable(err))
 		} else {
 			failed(dir.WriteFailed(err))
@@ -102,18 +96,27 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 			return err
 		}
 		if err := datadir.SyncDir(files.Dir); err != nil { // its last sync may have failed, and it may now replace entries
-			return unreadable(fmt.Errorf("%w: %w", errUnsynced, err))
+			return unreadable(fmt.Errorf("%w: %w", datadir.ErrUnsynced, err))
 		}
 	}
 
-	logger, mark := logger.Named("wal"), markOf(dir)
-	s.segments = newSegments(dir.Raft(), &segmentFiles{VFS: walfs.New(), logger: logger, failed: store.noSegment})
-	s.metadata = &metadata{failed: store.noSegment}
-	log, err := openLog(s.segments, s.metadata, wal.DefaultSegmentSize, evidence{mark, s.snapshots.covers})
+	logger, mark := logger.Named("wal"), walfiles.MarkOf(dir)
+	found, err := walfiles.Verify(dir.Raft(), mark)
+	switch {
+	case err != nil:
+		return unreadable(err)
+	case found.Lost > 0 && !s.snapshots.covers(found.Lost):
+		return unreadable(found.Damage)
+	case found.Lost > 0:
+		logger.Error(coveredDamage, "error", found.Damage)
+	case found.Compacted != "":
+		logger.Error(coveredDamage, "segment", found.Compacted)
+	}
+	log, err := found.Open(walfs.New(), wal.DefaultSegmentSize, logger, store.noSegment)
 	if err != nil {
 		return unreadable(err)
 	}
-	store.WAL = log
+	store.Log = log
 	s.stable, s.disk = store, store
 	s.checked = &checkedLog{writeBehind: store, snapshots: s.snapshots, logger: logger}
 	s.Log = &CoveredLog{LogStore: newLogCache(s.checked), snapshots: s.snapshots}
@@ -134,10 +137,22 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 	return nil
 }
 
+// OpenLog opens the Raft log in dir without the rest of its data directory. It is for tests.
+func OpenLog(dir string, logger hclog.Logger, noSegment func(error)) (walfiles.Log, error) {
+	found, err := walfiles.Verify(dir, datadir.LogMark{})
+	if err == nil {
+		err = found.Damage
+	}
+	if err != nil {
+		return nil, err
+	}
+	return found.Open(walfs.New(), wal.DefaultSegmentSize, logger, noSegment)
+}
+
 // lacksSnapshot reports whether the snapshot in a mark is gone, although nothing has replaced it.
 func (s *Store) lacksSnapshot(mark datadir.LogMark) bool {
 	marked := &raft.SnapshotMeta{Index: mark.Snapshot, Term: mark.SnapshotTerm}
-	return mark.Snapshot > 0 && mark.Segment == s.segments.newest.Load().info.ID &&
+	return mark.Snapshot > 0 && mark.Segment == s.disk.Mark().Segment &&
 		!slices.ContainsFunc(s.snapshots.all(), func(m *raft.SnapshotMeta) bool { return caughtUp(m.Index, m.Term, marked) })
 }
 
@@ -146,8 +161,7 @@ func (s *Store) Mark() datadir.LogMark {
 	if s.disk == nil {
 		return datadir.LogMark{}
 	}
-	tail := s.segments.newest.Load()
-	mark := datadir.LogMark{Transaction: s.metadata.synced.Load(), Segment: tail.info.ID, Last: tail.LastIndex()}
+	mark := s.disk.Mark()
 	if newest := s.snapshots.newest(); mark.Last == 0 && !s.snapshots.unsynced.Load() {
 		mark.Snapshot, mark.SnapshotTerm = newest.Index, newest.Term
 	}
@@ -185,11 +199,11 @@ func (s *Store) Lead(leader Leader, took func(time.Duration)) {
 
 // Start calls f, which starts Raft on the three stores. If ctx ends, reads fail, which aborts the startup.
 //
-// WORKAROUND(hashicorp/raft): remove guard when [raft.NewRaft] returns an error for an unreadable log entry. Version
+// WORKAROUND(hashicorp/raft): remove Guard when [raft.NewRaft] returns an error for an unreadable log entry. Version
 // 1.8.0 panics.
 func (s *Store) Start(ctx context.Context, f func(raft.LogStore, raft.StableStore, raft.SnapshotStore) error) error {
 	s.loading.ctx = ctx
-	return guard("log entry", func() error {
+	return walfiles.Guard("log entry", func() error {
 		within := &startSnapshots{currentSnapshots: s.snapshots, logs: s.loading}
 		err := f(s.Lean, abstainingStore{s.stable, s.Log}, within)
 		s.loading.started.Store(true)

@@ -11,7 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 	walfs "github.com/hashicorp/raft-wal/fs"
-	"github.com/hashicorp/raft-wal/metadb"
 	"github.com/hashicorp/raft-wal/types"
 )
 
@@ -54,12 +53,12 @@ func withSlowDisk(t *testing.T, f func(t *testing.T, w *writeBehind, leader *ste
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		files := &gatedFiles{VFS: walfs.New()}
-		log, err := openSegments(t.TempDir(), quiet(files), &metadb.BoltMetaDB{}, wal.DefaultSegmentSize)
+		log, err := openSegments(t.TempDir(), files, wal.DefaultSegmentSize, func(error) {})
 		if err != nil {
 			t.Fatal(err)
 		}
 		leader := &steadyLeader{}
-		w := newWriteBehind(&failStop{WAL: log, fail: func(error) {}})
+		w := newWriteBehind(&failStop{Log: log, fail: func(error) {}})
 		w.leader = leader
 		if err := w.StoreLogs([]*raft.Log{{Index: 1, Term: 1, Type: raft.LogNoop}, entry(2, 1, 10)}); err != nil {
 			t.Fatal(err)

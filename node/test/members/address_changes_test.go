@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal"
 
@@ -29,7 +28,6 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -105,7 +103,7 @@ func withRaftLog(t *testing.T, c node.Config, f func(*datadir.Dir, *wal.WAL) err
 	if err != nil {
 		t.Fatal(err)
 	}
-	log, err := raftstore.OpenLog(dir.Raft(), hclog.NewNullLogger(), func(error) {})
+	log, err := wal.Open(dir.Raft())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
+	wal "github.com/hashicorp/raft-wal"
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
@@ -94,7 +94,7 @@ func TestInterruptedBootstrapResumes(t *testing.T) {
 	t.Parallel()
 	store := func(set func(*datadir.Dir) error) func(*datadir.Dir) error {
 		return func(dir *datadir.Dir) error {
-			log, err := raftstore.OpenLog(dir.Raft(), hclog.NewNullLogger(), func(error) {})
+			log, err := wal.Open(dir.Raft())
 			if err != nil {
 				return err
 			}
@@ -110,7 +110,7 @@ func TestInterruptedBootstrapResumes(t *testing.T) {
 	}{
 		{"with nothing stored", nothing},
 		{"before there is room for entries", func(dir *datadir.Dir) error {
-			log, err := raftstore.OpenLog(dir.Raft(), hclog.NewNullLogger(), func(error) {})
+			log, err := wal.Open(dir.Raft())
 			if err != nil {
 				return err
 			}

@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	wal "github.com/hashicorp/raft-wal"
+
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -317,7 +319,7 @@ func TestStartFailsWithGapAfterSnapshot(t *testing.T) {
 // snapshot.
 func dropLog(t *testing.T, config node.Config, first, last uint64) {
 	t.Helper()
-	log, err := raftstore.OpenLog(filepath.Join(config.DataDir, "raft"), consensus.RaftLogger(wait.Logger(t)), func(error) {})
+	log, err := wal.Open(filepath.Join(config.DataDir, "raft"))
 	if err != nil {
 		t.Fatal(err)
 	}

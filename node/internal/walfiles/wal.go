@@ -1,4 +1,7 @@
-package raftstore
+// Package walfiles verifies, opens and reads the files of a Raft log. It reports damage; package raftstore decides what
+// that means. It depends on the file formats and internals of raft-wal v0.4.1 and bbolt v1.5.0, so review it before you
+// update either.
+package walfiles
 
 import (
 	"encoding/binary"
@@ -12,39 +15,58 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
-	walfs "github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
+
+	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// OpenLog opens the Raft log in dir without the rest of its data directory. It is for tests. A background goroutine
-// creates the next segment between writes, and calls noSegment with the reason if that fails.
-func OpenLog(dir string, logger hclog.Logger, noSegment func(error)) (*wal.WAL, error) {
-	files := &segmentFiles{VFS: walfs.New(), logger: logger, failed: noSegment}
-	return openLog(newSegments(dir, files), &metadata{failed: noSegment}, wal.DefaultSegmentSize, evidence{})
+// Log is a [*wal.WAL] that verifies every read. It is an interface because Go recompiles a generic type's methods for
+// every package that can reach the type through struct fields.
+type Log interface {
+	raft.LogStore
+	raft.StableStore
+	raft.MonotonicLogStore
+	io.Closer
+	Mark() datadir.LogMark // what is on disk now, also after Close
 }
 
-// openLog verifies and opens a log whose segments have about size bytes.
-func openLog(s *segments, meta types.MetaStore, size int, known evidence) (_ *wal.WAL, err error) {
-	verified, err := verifyLog(s.dir, known)
-	if err != nil {
-		return nil, err
-	}
+type openLog struct {
+	*wal.WAL
+	segments *segments
+	meta     *metadata
+}
+
+func (l openLog) Mark() datadir.LogMark {
+	tail := l.segments.newest.Load()
+	return datadir.LogMark{Transaction: l.meta.synced.Load(), Segment: tail.info.ID, Last: tail.LastIndex()}
+}
+
+// Open drops the entries up to v.Lost, and opens the log with segments of about size bytes. A background goroutine
+// creates the next segment between writes, and calls noSegment with the reason if that fails.
+func (v *Verified) Open(files types.VFS, size int, logger hclog.Logger, noSegment func(error)) (Log, error) {
+	s, meta := newSegments(v.dir, &segmentFiles{VFS: files, logger: logger, failed: noSegment}), &metadata{failed: noSegment}
+	log, err := v.open(s, meta, size)
+	return openLog{log, s, meta}, err
+}
+
+func (v *Verified) open(s *segments, meta types.MetaStore, size int) (_ *wal.WAL, err error) {
 	defer func() {
 		if s.scans = nil; err != nil {
 			err = errors.Join(err, meta.Close()) // otherwise the next start would wait for its lock
 		}
 	}()
-	s.scans = verified.scans
-	if err := mendList(s, meta, verified); err != nil {
+	s.scans = v.scans
+	if err := v.mendList(s, meta); err != nil {
 		return nil, err
 	}
 	return wal.Open(s.dir, wal.WithMetaStore(meta), wal.WithSegmentFiler(s), wal.WithSegmentSize(size), wal.WithLogger(s.files.logger))
 }
 
-// guard calls f and converts a panic or memory fault into an error. what names the file or entry that f reads.
-func guard(what string, f func() error) (err error) {
+// Guard calls f and converts a panic or memory fault into an error. what names the file or entry that f reads.
+func Guard(what string, f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
@@ -60,42 +82,37 @@ func guard(what string, f func() error) (err error) {
 //
 // WORKAROUND(hashicorp/raft-wal): remove the second case when raft-wal completes the rotation itself. Version 0.4.1
 // rejects all further entries if the newest segment has an index but is not sealed in the metadata.
-func mendList(s *segments, meta types.MetaStore, v *verifiedLog) error {
-	if len(v.Segments) == 0 {
+func (v *Verified) mendList(s *segments, meta types.MetaStore) error {
+	if len(v.list.Segments) == 0 {
 		return nil
 	}
-	tail := &v.Segments[len(v.Segments)-1]
+	tail := &v.list.Segments[len(v.list.Segments)-1]
 	found := v.scans[tail.ID]
-	last := max(found.last(), v.lost)
+	last := max(found.last(), v.Lost)
 	corrupt := found.lastLost(tail.BaseIndex, last) > 0
-	switch {
-	case v.lost > 0:
-		s.files.logger.Error(coveredDamage, "error", v.damage)
-	case corrupt:
-		s.files.logger.Error(coveredDamage, "segment", segment.FileName(*tail))
-	case !found.sealed:
+	if v.Lost == 0 && !corrupt && !found.sealed {
 		return nil
 	}
 	if corrupt || found.sealed {
 		next := *tail
-		next.ID, next.BaseIndex, next.MinIndex, next.CreateTime = v.NextSegmentID, last+1, last+1, time.Now()
+		next.ID, next.BaseIndex, next.MinIndex, next.CreateTime = v.list.NextSegmentID, last+1, last+1, time.Now()
 		tail.MaxIndex, tail.IndexStart, tail.SealTime = last, uint64(found.end+frameBytes), time.Now()
-		if last > v.lost {
+		if last > v.Lost {
 			if err := writeIndex(s, *tail, found.offsets); err != nil {
 				return fmt.Errorf("seal segment %s: %w", segment.FileName(*tail), err)
 			}
 		}
-		v.NextSegmentID++
-		v.Segments = append(v.Segments, next)
+		v.list.NextSegmentID++
+		v.list.Segments = append(v.list.Segments, next)
 	}
-	v.Segments = slices.DeleteFunc(v.Segments, func(info types.SegmentInfo) bool {
-		return !info.SealTime.IsZero() && info.MaxIndex <= v.lost
+	v.list.Segments = slices.DeleteFunc(v.list.Segments, func(info types.SegmentInfo) bool {
+		return !info.SealTime.IsZero() && info.MaxIndex <= v.Lost
 	})
-	v.Segments[0].MinIndex = max(v.Segments[0].MinIndex, v.lost+1)
+	v.list.Segments[0].MinIndex = max(v.list.Segments[0].MinIndex, v.Lost+1)
 	if _, err := meta.Load(s.dir); err != nil {
 		return err
 	}
-	return meta.CommitState(v.PersistentState)
+	return meta.CommitState(v.list)
 }
 
 // writeIndex writes a segment's index. Only older releases read it, after a rollback.

@@ -1,4 +1,4 @@
-package raftstore
+package walfiles
 
 import (
 	"bytes"
@@ -10,7 +10,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 	walfs "github.com/hashicorp/raft-wal/fs"
@@ -18,9 +17,7 @@ import (
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
 
-	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/datadir"
-	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
 func must(t *testing.T, err error) {
@@ -35,6 +32,15 @@ func editFile(t *testing.T, path string, edit func([]byte) []byte) {
 	data, err := os.ReadFile(path)
 	must(t, err)
 	must(t, os.WriteFile(path, edit(data), 0o640))
+}
+
+// verifyLog is like [Verify], but also fails if the log has lost an entry after the end of a snapshot.
+func verifyLog(dir string, mark datadir.LogMark, snapshot uint64) (*Verified, error) {
+	found, err := Verify(dir, mark)
+	if err == nil && found.Lost > snapshot {
+		return nil, found.Damage
+	}
+	return found, err
 }
 
 // threeSegments stores entries 1 to 13 one at a time, five per segment, and returns the directory and its mark.
@@ -70,8 +76,11 @@ func TestOnlyCoveredEntriesMayBeCorrupt(t *testing.T) {
 				return data
 			})
 			open := func(snapshot uint64) (*wal.WAL, error) {
-				covered := func(index uint64) bool { return index <= snapshot }
-				return openLog(newSegments(dir, quiet(walfs.New())), &metadata{}, smallSegment, evidence{mark, covered})
+				found, err := verifyLog(dir, mark, snapshot)
+				if err != nil {
+					return nil, err
+				}
+				return found.open(newSegments(dir, quiet(walfs.New())), &metadata{}, smallSegment)
 			}
 			if _, err := open(bad - 1); err == nil || !strings.Contains(err.Error(), name) {
 				t.Fatalf("without a snapshot of the entry, error = %v; want one about %s", err, name)
@@ -105,7 +114,7 @@ func TestOutdatedMarkIsHarmless(t *testing.T) {
 		log, err := openSegments(dir, quiet(walfs.New()), &metadata{}, smallSegment)
 		must(t, err)
 		must(t, errors.Join(log.DeleteRange(from, 13), log.Close()))
-		if _, err := verifyLog(dir, evidence{mark: mark}); err != nil {
+		if _, err := verifyLog(dir, mark, 0); err != nil {
 			t.Errorf("after the entries from %d were deleted: %v", from, err)
 		}
 	}
@@ -120,11 +129,10 @@ func TestLostEndNeedsAMark(t *testing.T) {
 	must(t, err)
 	name := segment.FileName(segmentOf(13))
 	must(t, errors.Join(log.DeleteRange(1, 11), log.Close(), os.Truncate(filepath.Join(dir, name), 1200)))
-	covered := func(index uint64) bool { return index <= 13 }
-	if _, err := verifyLog(dir, evidence{covered: covered}); err == nil || !strings.Contains(err.Error(), name) {
+	if _, err := verifyLog(dir, datadir.LogMark{}, 13); err == nil || !strings.Contains(err.Error(), name) {
 		t.Errorf("without a mark, error = %v; want one about %s", err, name)
 	}
-	if _, err := verifyLog(dir, evidence{mark, covered}); err != nil {
+	if _, err := verifyLog(dir, mark, 13); err != nil {
 		t.Errorf("with a mark: %v", err)
 	}
 }
@@ -138,7 +146,7 @@ func TestTornBatchThatContainsALog(t *testing.T) {
 		value, err := os.ReadFile(path)
 		must(t, err)
 		editFile(t, path, func(data []byte) []byte { return append(append(data, make([]byte, padding)...), value...) })
-		if _, err := verifyLog(dir, evidence{mark: mark}); err != nil {
+		if _, err := verifyLog(dir, mark, 0); err != nil {
 			t.Errorf("with %d bytes of padding: %v", padding, err)
 		}
 	}
@@ -152,7 +160,7 @@ func TestCorruptListWithoutChecksum(t *testing.T) {
 	} {
 		dir, _ := threeSegments(t, &metadb.BoltMetaDB{})
 		editFile(t, filepath.Join(dir, metadb.FileName), func(data []byte) []byte { return bytes.ReplaceAll(data, []byte(old), []byte(flipped)) })
-		if _, err := verifyLog(dir, evidence{}); err == nil || !strings.Contains(err.Error(), metadb.FileName) {
+		if _, err := verifyLog(dir, datadir.LogMark{}, 0); err == nil || !strings.Contains(err.Error(), metadb.FileName) {
 			t.Errorf("with %s, error = %v; want one about %s", flipped, err, metadb.FileName)
 		}
 	}
@@ -166,7 +174,7 @@ func TestLostTransactionIsDetected(t *testing.T) {
 		data[int(mark.Transaction%2)*os.Getpagesize()+40] ^= 1
 		return data
 	})
-	if _, err := verifyLog(dir, evidence{mark: mark}); err == nil || !strings.Contains(err.Error(), "lost its latest changes") {
+	if _, err := verifyLog(dir, mark, 0); err == nil || !strings.Contains(err.Error(), "lost its latest changes") {
 		t.Errorf("error = %v, want one about the lost changes", err)
 	}
 }
@@ -207,57 +215,6 @@ func TestScanContinuesAfterAReadError(t *testing.T) {
 	}
 }
 
-// receiveSnapshot opens a new store, and starts to receive a snapshot at entry 100.
-func receiveSnapshot(t *testing.T, failed func(error)) (*datadir.Dir, *Store, raft.SnapshotSink) {
-	t.Helper()
-	dir, err := datadir.Open(t.TempDir())
-	must(t, err)
-	s, err := Open(dir, hclog.NewNullLogger(), failed)
-	must(t, err)
-	t.Cleanup(func() { must(t, errors.Join(s.Close(), dir.Close())) })
-	_, transport := raft.NewInmemTransport("")
-	sink, err := s.Snapshots().Create(raft.SnapshotVersionMax, 100, 2, raft.Configuration{}, 1, transport)
-	must(t, err)
-	return dir, s, sink
-}
-
-// TestMissingSnapshotWithEmptyLog: only the mark shows that a follower has lost the snapshot that it just acknowledged.
-func TestMissingSnapshotWithEmptyLog(t *testing.T) {
-	t.Parallel()
-	dir, s, sink := receiveSnapshot(t, func(err error) { t.Error(err) })
-	var record datadir.Published
-	record.TrackLog(s.Mark)
-	must(t, errors.Join(sink.Close(), record.Save(dir.Published(), false)))
-	must(t, s.stable.SetUint64([]byte(CurrentTerm), 2)) // as a start does before it finds the snapshot corrupt
-	must(t, errors.Join(s.Close(), os.RemoveAll(dir.Snapshots())))
-	if _, err := Open(dir, hclog.NewNullLogger(), nil); !errors.Is(err, errs.ErrCorrupt) || !strings.Contains(err.Error(), "entry 100") {
-		t.Errorf("error = %v, want one about the snapshot at entry 100", err)
-	}
-}
-
-// failedLastSync completes a snapshot, and then reports an error.
-type failedLastSync struct{ raft.SnapshotSink }
-
-func (s failedLastSync) Close() error { return errors.Join(s.SnapshotSink.Close(), syscall.EIO) }
-
-// TestFailedSyncOfARestoreStopsTheNode: the next start would load the snapshot, and discard every later write. The node's
-// own snapshots change no state, so they do not stop it.
-func TestFailedSyncOfARestoreStopsTheNode(t *testing.T) {
-	t.Parallel()
-	for _, own := range []bool{false, true} {
-		var failure error
-		_, _, sink := receiveSnapshot(t, func(err error) { failure = err })
-		if own {
-			MarkOwn(sink)
-		}
-		file := sink.(*listedSink).SnapshotSink.(*SnapshotSink)
-		file.SnapshotSink = failedLastSync{file.SnapshotSink}
-		if err := sink.Close(); !errors.Is(err, syscall.EIO) || errors.Is(failure, errs.ErrStorage) == own {
-			t.Errorf("own snapshot: %v; Close = %v, and the node stopped with %v", own, err, failure)
-		}
-	}
-}
-
 // TestCorruptOffsetsInMetadata: a wrong offset or length is rejected before the database follows it out of its page.
 func TestCorruptOffsetsInMetadata(t *testing.T) {
 	t.Parallel()
@@ -274,49 +231,5 @@ func TestCorruptOffsetsInMetadata(t *testing.T) {
 		if _, err := readMetadata(dir); err == nil || !strings.Contains(err.Error(), "its structure is corrupt") {
 			t.Errorf("error = %v, want one about the structure", err)
 		}
-	}
-}
-
-// TestSalvageSkipsReplacedEntries: entries that a new leader replaced stay in their segment, but were never committed.
-func TestSalvageSkipsReplacedEntries(t *testing.T) {
-	t.Parallel()
-	dir := datadir.OpenCopy(t.TempDir())
-	must(t, os.Mkdir(dir.Raft(), 0o750))
-	log, err := openSegments(dir.Raft(), quiet(walfs.New()), &metadata{}, smallSegment)
-	must(t, err)
-	store := func(index, term uint64) error {
-		return log.StoreLog(&raft.Log{Index: index, Term: term, Type: raft.LogNoop})
-	}
-	must(t, errors.Join(store(1, 1), store(2, 1), log.DeleteRange(2, 2), store(2, 2), log.Close()))
-	for _, with := range []string{"with", "without"} {
-		if _, term, err := Salvage(t.Context(), dir); term != 2 || err != nil {
-			t.Errorf("%s metadata, the state ends in term %d, %v; want term 2", with, term, err)
-		}
-		must(t, os.RemoveAll(filepath.Join(dir.Raft(), metadb.FileName)))
-	}
-}
-
-// TestSalvageSkipsALogThatASnapshotReplaced: a former leader has received a snapshot, and crashed before it deleted its
-// log. The entries after the snapshot are of an earlier term, so they were never committed.
-func TestSalvageSkipsALogThatASnapshotReplaced(t *testing.T) {
-	t.Parallel()
-	dir, s, sink := receiveSnapshot(t, func(err error) { t.Error(err) })
-	must(t, s.disk.StoreLog(&raft.Log{Index: 101, Term: 1, Type: raft.LogNoop}))
-	state, err := fsm.New(fsm.Options{}).Snapshot()
-	must(t, err)
-	must(t, state.Persist(sink))
-	if _, term, err := Salvage(t.Context(), dir); term != 2 || err != nil {
-		t.Errorf("the state ends in term %d, %v; want the snapshot's term 2", term, err)
-	}
-}
-
-// TestCorruptIDInSnapshotMetadata: errors must name the snapshot's directory, not the one that its metadata claims.
-func TestCorruptIDInSnapshotMetadata(t *testing.T) {
-	t.Parallel()
-	const name = "2-44-1500"
-	claimed := &raft.SnapshotMeta{Version: 1, ID: "2-44-1700", Term: 2, Index: 44}
-	list := newKnownSnapshots(nil, []*raft.SnapshotMeta{claimed}, []string{name}).all()
-	if len(list) != 1 || list[0].ID != name {
-		t.Errorf("listed %d snapshots, starting with %s; want only %s", len(list), list[0].ID, name)
 	}
 }

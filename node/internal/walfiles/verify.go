@@ -1,4 +1,4 @@
-package raftstore
+package walfiles
 
 import (
 	"errors"
@@ -14,15 +14,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// evidence is what the rest of a data directory says about its log. The zero value says nothing.
-type evidence struct {
-	mark    datadir.LogMark
-	covered func(index uint64) bool // whether an intact snapshot includes an entry
-}
-
-// markOf returns the mark of the log in dir. An orphaned mark applies if only the identity was lost, but not if the log
+// MarkOf returns the mark of the log in dir. An orphaned mark applies if only the identity was lost, but not if the log
 // is also new.
-func markOf(dir *datadir.Dir) datadir.LogMark {
+func MarkOf(dir *datadir.Dir) datadir.LogMark {
 	mark := dir.LogMark()
 	if mark.Orphaned {
 		if meta, err := readMetadata(dir.Raft()); err != nil || !meta.sawElection {
@@ -32,40 +26,39 @@ func markOf(dir *datadir.Dir) datadir.LogMark {
 	return mark
 }
 
-// verifiedLog describes a log that has every entry that the node needs.
-type verifiedLog struct {
-	types.PersistentState
-	scans map[uint64]*scan // by segment ID
+// Verified is what [Verify] found.
+type Verified struct {
+	Lost      uint64 // the last entry of the log that is corrupt or missing; 0 if there is none
+	Damage    error  // where that entry is
+	Compacted string // the newest segment, if it has corrupt entries before the start of the log
 
-	lost   uint64 // the last corrupt or missing entry, which a snapshot covers; 0 if there is none
-	damage error  // where that entry is
+	dir   string
+	list  types.PersistentState
+	scans map[uint64]*scan // by segment ID
 }
 
-// errUnsynced marks a failed sync, which does not imply corruption.
-var errUnsynced = errors.New("the disk did not confirm a write")
-
-// verifyLog reads the whole log, and fails if it has lost anything that no snapshot covers. It changes nothing.
+// Verify reads the whole log in dir, and changes nothing. It fails if it cannot tell which entries are lost.
 //
 // A corrupt batch at the end of the log is a torn write, unless the mark shows that it was synced.
-func verifyLog(dir string, known evidence) (*verifiedLog, error) {
+func Verify(dir string, mark datadir.LogMark) (*Verified, error) {
 	files, err := segment.NewFiler(dir, walfs.New()).List()
 	if err != nil {
 		return nil, fmt.Errorf("list the segments by their names: %w", err)
 	}
 	meta, err := readMetadata(dir)
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && len(files) == 0 && known.mark.Last == 0:
-		return &verifiedLog{}, nil // a new log
+	case errors.Is(err, fs.ErrNotExist) && len(files) == 0 && mark.Last == 0:
+		return &Verified{dir: dir}, nil // a new log
 	case err != nil:
 		return nil, err
-	case meta.transaction < known.mark.Transaction: // the database silently falls back to its previous state
+	case meta.transaction < mark.Transaction: // the database silently falls back to its previous state
 		return nil, fmt.Errorf("%s has lost its latest changes", metadb.FileName)
 	}
 	if err := checkList(meta.PersistentState, files); err != nil {
 		return nil, err
 	}
-	v := &verifiedLog{PersistentState: meta.PersistentState, scans: make(map[uint64]*scan)}
-	for _, info := range v.Segments {
+	v := &Verified{dir: dir, list: meta.PersistentState, scans: make(map[uint64]*scan)}
+	for _, info := range meta.Segments {
 		name, isTail := segment.FileName(info), info.SealTime.IsZero()
 		_, exists := files[info.ID]
 		if isTail && exists {
@@ -81,8 +74,8 @@ func verifyLog(dir string, known evidence) (*verifiedLog, error) {
 		last, endUnknown := info.MaxIndex, false
 		if isTail {
 			last = found.last()
-			if info.ID == known.mark.Segment {
-				last = max(last, known.mark.Last)
+			if info.ID == mark.Segment {
+				last = max(last, mark.Last)
 			}
 			if info.MinIndex > max(info.BaseIndex, last) { // compaction leaves at least one entry in a segment
 				last, endUnknown = info.MinIndex, true
@@ -98,15 +91,14 @@ func verifyLog(dir string, known evidence) (*verifiedLog, error) {
 		}
 		// After a crash, the newest segment may not exist yet. But raft-wal deletes the replaced ones only after it has
 		// created the new one, so a log that was used has at least one.
-		if len(files) == 0 && meta.hasTerm && (known.mark.Last == 0 || known.mark.Segment != info.ID) {
+		if len(files) == 0 && meta.hasTerm && (mark.Last == 0 || mark.Segment != info.ID) {
 			return nil, damage
 		}
 		if lost > 0 {
-			v.lost, v.damage = lost, damage
+			v.Lost, v.Damage = lost, damage
+		} else if isTail && found.lastLost(info.BaseIndex, last) > 0 {
+			v.Compacted = name
 		}
-	}
-	if v.lost > 0 && (known.covered == nil || !known.covered(v.lost)) {
-		return nil, v.damage
 	}
 	return v, nil
 }

@@ -1,4 +1,4 @@
-package raftstore
+package walfiles
 
 import (
 	"encoding/binary"
@@ -17,6 +17,9 @@ import (
 
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
+
+// ErrCorruptEntry is wrapped by the error for a log entry that no longer reads as it was written.
+var ErrCorruptEntry = errors.New("corrupt entry")
 
 // segments manages the files of the Raft log. raft-wal writes them, and this package reads them.
 //
@@ -87,7 +90,7 @@ type tailSegment struct {
 	sums []uint32 // as in [scan]; only appended to
 }
 
-// Append implements [types.SegmentWriter]. It is not called again after an error; see [failStop].
+// Append implements [types.SegmentWriter]. It is not called again after an error.
 func (s *tailSegment) Append(entries []types.LogEntry) error {
 	sums := s.sums // there is only one writer
 	for _, e := range entries {
@@ -240,7 +243,7 @@ func (r *pieceReader) entry(at int64, sum uint32, index, newest uint64) (*types.
 	}
 	ahead := pieceBytes
 	if index >= newest {
-		ahead = 2 * cachedBytes // the entries after it are incomplete
+		ahead = 8 << 10 // the entries after it are incomplete
 	}
 	content, err := r.content(at, sum, ahead)
 	if err != nil && !errors.Is(err, fs.ErrClosed) { // compaction can close a segment during a read

@@ -6,10 +6,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	walfs "github.com/hashicorp/raft-wal/fs"
-	"github.com/hashicorp/raft-wal/metadb"
 
 	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 )
@@ -24,12 +22,11 @@ func TestNoRoomForNextSegment(t *testing.T) {
 	open := func() (*failStop, func()) {
 		t.Helper()
 		store := &failStop{fail: func(err error) { reasons = append(reasons, err) }}
-		files := &segmentFiles{VFS: walfs.New(), logger: hclog.NewNullLogger(), failed: store.noSegment}
-		log, err := openSegments(disk.Dir, files, &metadb.BoltMetaDB{}, segment)
+		log, err := openSegments(disk.Dir, walfs.New(), segment, store.noSegment)
 		if err != nil {
 			t.Fatal(err)
 		}
-		store.WAL = log
+		store.Log = log
 		return store, func() {
 			if err := log.Close(); err != nil {
 				t.Error(err)

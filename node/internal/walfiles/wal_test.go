@@ -1,4 +1,4 @@
-package raftstore
+package walfiles
 
 import (
 	"fmt"
@@ -10,7 +10,6 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 	walfs "github.com/hashicorp/raft-wal/fs"
@@ -28,7 +27,7 @@ func TestLogWithReplacedTail(t *testing.T) {
 	}
 	store := func(from, to uint64, term uint64) {
 		t.Helper()
-		log, err := OpenLog(dir, hclog.NewNullLogger(), func(error) {})
+		log, err := openSegments(dir, quiet(walfs.New()), &metadata{}, wal.DefaultSegmentSize)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -55,7 +54,7 @@ func TestLogWithReplacedTail(t *testing.T) {
 	store(8, 9, 3) // all entries of the newest segment
 	store(10, 20, 4)
 
-	log, err := OpenLog(dir, hclog.NewNullLogger(), func(error) {})
+	log, err := openSegments(dir, quiet(walfs.New()), &metadata{}, wal.DefaultSegmentSize)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package raftstore
+package walfiles
 
 import (
 	"errors"
@@ -6,6 +6,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
 // dropCache makes the next reads of a file come from the disk. After a failed sync, Linux keeps serving pages from its
@@ -17,7 +19,7 @@ func dropCache(path string) error {
 	}
 	defer f.Close()
 	if err := f.Sync(); err != nil { // dirty pages are not dropped
-		return fmt.Errorf("%w: %w", errUnsynced, err)
+		return fmt.Errorf("%w: %w", datadir.ErrUnsynced, err)
 	}
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // a sandbox may forbid it
 	return nil

@@ -1,4 +1,4 @@
-package raftstore
+package walfiles
 
 import (
 	"encoding/binary"

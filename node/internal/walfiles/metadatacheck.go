@@ -1,4 +1,4 @@
-package raftstore
+package walfiles
 
 import (
 	"encoding/binary"
@@ -11,6 +11,9 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 	"go.etcd.io/bbolt"
 )
+
+// CurrentTerm is the key under which Raft stores its term.
+const CurrentTerm = "CurrentTerm"
 
 // storedMetadata is what [readMetadata] found.
 type storedMetadata struct {
@@ -45,7 +48,7 @@ func readMetadata(dir string) (found storedMetadata, err error) {
 	if err := os.WriteFile(path, data, 0o640); err != nil {
 		return found, err
 	}
-	err = guard(metadb.FileName, func() error {
+	err = Guard(metadb.FileName, func() error {
 		db, err := bbolt.Open(path, 0, &bbolt.Options{NoSync: true, NoGrowSync: true})
 		if err == nil {
 			found, err = exercise(&metadata{db: db}, data)

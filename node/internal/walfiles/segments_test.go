@@ -1,16 +1,24 @@
-package raftstore
+package walfiles
 
 import (
+	"bytes"
+	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 	walfs "github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/metadb"
+	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
+
+	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
 // quiet returns segmentFiles that return errors without logging or reporting them.
@@ -20,7 +28,11 @@ func quiet(files types.VFS) *segmentFiles {
 
 // openSegments opens a log that has neither snapshots nor a mark.
 func openSegments(dir string, files *segmentFiles, meta types.MetaStore, size int) (*wal.WAL, error) {
-	return openLog(newSegments(dir, files), meta, size, evidence{})
+	found, err := verifyLog(dir, datadir.LogMark{}, 0)
+	if err != nil {
+		return nil, err
+	}
+	return found.open(newSegments(dir, files), meta, size)
 }
 
 // TestLogIsReadInPieces: startup reads all entries in order. That must read each byte of the files only about once, in
@@ -69,6 +81,33 @@ func TestLogIsReadInPieces(t *testing.T) {
 	const stored = entries * (size + 50) // 50 for the header of raft-wal and its index
 	if have := files.read.Load(); have > stored*5/4 {
 		t.Errorf("reading %d bytes of entries read %d bytes from the files, want at most a quarter more", stored, have)
+	}
+}
+
+// TestEntryBeyondTheLimit: an older release without the limit may have stored and acknowledged an entry over 64
+// MiB. It is readable, even from a sealed segment. The short test uses an entry of 4 MiB.
+func TestEntryBeyondTheLimit(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	long := bytes.Repeat([]byte("0123456789abcdef"), longtest.Pick(4<<20, segment.MaxEntrySize+200<<10)/16)
+	for i := range uint64(2) {
+		log, err := openSegments(dir, quiet(walfs.New()), &metadb.BoltMetaDB{}, smallSegment)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if i == 0 {
+			err = log.StoreLogs([]*raft.Log{entry(1, 1, 10), {Index: 2, Term: 1, Data: long, AppendedAt: time.Now()}, entry(3, 1, 10)})
+			if err == nil {
+				err = log.StoreLog(entry(4, 1, 10))
+			}
+		}
+		var l raft.Log
+		if err := errors.Join(err, log.GetLog(2, &l), log.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if !slices.Equal(l.Data, long) {
+			t.Fatalf("entry 2 has %d bytes; it differs from the %d stored ones", len(l.Data), len(long))
+		}
 	}
 }
 

@@ -1,0 +1,114 @@
+package raftstore
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	walfs "github.com/hashicorp/raft-wal/fs"
+	"github.com/hashicorp/raft-wal/metadb"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/errs"
+)
+
+// receiveSnapshot opens a new store, and starts to receive a snapshot at entry 100.
+func receiveSnapshot(t *testing.T, failed func(error)) (*datadir.Dir, *Store, raft.SnapshotSink) {
+	t.Helper()
+	dir, err := datadir.Open(t.TempDir())
+	must(t, err)
+	s, err := Open(dir, hclog.NewNullLogger(), failed)
+	must(t, err)
+	t.Cleanup(func() { must(t, errors.Join(s.Close(), dir.Close())) })
+	_, transport := raft.NewInmemTransport("")
+	sink, err := s.Snapshots().Create(raft.SnapshotVersionMax, 100, 2, raft.Configuration{}, 1, transport)
+	must(t, err)
+	return dir, s, sink
+}
+
+// TestMissingSnapshotWithEmptyLog: only the mark shows that a follower has lost the snapshot that it just acknowledged.
+func TestMissingSnapshotWithEmptyLog(t *testing.T) {
+	t.Parallel()
+	dir, s, sink := receiveSnapshot(t, func(err error) { t.Error(err) })
+	var record datadir.Published
+	record.TrackLog(s.Mark)
+	must(t, errors.Join(sink.Close(), record.Save(dir.Published(), false)))
+	must(t, s.stable.SetUint64([]byte(CurrentTerm), 2)) // as a start does before it finds the snapshot corrupt
+	must(t, errors.Join(s.Close(), os.RemoveAll(dir.Snapshots())))
+	if _, err := Open(dir, hclog.NewNullLogger(), nil); !errors.Is(err, errs.ErrCorrupt) || !strings.Contains(err.Error(), "entry 100") {
+		t.Errorf("error = %v, want one about the snapshot at entry 100", err)
+	}
+}
+
+// failedLastSync completes a snapshot, and then reports an error.
+type failedLastSync struct{ raft.SnapshotSink }
+
+func (s failedLastSync) Close() error { return errors.Join(s.SnapshotSink.Close(), syscall.EIO) }
+
+// TestFailedSyncOfARestoreStopsTheNode: the next start would load the snapshot, and discard every later write. The node's
+// own snapshots change no state, so they do not stop it.
+func TestFailedSyncOfARestoreStopsTheNode(t *testing.T) {
+	t.Parallel()
+	for _, own := range []bool{false, true} {
+		var failure error
+		_, _, sink := receiveSnapshot(t, func(err error) { failure = err })
+		if own {
+			MarkOwn(sink)
+		}
+		file := sink.(*listedSink).SnapshotSink.(*SnapshotSink)
+		file.SnapshotSink = failedLastSync{file.SnapshotSink}
+		if err := sink.Close(); !errors.Is(err, syscall.EIO) || errors.Is(failure, errs.ErrStorage) == own {
+			t.Errorf("own snapshot: %v; Close = %v, and the node stopped with %v", own, err, failure)
+		}
+	}
+}
+
+// TestSalvageSkipsReplacedEntries: entries that a new leader replaced stay in their segment, but were never committed.
+func TestSalvageSkipsReplacedEntries(t *testing.T) {
+	t.Parallel()
+	dir := datadir.OpenCopy(t.TempDir())
+	must(t, os.Mkdir(dir.Raft(), 0o750))
+	log, err := openSegments(dir.Raft(), walfs.New(), 4<<10, func(error) {})
+	must(t, err)
+	store := func(index, term uint64) error {
+		return log.StoreLog(&raft.Log{Index: index, Term: term, Type: raft.LogNoop})
+	}
+	must(t, errors.Join(store(1, 1), store(2, 1), log.DeleteRange(2, 2), store(2, 2), log.Close()))
+	for _, with := range []string{"with", "without"} {
+		if _, term, err := Salvage(t.Context(), dir); term != 2 || err != nil {
+			t.Errorf("%s metadata, the state ends in term %d, %v; want term 2", with, term, err)
+		}
+		must(t, os.RemoveAll(filepath.Join(dir.Raft(), metadb.FileName)))
+	}
+}
+
+// TestSalvageSkipsALogThatASnapshotReplaced: a former leader has received a snapshot, and crashed before it deleted its
+// log. The entries after the snapshot are of an earlier term, so they were never committed.
+func TestSalvageSkipsALogThatASnapshotReplaced(t *testing.T) {
+	t.Parallel()
+	dir, s, sink := receiveSnapshot(t, func(err error) { t.Error(err) })
+	must(t, s.disk.StoreLog(&raft.Log{Index: 101, Term: 1, Type: raft.LogNoop}))
+	state, err := fsm.New(fsm.Options{}).Snapshot()
+	must(t, err)
+	must(t, state.Persist(sink))
+	if _, term, err := Salvage(t.Context(), dir); term != 2 || err != nil {
+		t.Errorf("the state ends in term %d, %v; want the snapshot's term 2", term, err)
+	}
+}
+
+// TestCorruptIDInSnapshotMetadata: errors must name the snapshot's directory, not the one that its metadata claims.
+func TestCorruptIDInSnapshotMetadata(t *testing.T) {
+	t.Parallel()
+	const name = "2-44-1500"
+	claimed := &raft.SnapshotMeta{Version: 1, ID: "2-44-1700", Term: 2, Index: 44}
+	list := newKnownSnapshots(nil, []*raft.SnapshotMeta{claimed}, []string{name}).all()
+	if len(list) != 1 || list[0].ID != name {
+		t.Errorf("listed %d snapshots, starting with %s; want only %s", len(list), list[0].ID, name)
+	}
+}
