@@ -66,14 +66,14 @@ func (s *currentSnapshots) newest() raft.SnapshotMeta {
 	return raft.SnapshotMeta{}
 }
 
-// covers reports whether an intact snapshot includes an entry. It reads the snapshot.
-func (s *currentSnapshots) covers(index uint64) bool {
+// intactEnd returns the last entry of the snapshot that the node starts from, or 0. It reads the snapshot.
+func (s *currentSnapshots) intactEnd() uint64 {
 	for _, m := range s.all() {
-		if CheckSnapshot(s, m.ID) == nil { // the node starts from this one
-			return m.Index >= index
+		if CheckSnapshot(s, m.ID) == nil {
+			return m.Index
 		}
 	}
-	return false
+	return 0
 }
 
 // restoring is called when Raft starts to restore a snapshot. The caller calls restored once the state machine has the

@@ -18,6 +18,36 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
+// TestVerdicts lists the rules of ADR 1, for a corrupt entry 10.
+func TestVerdicts(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		rule  string
+		facts facts
+		want  verdict
+	}{
+		{"a covered entry counts as compacted at startup", facts{snapshot: 10}, treatAsCompacted},
+		{"and on a running node", facts{snapshot: 10, running: true}, treatAsCompacted},
+		{"and on a sole voter", facts{snapshot: 11, running: true, onlyCopy: true}, treatAsCompacted},
+
+		{"without a snapshot, the node does not start", facts{}, refuseStart},
+		{"nor with one that ends before the entry", facts{snapshot: 9}, refuseStart},
+		{"nor with a corrupt one", facts{snapshot: 10, snapshotCorrupt: true}, refuseStart},
+		{"a sole voter is no exception at startup", facts{onlyCopy: true}, refuseStart},
+
+		{"without a snapshot, a running node stops", facts{running: true}, stopNode},
+		{"also with one that ends before the entry", facts{snapshot: 9, running: true}, stopNode},
+		{"also with a corrupt one", facts{snapshot: 10, snapshotCorrupt: true, running: true}, stopNode},
+
+		{"a sole voter that has applied the entry takes a snapshot", facts{snapshot: 9, running: true, onlyCopy: true}, awaitSnapshot},
+		{"or replaces a corrupt one", facts{snapshot: 10, snapshotCorrupt: true, running: true, onlyCopy: true}, awaitSnapshot},
+	} {
+		if got := judge(10, c.facts); got != c.want {
+			t.Errorf("%s: the verdict for %+v is %d, want %d", c.rule, c.facts, got, c.want)
+		}
+	}
+}
+
 // receiveSnapshot opens a new store, and starts to receive a snapshot at entry 100.
 func receiveSnapshot(t *testing.T, failed func(error)) (*datadir.Dir, *Store, raft.SnapshotSink) {
 	t.Helper()

@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/watchcast/watchcast/node/internal/walfiles"
 )
 
 // LeanLog is the log as Raft reads it: large commands are returned without their content. Raft reads up to 256 entries
@@ -60,7 +58,8 @@ func (g *LeanLog) GetLog(index uint64, l *raft.Log) error {
 		*l = e.header
 		return nil
 	}
-	if err := g.monotonicLog.GetLog(index, l); errors.Is(err, walfiles.ErrCorruptEntry) {
+	err := g.monotonicLog.GetLog(index, l)
+	if corrupt, ok := errors.AsType[corruptEntryError](err); ok && corrupt.verdict == stopNode {
 		// The node is stopping and stores nothing more, but Raft would panic on an error while it applies entries. No
 		// other entry has this term, so Whole rejects the placeholder, and it is never sent or applied.
 		*l = raft.Log{Index: index, Term: math.MaxUint64, Type: raft.LogCommand}

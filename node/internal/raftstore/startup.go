@@ -36,18 +36,13 @@ var ErrStartStopped = errors.New("node: startup was interrupted")
 
 // GetLog implements [raft.LogStore].
 func (l *loading) GetLog(index uint64, entry *raft.Log) error {
-	if l.started.Load() {
-		return l.CoveredLog.GetLog(index, entry)
+	if !l.started.Load() {
+		l.entry.Store(index)
+		if l.ctx.Err() != nil {
+			return ErrStartStopped
+		}
 	}
-	l.entry.Store(index)
-	if l.ctx.Err() != nil {
-		return ErrStartStopped
-	}
-	err := l.CoveredLog.GetLog(index, entry)
-	if errors.Is(err, walfiles.ErrCorruptEntry) {
-		return errors.New(err.Error()) // [LeanLog] must not hide it, because the start can still fail
-	}
-	return err
+	return l.CoveredLog.GetLog(index, entry)
 }
 
 // Snapshot wraps the reader of a snapshot of size bytes, to track its progress.

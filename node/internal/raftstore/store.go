@@ -1,19 +1,25 @@
-// Package raftstore stores what Raft needs after a restart: the log, the term, the votes and the
-// snapshots. It keeps them in memory, or on a disk that may fill up, fail or corrupt them. After the
-// first failed write, nothing more is written. A corrupt snapshot never replaces anything, and
-// a corrupt log entry is never returned; ADR 1 explains how corruption is detected.
+// Package raftstore stores what Raft needs after a restart: the log, the term, the votes and the snapshots. It keeps
+// them in memory, or on a disk that may fill up, fail or corrupt them. [Store.Start] passes them to Raft, and package
+// consensus decides when a snapshot is taken. Package walfiles finds corrupt entries, [judge] decides what they mean,
+// and [checkedLog] acts on that; see ADR 1.
 //
-// [Store.Start] passes the three stores to Raft. Package consensus decides when a snapshot is
-// taken.
+// The layers of the log, from Raft down. In memory, it has only the first three.
 //
-// The log and the snapshots are stacks of layers with one job each, listed here from Raft down:
+//	LeanLog           omits large contents, so that lagging followers do not exhaust the leader's memory
+//	loading           reports the progress of a start, and lets it be cancelled
+//	CoveredLog        lets a follower continue after a snapshot that ends before its log does
+//	logCache          saves rereading recent entries for each follower
+//	checkedLog        keeps corrupt entries from Raft
+//	writeBehind       lets a leader write to its disk in parallel with its followers
+//	failStop          writes nothing after a failed write, whose effect is unknown
+//	walfiles.Log      verifies every read, which raft-wal does not
 //
-//	log:       LeanLog (large entries without their content), loading (startup progress),
-//	           CoveredLog (snapshots that end before the end of the log), logCache, checkedLog
-//	           (corrupt entries), writeBehind (a leader stores entries in parallel with its
-//	           followers), failStop, raft-wal
-//	snapshots: startSnapshots (those that a node may start from), currentSnapshots (after a node has
-//	           restored a backup alone), knownSnapshots (corrupt ones), fileSnapshots or memSnapshots
+// The layers of the snapshots:
+//
+//	startSnapshots    keeps Raft from starting with a gap between the snapshot and the log
+//	currentSnapshots  hides a backup that this node restored alone, once the cluster continues without it
+//	knownSnapshots    remembers corrupt snapshots, which must never replace anything
+//	fileSnapshots     frees the space of a failed snapshot; memSnapshots replaces it in memory
 package raftstore
 
 import (
@@ -50,7 +56,7 @@ type Store struct {
 // Open opens the store in dir, or in memory if dir is nil. If a write fails or a needed entry turns out to be corrupt,
 // failed is called once with an error for the operator, and nothing more is written. failed must not block.
 func Open(dir *datadir.Dir, logger hclog.Logger, failed func(error)) (*Store, error) {
-	s := &Store{}
+	s := &Store{loading: &loading{ctx: context.Background()}}
 	if dir == nil {
 		store := raft.NewInmemStore()
 		s.stable, s.snapshots = store, inMemory()
@@ -58,7 +64,7 @@ func Open(dir *datadir.Dir, logger hclog.Logger, failed func(error)) (*Store, er
 	} else if err := s.openDisk(dir, logger, failed); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
-	s.loading = &loading{CoveredLog: s.Log, ctx: context.Background(), last: s.Last}
+	s.loading.CoveredLog, s.loading.last = s.Log, s.Last
 	s.Lean = newLeanLog(s.loading)
 	return s, nil
 }
@@ -101,16 +107,13 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 	}
 
 	logger, mark := logger.Named("wal"), walfiles.MarkOf(dir)
+	s.checked = &checkedLog{writeBehind: store, snapshots: s.snapshots, running: &s.loading.started, logger: logger}
 	found, err := walfiles.Verify(dir.Raft(), mark)
-	switch {
-	case err != nil:
+	if err == nil {
+		err = s.checked.admit(found)
+	}
+	if err != nil {
 		return unreadable(err)
-	case found.Lost > 0 && !s.snapshots.covers(found.Lost):
-		return unreadable(found.Damage)
-	case found.Lost > 0:
-		logger.Error(coveredDamage, "error", found.Damage)
-	case found.Compacted != "":
-		logger.Error(coveredDamage, "segment", found.Compacted)
 	}
 	log, err := found.Open(walfs.New(), wal.DefaultSegmentSize, logger, store.noSegment)
 	if err != nil {
@@ -118,7 +121,6 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 	}
 	store.Log = log
 	s.stable, s.disk = store, store
-	s.checked = &checkedLog{writeBehind: store, snapshots: s.snapshots, logger: logger}
 	s.Log = &CoveredLog{LogStore: newLogCache(s.checked), snapshots: s.snapshots}
 	if s.Last, err = log.LastIndex(); err != nil {
 		return unreadable(err)
