@@ -106,9 +106,9 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 		}
 	}
 
-	logger, mark := logger.Named("wal"), walfiles.MarkOf(dir)
+	logger = logger.Named("wal")
 	s.checked = &checkedLog{writeBehind: store, snapshots: s.snapshots, running: &s.loading.started, logger: logger}
-	found, err := walfiles.Verify(dir.Raft(), mark)
+	found, err := walfiles.Verify(dir.Raft(), dir.LogMark())
 	if err == nil {
 		err = s.checked.admit(found)
 	}
@@ -125,8 +125,8 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 	if s.Last, err = log.LastIndex(); err != nil {
 		return unreadable(err)
 	}
-	if s.Last == 0 && s.lacksSnapshot(mark) { // with entries, the gap before them shows it
-		return dir.Unreadable("the snapshots in "+files.Dir, fmt.Errorf("the one at entry %d is missing", mark.Snapshot))
+	if s.Last == 0 && s.lacksSnapshot(found.Mark) { // with entries, the gap before them shows it
+		return dir.Unreadable("the snapshots in "+files.Dir, fmt.Errorf("the one at entry %d is missing", found.Mark.Snapshot))
 	}
 	for _, m := range s.snapshots.all() {
 		s.Last = max(s.Last, m.Index)
@@ -137,18 +137,6 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 		}
 	}
 	return nil
-}
-
-// OpenLog opens the Raft log in dir without the rest of its data directory. It is for tests.
-func OpenLog(dir string, logger hclog.Logger, noSegment func(error)) (walfiles.Log, error) {
-	found, err := walfiles.Verify(dir, datadir.LogMark{})
-	if err == nil {
-		err = found.Damage
-	}
-	if err != nil {
-		return nil, err
-	}
-	return found.Open(walfs.New(), wal.DefaultSegmentSize, logger, noSegment)
 }
 
 // lacksSnapshot reports whether the snapshot in a mark is gone, although nothing has replaced it.

@@ -14,23 +14,12 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// MarkOf returns the mark of the log in dir. An orphaned mark applies if only the identity was lost, but not if the log
-// is also new.
-func MarkOf(dir *datadir.Dir) datadir.LogMark {
-	mark := dir.LogMark()
-	if mark.Orphaned {
-		if meta, err := readMetadata(dir.Raft()); err != nil || !meta.sawElection {
-			return datadir.LogMark{}
-		}
-	}
-	return mark
-}
-
 // Verified is what [Verify] found.
 type Verified struct {
-	Lost      uint64 // the last entry of the log that is corrupt or missing; 0 if there is none
-	Damage    error  // where that entry is
-	Compacted string // the newest segment, if it has corrupt entries before the start of the log
+	Mark      datadir.LogMark // zero if it belongs to another log
+	Lost      uint64          // the last entry of the log that is corrupt or missing; 0 if there is none
+	Damage    error           // where that entry is
+	Compacted string          // the newest segment, if it has corrupt entries before the start of the log
 
 	dir   string
 	list  types.PersistentState
@@ -46,9 +35,12 @@ func Verify(dir string, mark datadir.LogMark) (*Verified, error) {
 		return nil, fmt.Errorf("list the segments by their names: %w", err)
 	}
 	meta, err := readMetadata(dir)
+	if mark.Orphaned && (err != nil || !meta.sawElection) { // it applies if only the identity was lost, not if the log is also new
+		mark = datadir.LogMark{}
+	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && len(files) == 0 && mark.Last == 0:
-		return &Verified{dir: dir}, nil // a new log
+		return &Verified{Mark: mark, dir: dir}, nil // a new log
 	case err != nil:
 		return nil, err
 	case meta.transaction < mark.Transaction: // the database silently falls back to its previous state
@@ -57,7 +49,7 @@ func Verify(dir string, mark datadir.LogMark) (*Verified, error) {
 	if err := checkList(meta.PersistentState, files); err != nil {
 		return nil, err
 	}
-	v := &Verified{dir: dir, list: meta.PersistentState, scans: make(map[uint64]*scan)}
+	v := &Verified{Mark: mark, dir: dir, list: meta.PersistentState, scans: make(map[uint64]*scan)}
 	for _, info := range meta.Segments {
 		name, isTail := segment.FileName(info), info.SealTime.IsZero()
 		_, exists := files[info.ID]
