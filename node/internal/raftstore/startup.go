@@ -134,11 +134,8 @@ func (r *startSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, err
 // A corrupt snapshot never replaces the log.
 func dropReplacedLog(logs raft.LogStore, snapshots raft.SnapshotStore, newest *raft.SnapshotMeta) error {
 	first, err := logs.FirstIndex()
-	if err != nil {
-		return err
-	}
-	last, err := logs.LastIndex()
-	if err != nil || last == 0 {
+	last, more := logs.LastIndex()
+	if err := errors.Join(err, more); err != nil || last == 0 {
 		return err
 	}
 	if last >= newest.Index && !hasLaterTerm(logs, newest) {
@@ -194,84 +191,4 @@ func checkFormat(dir *datadir.Dir, snapshots raft.SnapshotStore, newest *raft.Sn
 		return nil
 	}
 	return errors.Join(dir.Newer(cause), whole.Close())
-}
-
-// State rebuilds a stopped node's state from the snapshots and log in dir. It also returns the term of the last entry.
-// A corrupt entry does not stop a running node here, whose memory may hold the last copy.
-func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64, err error) {
-	last, err := s.Log.LastIndex()
-	if err != nil {
-		return nil, 0, dir.Unreadable("the Raft log", err)
-	}
-	machine := fsm.New(fsm.Options{})
-	base, err := restoreNewest(machine, &startSnapshots{currentSnapshots: s.snapshots, logs: s.loading})
-	if err != nil {
-		return nil, 0, dir.Unreadable("the snapshots", err)
-	}
-	term = base.Term
-	first, err := s.Log.FirstIndex()
-	if err == nil && first > base.Index+1 {
-		err = fmt.Errorf("entries %d to %d are missing", base.Index+1, first-1)
-	}
-	if err != nil {
-		return nil, 0, dir.Unreadable("the Raft log", err)
-	}
-	for index := base.Index + 1; first > 0 && index <= last; index++ {
-		if ctx.Err() != nil {
-			return nil, 0, context.Cause(ctx)
-		}
-		var l raft.Log
-		if err := walfiles.Guard("log entry", func() error { return s.disk.GetLog(index, &l) }); err != nil {
-			return nil, 0, dir.Unreadable(fmt.Sprintf("entry %d of the Raft log", index), err)
-		}
-		if cause := NewerCommand([]any{machine.Apply(&l)}); cause != nil {
-			return nil, 0, dir.Newer(cause)
-		}
-		term = l.Term
-		if l.Type == raft.LogConfiguration {
-			base.Configuration = raft.DecodeConfiguration(l.Data)
-		}
-	}
-	// The record of an older release has no mark. But a sole member cannot have published more than its log held.
-	var record datadir.Published
-	if len(base.Configuration.Servers) == 1 && dir.LogMark() == (datadir.LogMark{}) && record.Load(dir.Published()) == nil {
-		cluster, _ := machine.Cluster()
-		if known, _ := record.Get(); known.Cluster == cluster.ID && known.Revision > max(last, base.Index) {
-			return nil, 0, dir.Unreadable("the Raft log", fmt.Errorf("it ends at %d, but changes up to %d were published", last, known.Revision))
-		}
-	}
-	return machine.Backup(), term, nil
-}
-
-// restoreNewest restores the newest intact snapshot, as startup does. It returns that snapshot's metadata, with index 0
-// if there is none.
-func restoreNewest(machine *fsm.FSM, snapshots raft.SnapshotStore) (end raft.SnapshotMeta, err error) {
-	list, err := snapshots.List()
-	if err != nil {
-		return end, err
-	}
-	for _, s := range list {
-		_, in, failed := snapshots.Open(s.ID)
-		if failed == nil {
-			failed = errors.Join(machine.Restore(in), in.Close())
-		}
-		if failed == nil {
-			return *s, nil
-		}
-		err = errors.Join(err, failed)
-	}
-	return end, err
-}
-
-// NewerCommand returns the error for a command in results that this release does not support, or nil if there is none.
-// Other nodes may have applied that command, so this node must stop.
-func NewerCommand(results []any) *fsm.NewerError {
-	for _, result := range results {
-		if r, ok := result.(fsm.Result); ok && r.Err != nil {
-			if cause, ok := errors.AsType[*fsm.NewerError](r.Err); ok {
-				return cause
-			}
-		}
-	}
-	return nil
 }

@@ -1,0 +1,116 @@
+package raftstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/walfiles"
+)
+
+// State rebuilds a stopped node's state from the snapshots and log in dir. It also returns the term of the last entry.
+// A corrupt entry does not stop a running node here, whose memory may hold the last copy.
+func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64, err error) {
+	last, err := s.Log.LastIndex()
+	if err != nil {
+		return nil, 0, dir.Unreadable("the Raft log", err)
+	}
+	snapshots := &startSnapshots{currentSnapshots: s.snapshots, logs: s.loading}
+	list, unlisted := snapshots.List()
+	machine, base, err := restoreNewest(list, snapshots.Open)
+	if err := errors.Join(unlisted, err); err != nil {
+		return nil, 0, dir.Unreadable("the snapshots", err)
+	}
+	term = base.Term
+	first, err := s.Log.FirstIndex()
+	if err == nil && first > base.Index+1 {
+		err = fmt.Errorf("entries %d to %d are missing", base.Index+1, first-1)
+	}
+	if err != nil {
+		return nil, 0, dir.Unreadable("the Raft log", err)
+	}
+	for index := base.Index + 1; first > 0 && index <= last; index++ {
+		if ctx.Err() != nil {
+			return nil, 0, context.Cause(ctx)
+		}
+		var l raft.Log
+		if err := walfiles.Guard("log entry", func() error { return s.disk.GetLog(index, &l) }); err != nil {
+			return nil, 0, dir.Unreadable(fmt.Sprintf("entry %d of the Raft log", index), err)
+		}
+		if cause := NewerCommand([]any{machine.Apply(&l)}); cause != nil {
+			return nil, 0, dir.Newer(cause)
+		}
+		term = l.Term
+		if l.Type == raft.LogConfiguration {
+			base.Configuration = raft.DecodeConfiguration(l.Data)
+		}
+	}
+	// The record of an older release has no mark. But a sole member cannot have published more than its log held.
+	var record datadir.Published
+	if len(base.Configuration.Servers) == 1 && dir.LogMark() == (datadir.LogMark{}) && record.Load(dir.Published()) == nil {
+		cluster, _ := machine.Cluster()
+		if known, _ := record.Get(); known.Cluster == cluster.ID && known.Revision > max(last, base.Index) {
+			return nil, 0, dir.Unreadable("the Raft log", fmt.Errorf("it ends at %d, but changes up to %d were published", last, known.Revision))
+		}
+	}
+	return machine.Backup(), term, nil
+}
+
+// Salvage rebuilds the last consistent state from a corrupt directory: the newest intact snapshot, and the intact entries
+// that follow it without a gap. It also returns the term of the last one. The state is empty if nothing is usable, and
+// the only error is the cause of ctx.
+func Salvage(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64, err error) {
+	// This needs no metadata, because a snapshot's name has its position and its state has a checksum.
+	names, _ := (&fileSnapshots{Dir: dir.Snapshots()}).names()
+	machine, end, _ := restoreNewest(newKnownSnapshots(nil, nil, names).all(), func(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+		state, err := os.Open(filepath.Join(dir.Snapshots(), id, StateFile))
+		return nil, state, err
+	})
+	for l := range walfiles.IntactEntries(dir.Raft(), end.Index) {
+		if ctx.Err() != nil || l.Index != end.Index+1 || l.Term < end.Term || NewerCommand([]any{machine.Apply(l)}) != nil {
+			break
+		}
+		end.Index, end.Term = l.Index, l.Term
+	}
+	return machine.Backup(), end.Term, context.Cause(ctx)
+}
+
+// restoreNewest restores the first intact snapshot in list, as startup does, and returns its metadata. If there is none,
+// the state is empty and the index is 0.
+func restoreNewest(
+	list []*raft.SnapshotMeta, open func(id string) (*raft.SnapshotMeta, io.ReadCloser, error),
+) (machine *fsm.FSM, end raft.SnapshotMeta, err error) {
+	machine = fsm.New(fsm.Options{})
+	for _, s := range list {
+		_, in, failed := open(s.ID)
+		if failed == nil {
+			failed = machine.Restore(in)
+			in.Close() // read-only, so an error does not matter
+		}
+		if failed == nil {
+			return machine, *s, nil
+		}
+		err = errors.Join(err, failed)
+	}
+	return machine, end, err
+}
+
+// NewerCommand returns the error for a command in results that this release does not support, or nil if there is none.
+// Other nodes may have applied that command, so this node must stop.
+func NewerCommand(results []any) *fsm.NewerError {
+	for _, result := range results {
+		if r, ok := result.(fsm.Result); ok && r.Err != nil {
+			if cause, ok := errors.AsType[*fsm.NewerError](r.Err); ok {
+				return cause
+			}
+		}
+	}
+	return nil
+}
