@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 )
@@ -30,9 +30,7 @@ import (
 type CoveredLog struct {
 	raft.LogStore
 	snapshots *currentSnapshots
-
-	mu    sync.Mutex
-	stale raft.Log // the stale end; its index is 0 if there is none
+	stale     atomic.Pointer[raft.Log] // the stale end; nil if there is none
 }
 
 // IsMonotonic implements [raft.MonotonicLogStore]. It makes Raft delete all entries when it installs a snapshot, so
@@ -80,7 +78,7 @@ func (c *CoveredLog) StoreLogs(logs []*raft.Log) error {
 	}
 	err := c.snapshots.store(logs, func() error { return c.LogStore.StoreLogs(logs) })
 	if err == nil {
-		c.setStaleEnd(raft.Log{})
+		c.stale.Store(nil)
 	}
 	return err
 }
@@ -103,7 +101,7 @@ func (c *CoveredLog) DeleteRange(from, to uint64) error {
 	}
 	left, err := c.LogStore.LastIndex()
 	if err == nil && left == 0 {
-		c.setStaleEnd(raft.Log{Index: end.Index, Term: end.Term})
+		c.stale.Store(&raft.Log{Index: end.Index, Term: end.Term})
 	}
 	return err
 }
@@ -137,15 +135,10 @@ func (c *CoveredLog) hasStaleEnd() bool {
 
 // staleEnd returns the last entry that Raft remembers from a log that is now empty. Its index is 0 if there is none.
 func (c *CoveredLog) staleEnd() raft.Log {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.stale
-}
-
-func (c *CoveredLog) setStaleEnd(end raft.Log) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.stale = end
+	if end := c.stale.Load(); end != nil {
+		return *end
+	}
+	return raft.Log{}
 }
 
 // abstainingStore stores Raft's term and votes, but fails to store a vote while this node cannot tell whether a

@@ -58,9 +58,7 @@ func (s *currentSnapshots) listed() []*raft.SnapshotMeta {
 
 // newest returns the newest listed snapshot. Its index is 0 if there is none.
 func (s *currentSnapshots) newest() raft.SnapshotMeta {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if list := s.listed(); len(list) > 0 {
+	if list, _ := s.List(); len(list) > 0 {
 		return *list[0]
 	}
 	return raft.SnapshotMeta{}

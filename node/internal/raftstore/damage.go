@@ -7,6 +7,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
+	walfs "github.com/hashicorp/raft-wal/fs"
 
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/walfiles"
@@ -61,17 +63,17 @@ type corruptEntryError struct {
 	verdict verdict
 }
 
-// admit returns an error unless the log may be opened without the entries that it has lost.
-func (c *checkedLog) admit(found *walfiles.Verified) error {
+// open opens a verified log, unless it has lost an entry that the node needs.
+func (c *checkedLog) open(found *walfiles.Verified) (walfiles.Log, error) {
 	switch {
 	case found.Lost > 0 && judge(found.Lost, facts{snapshot: c.snapshots.intactEnd()}) != treatAsCompacted:
-		return found.Damage
+		return nil, found.Damage
 	case found.Lost > 0:
 		c.logger.Error(coveredDamage, "error", found.Damage)
 	case found.Compacted != "":
 		c.logger.Error(coveredDamage, "segment", found.Compacted)
 	}
-	return nil
+	return found.Open(walfs.New(), wal.DefaultSegmentSize, c.logger, c.noSegment)
 }
 
 // GetLog implements [raft.LogStore].

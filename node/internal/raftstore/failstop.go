@@ -44,7 +44,9 @@ func (s *failStop) noSegment(err error) {
 
 // write calls do, unless an earlier write has failed. what describes the write in the error.
 func (s *failStop) write(what string, do func() error) error {
-	err := s.stopped()
+	s.mu.Lock()
+	err := s.err
+	s.mu.Unlock()
 	if err != nil {
 		return err
 	}
@@ -77,13 +79,6 @@ func (s *failStop) stop(err error) {
 	}
 }
 
-// stopped returns why writes are rejected, or nil.
-func (s *failStop) stopped() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.err
-}
-
 // pendingWrite is a write in progress that Raft is waiting for.
 type pendingWrite struct {
 	began time.Time
@@ -114,9 +109,7 @@ func (s *failStop) GetLog(index uint64, l *raft.Log) error {
 }
 
 // StoreLog implements [raft.LogStore].
-func (s *failStop) StoreLog(l *raft.Log) error {
-	return s.timedWrite("append to the Raft log", l.Index, func() error { return s.Log.StoreLog(l) })
-}
+func (s *failStop) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
 // StoreLogs implements [raft.LogStore].
 func (s *failStop) StoreLogs(l []*raft.Log) error {

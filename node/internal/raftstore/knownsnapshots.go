@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 
@@ -27,11 +28,11 @@ import (
 type knownSnapshots struct {
 	contents snapshotContents
 	found    chan struct{} // one slot; signaled when a corrupt snapshot is found
+	count    atomic.Uint64 // of corrupt snapshots found
 
 	mu      sync.Mutex
 	list    []*raft.SnapshotMeta // newest first
 	corrupt map[string]error     // what is wrong with a snapshot, by ID
-	count   uint64               // number of corrupt snapshots found
 }
 
 // ErrCorruptSnapshot is reported for a snapshot that cannot be read.
@@ -146,7 +147,7 @@ func (k *knownSnapshots) noteCorruption(id string, err error) error {
 	}
 	if k.corrupt[id] == nil {
 		k.corrupt[id] = fmt.Errorf("%w: %s: %w", ErrCorruptSnapshot, id, err)
-		k.count++
+		k.count.Add(1)
 		timing.Wake(k.found)
 	}
 	return k.corrupt[id]
@@ -160,11 +161,7 @@ func (k *knownSnapshots) corruption(id string) error {
 }
 
 // corruptCount returns how many corrupt snapshots were found.
-func (k *knownSnapshots) corruptCount() uint64 {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.count
-}
+func (k *knownSnapshots) corruptCount() uint64 { return k.count.Load() }
 
 // remove removes a snapshot, even if its files are missing. It unlists the snapshot first, so that a concurrent Open
 // does not report it as corrupt.

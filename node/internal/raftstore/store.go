@@ -32,8 +32,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	wal "github.com/hashicorp/raft-wal"
-	walfs "github.com/hashicorp/raft-wal/fs"
 
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
@@ -106,23 +104,17 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 		}
 	}
 
-	logger = logger.Named("wal")
-	s.checked = &checkedLog{writeBehind: store, snapshots: s.snapshots, running: &s.loading.started, logger: logger}
+	s.checked = &checkedLog{writeBehind: store, snapshots: s.snapshots, running: &s.loading.started, logger: logger.Named("wal")}
 	found, err := walfiles.Verify(dir.Raft(), dir.LogMark())
-	if err == nil {
-		err = s.checked.admit(found)
-	}
 	if err != nil {
 		return unreadable(err)
 	}
-	log, err := found.Open(walfs.New(), wal.DefaultSegmentSize, logger, store.noSegment)
-	if err != nil {
+	if store.Log, err = s.checked.open(found); err != nil {
 		return unreadable(err)
 	}
-	store.Log = log
 	s.stable, s.disk = store, store
 	s.Log = &CoveredLog{LogStore: newLogCache(s.checked), snapshots: s.snapshots}
-	if s.Last, err = log.LastIndex(); err != nil {
+	if s.Last, err = store.LastIndex(); err != nil {
 		return unreadable(err)
 	}
 	if s.Last == 0 && s.lacksSnapshot(found.Mark) { // with entries, the gap before them shows it
@@ -132,7 +124,7 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 		s.Last = max(s.Last, m.Index)
 	}
 	if newest.Index > 0 {
-		if err := dropReplacedLog(log, s.snapshots, &newest); err != nil {
+		if err := dropReplacedLog(store.Log, s.snapshots, &newest); err != nil {
 			return unreadable(err)
 		}
 	}

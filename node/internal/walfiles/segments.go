@@ -77,7 +77,12 @@ func (s *segments) tail(
 
 // Open implements [types.SegmentFiler].
 func (s *segments) Open(info types.SegmentInfo) (types.SegmentReader, error) {
-	return openSealed(s.files, s.dir, info, s.scans[info.ID])
+	name := segment.FileName(info)
+	file, err := s.files.OpenReader(s.dir, name)
+	if err != nil {
+		return nil, err
+	}
+	return &sealedSegment{file, info, s.scans[info.ID], pieceReader{file: file, name: name}}, nil
 }
 
 // tailSegment is the segment that raft-wal writes to. When it is full, it stays in use for reading.
@@ -121,15 +126,6 @@ type sealedSegment struct {
 	info    types.SegmentInfo
 	found   *scan
 	entries pieceReader
-}
-
-func openSealed(files types.VFS, dir string, info types.SegmentInfo, found *scan) (types.SegmentReader, error) {
-	name := segment.FileName(info)
-	file, err := files.OpenReader(dir, name)
-	if err != nil {
-		return nil, err
-	}
-	return &sealedSegment{file, info, found, pieceReader{file: file, name: name}}, nil
 }
 
 // GetLog implements [types.SegmentReader].

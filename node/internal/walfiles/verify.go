@@ -4,8 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
+	"maps"
+	"math"
+	"os"
 	"path/filepath"
+	"slices"
 
+	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
 	walfs "github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/metadb"
 	"github.com/hashicorp/raft-wal/segment"
@@ -121,4 +128,49 @@ func checkList(list types.PersistentState, files map[uint64]uint64) error {
 		}
 	}
 	return nil
+}
+
+// IntactEntries returns the entries after an index that can still be read from a corrupt log, in order but with gaps.
+// It includes compacted entries, which can stand in for a corrupt snapshot.
+func IntactEntries(dir string, after uint64) iter.Seq[*raft.Log] {
+	return func(yield func(*raft.Log) bool) {
+		for _, info := range salvageList(dir) {
+			found, _ := scanSegment(dir, info)
+			file, err := os.Open(filepath.Join(dir, segment.FileName(info)))
+			if err != nil {
+				continue
+			}
+			defer file.Close()
+			info.MinIndex = max(after+1, info.BaseIndex)
+			entries := &sealedSegment{file, info, found, pieceReader{file: file}}
+			for index := info.MinIndex; index <= found.last(); index++ {
+				if content, err := entries.GetLog(index); err == nil {
+					var l raft.Log
+					err = new(wal.BinaryCodec).Decode(content.Bs, &l)
+					if content.Close(); err == nil && !yield(&l) {
+						return
+					}
+				}
+			}
+		}
+	}
+}
+
+// salvageList returns the segments in order, each with the index up to which no later leader replaced its entries. Without
+// valid metadata the file names suffice, because replacing entries always starts a new segment.
+func salvageList(dir string) []types.SegmentInfo {
+	files, _ := segment.NewFiler(dir, walfs.New()).List()
+	meta, err := readMetadata(dir)
+	list := meta.Segments
+	if err != nil || checkList(meta.PersistentState, files) != nil {
+		list = nil
+		for _, id := range slices.Sorted(maps.Keys(files)) {
+			list = append(list, types.SegmentInfo{ID: id, BaseIndex: files[id]})
+		}
+	}
+	limit := uint64(math.MaxUint64)
+	for i, info := range slices.Backward(list) {
+		list[i].MaxIndex, limit = limit, min(limit, info.BaseIndex-1)
+	}
+	return list
 }

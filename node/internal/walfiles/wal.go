@@ -52,17 +52,15 @@ func (v *Verified) Open(files types.VFS, size int, logger hclog.Logger, noSegmen
 	return openLog{log, s, meta}, err
 }
 
-func (v *Verified) open(s *segments, meta types.MetaStore, size int) (_ *wal.WAL, err error) {
-	defer func() {
-		if s.scans = nil; err != nil {
-			err = errors.Join(err, meta.Close()) // otherwise the next start would wait for its lock
-		}
-	}()
+func (v *Verified) open(s *segments, meta types.MetaStore, size int) (log *wal.WAL, err error) {
 	s.scans = v.scans
-	if err := v.mendList(s, meta); err != nil {
-		return nil, err
+	if err = v.mendList(s, meta); err == nil {
+		log, err = wal.Open(s.dir, wal.WithMetaStore(meta), wal.WithSegmentFiler(s), wal.WithSegmentSize(size), wal.WithLogger(s.files.logger))
 	}
-	return wal.Open(s.dir, wal.WithMetaStore(meta), wal.WithSegmentFiler(s), wal.WithSegmentSize(size), wal.WithLogger(s.files.logger))
+	if s.scans = nil; err != nil {
+		return nil, errors.Join(err, meta.Close()) // otherwise the next start would wait for its lock
+	}
+	return log, nil
 }
 
 // Guard calls f and converts a panic or memory fault into an error. what names the file or entry that f reads.
