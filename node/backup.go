@@ -138,6 +138,7 @@ type DirBackup struct {
 //
 // From a corrupt directory, BackupDir writes the last consistent state, if there is one. It then returns both
 // its description, with a revision above 0, and [ErrCorrupt]. Such a backup may lack acknowledged writes.
+// If the log has intact entries after the damage, the error reports how many.
 func BackupDir(ctx context.Context, dir, scratch string, out io.Writer) (info DirBackup, err error) {
 	d, err := datadir.OpenStopped(dir)
 	if err != nil {
@@ -171,7 +172,10 @@ func BackupDir(ctx context.Context, dir, scratch string, out io.Writer) (info Di
 	b, term, err := stateIn(ctx, datadir.OpenCopy(work))
 	if errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNewer) {
 		damage = &copyError{err, work, dir}
-		b, term, err = raftstore.Salvage(ctx, datadir.OpenCopy(work))
+		var omitted int
+		if b, term, omitted, err = raftstore.Salvage(ctx, datadir.OpenCopy(work)); omitted > 0 {
+			damage = fmt.Errorf("%w; the intact log entries after the damage (%d) cannot be replayed safely, so keep %s", damage, omitted, dir)
+		}
 	}
 	if err != nil {
 		return info, &copyError{err, work, dir}

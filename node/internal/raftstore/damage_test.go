@@ -111,8 +111,8 @@ func TestSalvageSkipsReplacedEntries(t *testing.T) {
 	}
 	must(t, errors.Join(store(1, 1), store(2, 1), log.DeleteRange(2, 2), store(2, 2), log.Close()))
 	for _, with := range []string{"with", "without"} {
-		if _, term, err := Salvage(t.Context(), dir); term != 2 || err != nil {
-			t.Errorf("%s metadata, the state ends in term %d, %v; want term 2", with, term, err)
+		if _, term, omitted, err := Salvage(t.Context(), dir); term != 2 || omitted != 0 || err != nil {
+			t.Errorf("%s metadata, the state ends in term %d and omits %d entries, %v; want term 2 and none", with, term, omitted, err)
 		}
 		must(t, os.RemoveAll(filepath.Join(dir.Raft(), metadb.FileName)))
 	}
@@ -127,8 +127,8 @@ func TestSalvageSkipsALogThatASnapshotReplaced(t *testing.T) {
 	state, err := fsm.New(fsm.Options{}).Snapshot()
 	must(t, err)
 	must(t, state.Persist(sink))
-	if _, term, err := Salvage(t.Context(), dir); term != 2 || err != nil {
-		t.Errorf("the state ends in term %d, %v; want the snapshot's term 2", term, err)
+	if _, term, omitted, err := Salvage(t.Context(), dir); term != 2 || omitted != 0 || err != nil {
+		t.Errorf("the state ends in term %d and omits %d entries, %v; want the snapshot's term 2 and none", term, omitted, err)
 	}
 }
 

@@ -64,9 +64,10 @@ func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, ter
 }
 
 // Salvage rebuilds the last consistent state from a corrupt directory: the newest intact snapshot, and the intact entries
-// that follow it without a gap. It also returns the term of the last one. The state is empty if nothing is usable, and
-// the only error is the cause of ctx.
-func Salvage(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64, err error) {
+// that follow it without a gap. It also returns the term of the last one, and the number of intact entries that it omits.
+// Those are not replayed, because a conditional write could have another outcome after a gap. The state is empty if
+// nothing is usable, and the only error is the cause of ctx.
+func Salvage(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64, omitted int, err error) {
 	// This needs no metadata, because a snapshot's name has its position and its state has a checksum.
 	names, _ := (&fileSnapshots{Dir: dir.Snapshots()}).names()
 	machine, end, _ := restoreNewest(newKnownSnapshots(nil, nil, names).all(), func(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
@@ -74,12 +75,17 @@ func Salvage(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, term uint64,
 		return nil, state, err
 	})
 	for l := range walfiles.IntactEntries(dir.Raft(), end.Index) {
-		if ctx.Err() != nil || l.Index != end.Index+1 || l.Term < end.Term || NewerCommand([]any{machine.Apply(l)}) != nil {
-			break
+		switch {
+		case ctx.Err() != nil:
+			return nil, 0, 0, context.Cause(ctx)
+		case l.Term < end.Term: // never committed
+		case l.Index != end.Index+1 || NewerCommand([]any{machine.Apply(l)}) != nil:
+			omitted++
+		default:
+			end.Index, end.Term = l.Index, l.Term
 		}
-		end.Index, end.Term = l.Index, l.Term
 	}
-	return machine.Backup(), end.Term, context.Cause(ctx)
+	return machine.Backup(), end.Term, omitted, context.Cause(ctx)
 }
 
 // restoreNewest restores the first intact snapshot in list, as startup does, and returns its metadata. If there is none,

@@ -370,3 +370,24 @@ func TestBackupOfATruncatedLogWithoutAMark(t *testing.T) {
 		t.Errorf("the backup has %d keys, complete: %v; want 40, false", saved, complete)
 	}
 }
+
+// TestBackupCountsTheEntriesThatItOmits: the operator must not give up a directory that still holds later writes.
+func TestBackupCountsTheEntriesThatItOmits(t *testing.T) {
+	t.Parallel()
+	_, whole, keys := stoppedMember(t)
+	for _, key := range []string{"new.0", "new.12", "new.19"} {
+		dir, files := t.TempDir(), whole.Clone()
+		log := files[clustertest.SegmentFile]
+		log[bytes.Index(log, []byte(valueOf(key)))] ^= 1
+		files.Write(t, dir)
+		info, err := node.BackupDir(wait.Bounded(t), dir, t.TempDir(), new(bytes.Buffer))
+		if info.Revision >= keys[key] {
+			t.Errorf("the backup has revision %d, although entry %d is corrupt", info.Revision, keys[key])
+		}
+		if later := keys["new.19"] - keys[key]; later > 0 {
+			errstest.OneLine(t, err, node.ErrCorrupt, fmt.Sprintf("after the damage (%d)", later), "keep "+dir)
+		} else if !errors.Is(err, node.ErrCorrupt) || strings.Contains(err.Error(), "after the damage") {
+			t.Errorf("with a corrupt last entry, error = %v; want ErrCorrupt without later entries", err)
+		}
+	}
+}
