@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -157,6 +158,8 @@ func BackupDir(ctx context.Context, dir, scratch string, out io.Writer) (info Di
 		case err == nil, errors.Is(err, fs.ErrNotExist):
 		case datadir.IsFull(err):
 			return info, fmt.Errorf("node: %s does not have enough space for a copy of %s: %w", filepath.Dir(work), part, err)
+		case errors.Is(err, syscall.EIO):
+			return info, fmt.Errorf("node: copy %s: %w; copy the directory to another disk, using ddrescue for unreadable files, and back up that copy", part, err)
 		default:
 			return info, fmt.Errorf("node: copy %s: %w", part, err)
 		}

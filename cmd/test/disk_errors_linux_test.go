@@ -1,0 +1,44 @@
+//go:build degraded
+
+package test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+const firstSegment = "raft/00000000000000000001-0000000000000000.wal"
+
+// failWithEIO runs a command whose system calls fail on one file, and returns its error message.
+func failWithEIO(t *testing.T, calls, file string, args ...string) string {
+	t.Helper()
+	strace := []string{"strace", "-D", "-f", "-o", os.DevNull, "-P", file, "-e", "inject=" + calls + ":error=EIO", os.Args[0]}
+	p := clitest.StartAs(t, strace, nil, args...)
+	if code := p.Wait(); code != 1 {
+		t.Errorf("exit code %d, want 1; stderr %q", code, p.Stderr)
+	}
+	return p.Stderr.String()
+}
+
+// startAndStop runs a node until it is ready.
+func startAndStop(t *testing.T, data string) {
+	t.Helper()
+	p := clitest.StartProcess(t, nil, clitest.NodeArgs(data)...)
+	p.AwaitReady()
+	p.Stop()
+}
+
+// TestBackupOfAnUnreadableFile: a node with a bad sector advises backup --data, so that command must give the next step.
+func TestBackupOfAnUnreadableFile(t *testing.T) {
+	data := t.TempDir()
+	startAndStop(t, data)
+	file := filepath.Join(data, firstSegment)
+	got := failWithEIO(t, "read,copy_file_range", file, "backup", "--data", data, filepath.Join(t.TempDir(), "saved"))
+	if !strings.Contains(got, file) || !strings.Contains(got, "ddrescue") {
+		t.Errorf("stderr = %q, want the file's name and the advice to use ddrescue", got)
+	}
+}
