@@ -45,7 +45,7 @@ func judge(index uint64, f facts) verdict {
 	return stopNode
 }
 
-const coveredDamage = "the Raft log has corrupt entries, but a snapshot covers them, so nothing is lost; check the disk"
+const coveredDamage = "the Raft log has corrupt entries, but a snapshot covers them; check the disk, and run watchcast compare in case an older release applied them"
 
 // checkedLog acts on the verdicts for corrupt entries.
 type checkedLog struct {

@@ -391,3 +391,26 @@ func TestBackupCountsTheEntriesThatItOmits(t *testing.T) {
 		}
 	}
 }
+
+// TestCoveredCorruptionIsReported: the node starts, but its disk may be failing, and an older release may have applied the
+// corrupt entry before it took the snapshot.
+func TestCoveredCorruptionIsReported(t *testing.T) {
+	t.Parallel()
+	config, whole, _ := stoppedMember(t)
+	clustertest.WithHTTP(&config)
+	for _, key := range []string{"old.3", "covered.3"} { // compacted, and still in the log
+		t.Run(key, func(t *testing.T) {
+			log, files := &clustertest.Log{}, whole.Clone()
+			config.DataDir, config.Logger = t.TempDir(), slog.New(slog.NewTextHandler(log, nil))
+			segment := files[clustertest.SegmentFile]
+			segment[bytes.Index(segment, []byte(valueOf(key)))] ^= 1
+			files.Write(t, config.DataDir)
+			n := clustertest.StartReady(t, config)
+			lines := log.Lines("a snapshot covers them")
+			if len(lines) != 1 || !strings.Contains(lines[0], "watchcast compare") || strings.Contains(lines[0], "nothing is lost") {
+				t.Errorf("the node logged %q; want one line that points to compare", lines)
+			}
+			clustertest.Stop(t, n)
+		})
+	}
+}
