@@ -143,6 +143,13 @@ groups:
           summary: "The Raft log of {{ $labels.node }} is not being compacted and may fill the disk"
           runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/monitoring.md#disk
 
+      - alert: WatchcastLogDamaged
+        expr: watchcast_damaged_log > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }} found a corrupt entry in its Raft log; its disk may be failing"
+          runbook_url: https://github.com/watchcast/watchcast/blob/main/docs/troubleshooting.md#corrupt-data
+
       - alert: WatchcastSnapshotDamaged
         expr: watchcast_damaged_snapshots_total > 0
         labels: {severity: critical}

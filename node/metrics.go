@@ -77,6 +77,12 @@ func newMetrics(n *Node) *metrics {
 	add(gauge, "log_limit_bytes", "Bytes of Raft log at which the node takes the next snapshot.", func(s Status) float64 { return float64(s.Log.Limit) })
 	add(gauge, "snapshot_bytes", "Size of the latest snapshot; 0 if there is none.", func(s Status) float64 { return float64(s.Log.Snapshot) })
 	add(counter, "damaged_snapshots_total", "Corrupt snapshots found on disk.", func(s Status) float64 { return float64(s.Log.Damaged) })
+	add(gauge, "damaged_log", "1 if the node has found a corrupt entry in its Raft log since it started.", func(Status) float64 {
+		if n.consensus.Store.LogDamaged() {
+			return 1
+		}
+		return 0
+	})
 	add(gauge, "disk_free_bytes", "Free bytes on the disk of the node's data directory; 0 if that was deleted; +Inf if it has none, or the system does not report them.", func(Status) float64 {
 		if n.health.data.Lost() {
 			return 0

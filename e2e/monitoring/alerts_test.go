@@ -45,6 +45,7 @@ var well = map[string]string{
 	`watchcast_log_bytes{job="c",node="n1"}`:                              "150x120",
 	`watchcast_log_limit_bytes{job="c",node="n1"}`:                        "100x120",
 	`watchcast_damaged_snapshots_total{job="c",node="n1"}`:                "0x120",
+	`watchcast_damaged_log{job="c",node="n1"}`:                            "0x120",
 	`watchcast_other_cluster{job="c",node="n1"}`:                          "0x120",
 	`watchcast_backup_failing{job="c",node="n1"}`:                         "0x120",
 	`watchcast_certificate_expiry_timestamp_seconds{job="c",node="n1"}`:   "2600000x120", // 30 days later
@@ -71,6 +72,7 @@ func TestAlertsFire(t *testing.T) {
 		{"WatchcastDiskHangs", `watchcast_log_write_pending_seconds{job="c",node="n1"}`, "0x118 30 90"},
 		{"WatchcastStoreAlmostFull", `watchcast_data_bytes{job="c",node="n1"}`, "80x120"},
 		{"WatchcastLogGrows", `watchcast_log_bytes{job="c",node="n1"}`, "250x120"},
+		{"WatchcastLogDamaged", `watchcast_damaged_log{job="c",node="n1"}`, "1x120"},
 		{"WatchcastSnapshotDamaged", `watchcast_damaged_snapshots_total{job="c",node="n1"}`, "1x120"},
 		{"WatchcastBackupFails", `watchcast_backup_failing{job="c",node="n1"}`, "1x120"},
 		{"WatchcastCertificateExpires", `watchcast_certificate_expiry_timestamp_seconds{job="c",node="n1"}`, "100000x120"},

@@ -54,6 +54,7 @@ type checkedLog struct {
 	running   *atomic.Bool
 	logger    hclog.Logger
 	warned    sync.Once
+	damaged   atomic.Bool   // a corrupt entry was found
 	awaited   atomic.Uint64 // a corrupt entry that the next snapshot has to cover
 }
 
@@ -65,13 +66,12 @@ type corruptEntryError struct {
 
 // open opens a verified log, unless it has lost an entry that the node needs.
 func (c *checkedLog) open(found *walfiles.Verified) (walfiles.Log, error) {
-	switch {
-	case found.Lost > 0 && judge(found.Lost, facts{snapshot: c.snapshots.intactEnd()}) != treatAsCompacted:
+	if found.Lost > 0 && judge(found.Lost, facts{snapshot: c.snapshots.intactEnd()}) != treatAsCompacted {
 		return nil, found.Damage
-	case found.Lost > 0:
+	}
+	if found.Damage != nil {
+		c.damaged.Store(true)
 		c.logger.Error(coveredDamage, "error", found.Damage)
-	case found.Compacted != "":
-		c.logger.Error(coveredDamage, "segment", found.Compacted)
 	}
 	return found.Open(walfs.New(), wal.DefaultSegmentSize, c.logger, c.noSegment)
 }
@@ -82,6 +82,7 @@ func (c *checkedLog) GetLog(index uint64, l *raft.Log) error {
 	if !errors.Is(err, walfiles.ErrCorruptEntry) {
 		return err
 	}
+	c.damaged.Store(true)
 	newest := c.snapshots.newest() // Raft sends no other
 	v := judge(index, facts{
 		snapshot: newest.Index, snapshotCorrupt: c.snapshots.corruption(newest.ID) != nil,

@@ -279,6 +279,9 @@ func (s *Store) AwaitsSnapshot() bool {
 // Damaged returns how many corrupt snapshots were found.
 func (s *Store) Damaged() uint64 { return s.snapshots.corruptCount() }
 
+// LogDamaged reports whether a corrupt log entry was found since the store was opened.
+func (s *Store) LogDamaged() bool { return s.checked != nil && s.checked.damaged.Load() }
+
 // NewestCorruption identifies the newest snapshot, with an error if it is known to be corrupt.
 func (s *Store) NewestCorruption() (id string, index uint64, err error) {
 	newest := s.snapshots.newest()

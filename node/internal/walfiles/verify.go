@@ -23,10 +23,9 @@ import (
 
 // Verified is what [Verify] found.
 type Verified struct {
-	Mark      datadir.LogMark // zero if it belongs to another log
-	Lost      uint64          // the last entry of the log that is corrupt or missing; 0 if there is none
-	Damage    error           // where that entry is
-	Compacted string          // the newest segment, if it has corrupt entries before the start of the log
+	Mark   datadir.LogMark // zero if it belongs to another log
+	Lost   uint64          // the last entry of the log that is corrupt or missing; 0 if there is none
+	Damage error           // where that entry is, or else a compacted one; nil if none was found
 
 	dir   string
 	list  types.PersistentState
@@ -95,8 +94,8 @@ func Verify(dir string, mark datadir.LogMark) (*Verified, error) {
 		}
 		if lost > 0 {
 			v.Lost, v.Damage = lost, damage
-		} else if isTail && found.lastLost(info.BaseIndex, last) > 0 {
-			v.Compacted = name
+		} else if isTail && v.Lost == 0 && found.lastLost(info.BaseIndex, last) > 0 {
+			v.Damage = fmt.Errorf("segment %s is corrupt before entry %d", name, info.MinIndex)
 		}
 	}
 	return v, nil

@@ -268,7 +268,7 @@ func TestLeaderPassesOnNoCorruptEntry(t *testing.T) {
 			t.Run(fmt.Sprintf("%d bytes, covered %v", size, covered), func(t *testing.T) {
 				t.Parallel()
 				log := &clustertest.Log{}
-				leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.NoWaitForRecord, clustertest.ShortElectionTimeout, func(c *node.Config) {
+				leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP, clustertest.NoWaitForRecord, clustertest.ShortElectionTimeout, func(c *node.Config) {
 					c.Logger = slog.New(slog.NewTextHandler(log, nil))
 				}))
 				clustertest.Stop(t, others[0])
@@ -291,6 +291,10 @@ func TestLeaderPassesOnNoCorruptEntry(t *testing.T) {
 				if lines := log.Lines("a snapshot covers them"); covered && (leader.Err() != nil || len(lines) != 1) {
 					t.Errorf("the leader's error is %v, and it logged %q; want no error and one line", leader.Err(), lines)
 				}
+				if covered {
+					wantDamagedLog(t, leader, 1)
+					wantDamagedLog(t, lagging, 0)
+				}
 			})
 		}
 	}
@@ -305,7 +309,7 @@ func TestSoleVoterSavesACorruptEntry(t *testing.T) {
 			t.Run(fmt.Sprintf("%d bytes, older snapshot %v", size, olderSnapshot), func(t *testing.T) {
 				t.Parallel()
 				log := &clustertest.Log{}
-				sole := clustertest.StartSeed(t, clustertest.NoWaitForRecord, func(c *node.Config) {
+				sole := clustertest.StartSeed(t, clustertest.WithHTTP, clustertest.NoWaitForRecord, func(c *node.Config) {
 					c.Logger = slog.New(slog.NewTextHandler(log, nil))
 				})
 				if olderSnapshot {
@@ -323,6 +327,7 @@ func TestSoleVoterSavesACorruptEntry(t *testing.T) {
 					t.Fatalf("the voter's error is %v, and it logged %q; want no error and one line about the entry", sole.Err(), lines)
 				}
 				clustertest.WantEntry(t, joined, "k", value)
+				wantDamagedLog(t, sole, 1)
 				clustertest.Stop(t, sole)
 				restarted := clustertest.Restart(t, sole)
 				wait.Eventually(t, "the restarted voter has every write", func() bool { return restarted.Revision() >= last })
@@ -410,7 +415,16 @@ func TestCoveredCorruptionIsReported(t *testing.T) {
 			if len(lines) != 1 || !strings.Contains(lines[0], "watchcast compare") || strings.Contains(lines[0], "nothing is lost") {
 				t.Errorf("the node logged %q; want one line that points to compare", lines)
 			}
+			wantDamagedLog(t, n, 1)
 			clustertest.Stop(t, n)
+			wantDamagedLog(t, clustertest.StartReady(t, config), 0) // the first start dropped the entry
 		})
+	}
+}
+
+func wantDamagedLog(t *testing.T, n *node.Node, want float64) {
+	t.Helper()
+	if got := clustertest.Metric(t, n, `watchcast_damaged_log{.*}`); got != want {
+		t.Errorf("watchcast_damaged_log of %s = %v, want %v", n.ID(), got, want)
 	}
 }
