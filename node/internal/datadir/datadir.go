@@ -86,8 +86,7 @@ func createDir(path string) error {
 // OpenStopped locks the directory of a node that is not running. It does not change the directory.
 func OpenStopped(path string) (*Dir, error) {
 	d := &Dir{Path: path, lock: flock.New(filepath.Join(path, "LOCK"), flock.SetFlag(os.O_RDONLY))}
-	snapshots, _ := os.ReadDir(d.Snapshots())
-	if _, err := os.Stat(d.Raft()); err != nil && len(snapshots) == 0 {
+	if _, err := os.Stat(d.Raft()); err != nil && !d.hasSnapshots() {
 		return nil, fmt.Errorf("%w %s: not the data directory of a node: %w", errs.ErrDataDir, path, err)
 	}
 	locked, err := d.lock.TryRLock()
@@ -114,6 +113,12 @@ func (d *Dir) Raft() string { return filepath.Join(d.Path, "raft") }
 // Snapshots returns the directory of the snapshots.
 func (d *Dir) Snapshots() string { return filepath.Join(d.Path, "snapshots") }
 
+// hasSnapshots looks for names such as 2-44-1500, and ignores others, such as the file with which Raft tests permissions.
+func (d *Dir) hasSnapshots() bool {
+	found, _ := fs.Glob(os.DirFS(d.Snapshots()), "*-*-*")
+	return len(found) > 0
+}
+
 // Identity returns the path of the [IdentityFile].
 func (d *Dir) Identity() string { return filepath.Join(d.Path, "identity") }
 
@@ -126,7 +131,7 @@ func (d *Dir) CheckBegun(i *IdentityFile) error {
 	if d == nil {
 		return nil
 	}
-	if snapshots, _ := os.ReadDir(d.Snapshots()); !i.begun() && len(snapshots) == 0 {
+	if !i.begun() && !d.hasSnapshots() {
 		return nil
 	}
 	if _, err := os.Stat(filepath.Join(d.Raft(), metadb.FileName)); !errors.Is(err, fs.ErrNotExist) {

@@ -428,3 +428,14 @@ func wantDamagedLog(t *testing.T, n *node.Node, want float64) {
 		t.Errorf("watchcast_damaged_log of %s = %v, want %v", n.ID(), got, want)
 	}
 }
+
+// TestCrashInTheFirstStart: Raft creates a test file among the snapshots before the log exists. Neither that file nor the
+// lost+found of a separate volume shows that a log was lost.
+func TestCrashInTheFirstStart(t *testing.T) {
+	t.Parallel()
+	for _, left := range []string{"snapshots/permTest", "snapshots/lost+found/#12"} {
+		config := clustertest.Single(t)
+		clustertest.Image{left: nil}.Write(t, config.DataDir)
+		clustertest.StartReady(t, config)
+	}
+}
