@@ -106,7 +106,7 @@ cli: build natscli nats-server ## the binaries, driven from outside with the rea
 
 degraded: build natscli ## hung disks and broken links against every kind of consumer, and power cuts; needs root, strace, nft, ip and loop devices
 	PROGRAMS=$(BIN) NATS_CLI=$(BIN)/nats go test -count=1 -tags degraded -parallel 3 -v ./e2e
-	go test -count=1 -tags degraded -run '^(TestPowerLoss|TestRestartAfterFailedSync|TestDirectoriesAreSynced|TestBackupOfAnUnreadableFile)$$' ./cmd/test
+	go test -count=1 -tags degraded -run '^(TestPowerLoss|TestRestartAfterFailedSync|TestDirectoriesAreSynced|TestBackupOfAnUnreadableFile|TestWriteErrorAtStartIsNotCorruption)$$' ./cmd/test
 
 clients: build clients-lint ## the Python and JavaScript clients: linters, tests, and scenarios shared with the Go client
 	PROGRAMS=$(BIN) go test -count=1 -tags clients -parallel 6 ./clients/test

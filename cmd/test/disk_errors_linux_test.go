@@ -42,3 +42,31 @@ func TestBackupOfAnUnreadableFile(t *testing.T) {
 		t.Errorf("stderr = %q, want the file's name and the advice to use ddrescue", got)
 	}
 }
+
+// TestWriteErrorAtStartIsNotCorruption: the operator must not be told to replace a node whose next start succeeds.
+func TestWriteErrorAtStartIsNotCorruption(t *testing.T) {
+	for _, c := range []struct {
+		calls, file string
+		restart     bool
+	}{
+		{"pwrite64", "raft/wal-meta.db.tmp", false},
+		{"fdatasync", "raft/wal-meta.db", false},
+		{"fallocate", firstSegment, false},
+		{"mkdirat", "raft/check", true},
+		{"write", "raft/check/wal-meta.db", true},
+		{"pwrite64", "raft/check/wal-meta.db", true},
+		{"fsync", "raft", true},
+	} {
+		t.Run(c.calls+" "+c.file, func(t *testing.T) {
+			data := t.TempDir()
+			if c.restart {
+				startAndStop(t, data)
+			}
+			got := failWithEIO(t, c.calls, filepath.Join(data, c.file), clitest.NodeArgs(data)...)
+			if strings.Contains(got, "corrupt data") || !strings.Contains(got, "then restart the node") {
+				t.Errorf("stderr = %q, want the advice to restart, and no corruption", got)
+			}
+			startAndStop(t, data)
+		})
+	}
+}

@@ -10,8 +10,16 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// ErrUnsynced marks a failed sync, which does not imply corruption.
+// ErrUnsynced marks a failed write or sync, which does not imply corruption.
 var ErrUnsynced = errors.New("the disk did not confirm a write")
+
+// Unsynced wraps a write's error in [ErrUnsynced]. It returns nil for nil.
+func Unsynced(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %w", ErrUnsynced, err)
+}
 
 // Unreadable returns the error for a part of the directory that cannot be opened or read, with advice for the operator.
 // If d is nil, it returns a plain Raft startup error.
@@ -20,12 +28,12 @@ func (d *Dir) Unreadable(what string, err error) error {
 		return fmt.Errorf("node: start Raft: %w", err)
 	}
 	switch {
-	case errors.Is(err, ErrUnsynced):
-		return fmt.Errorf("%w %s: %s, then restart the node: %w", errs.ErrDataDir, d.Path, Remedy(err), err)
 	case IsFull(err):
 		return fmt.Errorf("%w %s: %s cannot be written; %s: %w", errs.ErrDataDir, d.Path, what, Remedy(err), err)
-	case isReadOnly(err):
+	case isReadOnly(err), IsTooManyFiles(err):
 		return fmt.Errorf("%w %s: %s cannot be opened; %s: %w", errs.ErrDataDir, d.Path, what, Remedy(err), err)
+	case errors.Is(err, ErrUnsynced):
+		return fmt.Errorf("%w %s: %s, then restart the node: %w", errs.ErrDataDir, d.Path, Remedy(err), err)
 	}
 	if d.copied {
 		return fmt.Errorf("%w: %s cannot be read; %s: %w", errs.ErrCorrupt, what, d.replaceAdvice(), err)

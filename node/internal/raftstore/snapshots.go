@@ -171,7 +171,7 @@ func (s *SnapshotSink) end(finish func() error) (end, left error) {
 		return nil, nil
 	}
 	if _, err := os.Stat(strings.TrimSuffix(s.dir, UnfinishedSuffix)); !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: %w", datadir.ErrUnsynced, end), nil // the directory has its final name
+		return datadir.Unsynced(end), nil // the directory has its final name
 	}
 	if state != nil {
 		left = state.Truncate(0)

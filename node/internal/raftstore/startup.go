@@ -145,7 +145,7 @@ func dropReplacedLog(logs raft.LogStore, snapshots raft.SnapshotStore, newest *r
 		return nil // Raft reports the corruption, and may use an older snapshot
 	}
 	if err := logs.DeleteRange(first, last); err != nil {
-		return fmt.Errorf("drop entries %d to %d, which snapshot %s replaces: %w", first, last, newest.ID, err)
+		return fmt.Errorf("drop entries %d to %d, which snapshot %s replaces: %w", first, last, newest.ID, datadir.Unsynced(err))
 	}
 	return nil
 }

@@ -100,7 +100,7 @@ func (s *Store) openDisk(dir *datadir.Dir, logger hclog.Logger, failed func(erro
 			return err
 		}
 		if err := datadir.SyncDir(files.Dir); err != nil { // its last sync may have failed, and it may now replace entries
-			return unreadable(fmt.Errorf("%w: %w", datadir.ErrUnsynced, err))
+			return unreadable(datadir.Unsynced(err))
 		}
 	}
 

@@ -2,7 +2,6 @@ package walfiles
 
 import (
 	"errors"
-	"fmt"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -19,7 +18,7 @@ func dropCache(path string) error {
 	}
 	defer f.Close()
 	if err := f.Sync(); err != nil { // dirty pages are not dropped
-		return fmt.Errorf("%w: %w", datadir.ErrUnsynced, err)
+		return datadir.Unsynced(err)
 	}
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // a sandbox may forbid it
 	return nil

@@ -10,10 +10,13 @@ import (
 	"os"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/hashicorp/raft-wal/metadb"
 	"github.com/hashicorp/raft-wal/types"
 	"go.etcd.io/bbolt"
+
+	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
 // metadata stores the list of segments, the term and the vote in raft-wal's database, and adds a checksum to every
@@ -40,7 +43,7 @@ func (m *metadata) Load(dir string) (state types.PersistentState, err error) {
 		var creator metadb.BoltMetaDB // creates a missing database atomically
 		_, err := creator.Load(dir)
 		if err := errors.Join(err, creator.Close()); err != nil {
-			return state, err
+			return state, datadir.Unsynced(err) // an existing one has been verified
 		}
 		if m.db, err = bbolt.Open(filepath.Join(dir, metadb.FileName), 0, nil); err != nil {
 			return state, err
@@ -83,7 +86,7 @@ func (m *metadata) CommitState(state types.PersistentState) error {
 	if err != nil {
 		m.failed(fmt.Errorf("store its list of segments: %w", err))
 	}
-	return err
+	return datadir.Unsynced(err)
 }
 
 // GetStable implements [types.MetaStore].
@@ -146,18 +149,21 @@ func readMetadata(dir string) (found storedMetadata, err error) {
 	}
 	tmp := filepath.Join(dir, "check")
 	if err := errors.Join(os.RemoveAll(tmp), os.Mkdir(tmp, 0o750)); err != nil {
-		return found, err
+		return found, datadir.Unsynced(err)
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(tmp)) }()
+	defer func() { err = errors.Join(err, datadir.Unsynced(os.RemoveAll(tmp))) }()
 	path = filepath.Join(tmp, metadb.FileName)
 	if err := os.WriteFile(path, data, 0o640); err != nil {
-		return found, err
+		return found, datadir.Unsynced(err)
 	}
 	err = Guard(metadb.FileName, func() error {
 		db, err := bbolt.Open(path, 0, &bbolt.Options{NoSync: true, NoGrowSync: true})
 		if err == nil {
 			found, err = exercise(&metadata{db: db}, data)
 			err = errors.Join(err, db.Close()) // not deferred: after a panic, it could wait for a lock forever
+		}
+		if errors.Is(err, syscall.EIO) { // the copy's content cannot cause that
+			err = datadir.Unsynced(err)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", metadb.FileName, err)

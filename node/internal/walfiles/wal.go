@@ -12,6 +12,7 @@ import (
 	"os"
 	"runtime/debug"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -49,6 +50,9 @@ func (l openLog) Mark() datadir.LogMark {
 func (v *Verified) Open(files types.VFS, size int, logger hclog.Logger, noSegment func(error)) (Log, error) {
 	s, meta := newSegments(v.dir, &segmentFiles{VFS: files, logger: logger, failed: noSegment}), &metadata{failed: noSegment}
 	log, err := v.open(s, meta, size)
+	if _, ok := errors.AsType[syscall.Errno](err); ok && !errors.Is(err, datadir.ErrUnsynced) { // the files have just been read
+		err = datadir.Unsynced(err)
+	}
 	return openLog{log, s, meta}, err
 }
 
