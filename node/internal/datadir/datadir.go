@@ -141,6 +141,12 @@ func (d *Dir) CheckBegun(i *IdentityFile) error {
 		errs.ErrCorrupt, d.Raft(), d.replaceAdvice(), metadb.FileName)
 }
 
+// BelongsToOther reports whether the directory has a readable identity, and that is not the identity of node.
+func (d *Dir) BelongsToOther(node string) bool {
+	who, _ := readIdentity(d.Identity(), node)
+	return who.Node != "" && who.Node != node
+}
+
 // Check returns why the node cannot use the directory at path, or nil. The directory need not exist. Check changes
 // nothing, and does not detect whether another process is using the directory.
 func Check(path, node string) error {

@@ -54,7 +54,8 @@ func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, ter
 	}
 	// The record of an older release has no mark. But a sole member cannot have published more than its log held.
 	var record datadir.Published
-	if len(base.Configuration.Servers) == 1 && dir.LogMark() == (datadir.LogMark{}) && record.Load(dir.Published()) == nil {
+	members := base.Configuration.Servers
+	if len(members) == 1 && !dir.BelongsToOther(string(members[0].ID)) && dir.LogMark() == (datadir.LogMark{}) && record.Load(dir.Published()) == nil {
 		cluster, _ := machine.Cluster()
 		if known, _ := record.Get(); known.Cluster == cluster.ID && known.Revision > max(last, base.Index) {
 			return nil, 0, dir.Unreadable("the Raft log", fmt.Errorf("it ends at %d, but changes up to %d were published", last, known.Revision))

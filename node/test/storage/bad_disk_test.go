@@ -439,3 +439,23 @@ func TestCrashInTheFirstStart(t *testing.T) {
 		clustertest.StartReady(t, config)
 	}
 }
+
+// TestBackupOfAFormerMemberWithoutAMark: a node of an older release has left a cluster of two. Its log ends with the other
+// node as the sole member, and it has heard of that node's later changes.
+func TestBackupOfAFormerMemberWithoutAMark(t *testing.T) {
+	t.Parallel()
+	left, keys := clustertest.StartSeed(t), written{}
+	clustertest.Join(t, clustertest.JoinConfig(t, left, "n2"))
+	clustertest.AwaitMember(t, left, "n2", true)
+	keys.put(t, left, "key", 3)
+	if err := clustertest.Inside(left).Consensus.Raft.RemoveServer(clustertest.RaftID(left), 0, 0).Error(); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Stop(t, left)
+	config := clustertest.ConfigOf(left)
+	cluster := regexp.MustCompile(`"cluster":".*?"`).Find(clustertest.ReadImage(t, config.DataDir)["identity"])
+	clustertest.SetRecord(t, config, fmt.Sprintf(`{%s,"term":9,"revision":1000}`, cluster))
+	if saved, complete := keys.wantBackup(t, config.DataDir); saved != 3 || !complete {
+		t.Errorf("the backup has %d keys, complete: %v; want 3, true", saved, complete)
+	}
+}
