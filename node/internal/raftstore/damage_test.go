@@ -48,6 +48,29 @@ func TestVerdicts(t *testing.T) {
 	}
 }
 
+// TestPlaceholderOnlyAfterTheStart: an entry goes bad after the verification. A starting Raft must get the error, because
+// it would take a placeholder for the end of its log. A running one would panic on the error.
+func TestPlaceholderOnlyAfterTheStart(t *testing.T) {
+	t.Parallel()
+	var failure error
+	dir, s, sink := receiveSnapshot(t, func(err error) { failure = err })
+	must(t, errors.Join(sink.Cancel(), s.disk.StoreLog(entry(1, 1, 900))))
+	file, err := os.OpenFile(filepath.Join(dir.Raft(), "00000000000000000001-0000000000000000.wal"), os.O_WRONLY, 0)
+	must(t, err)
+	_, err = file.WriteAt([]byte("x"), 500)
+	must(t, errors.Join(err, file.Close()))
+
+	var l raft.Log
+	err = s.Start(t.Context(), func(log raft.LogStore, _ raft.StableStore, _ raft.SnapshotStore) error { return log.GetLog(1, &l) })
+	if err == nil || !errors.Is(failure, errs.ErrCorrupt) {
+		t.Errorf("Start = %v, and the node stopped with %v; want an error and ErrCorrupt", err, failure)
+	}
+	must(t, s.Lean.GetLog(1, &l))
+	if _, err := s.Lean.Whole([]*raft.Log{&l}); err == nil {
+		t.Error("the placeholder can be sent and applied")
+	}
+}
+
 // receiveSnapshot opens a new store, and starts to receive a snapshot at entry 100.
 func receiveSnapshot(t *testing.T, failed func(error)) (*datadir.Dir, *Store, raft.SnapshotSink) {
 	t.Helper()
