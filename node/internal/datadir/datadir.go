@@ -141,10 +141,10 @@ func (d *Dir) CheckBegun(i *IdentityFile) error {
 		errs.ErrCorrupt, d.Raft(), d.replaceAdvice(), metadb.FileName)
 }
 
-// BelongsToOther reports whether the directory has a readable identity, and that is not the identity of node.
-func (d *Dir) BelongsToOther(node string) bool {
-	who, _ := readIdentity(d.Identity(), node)
-	return who.Node != "" && who.Node != node
+// Owner returns the ID of the node that the directory belongs to, or "" if its identity cannot be read.
+func (d *Dir) Owner() string {
+	who, _ := readIdentity(d.Identity(), "")
+	return who.Node
 }
 
 // Check returns why the node cannot use the directory at path, or nil. The directory need not exist. Check changes

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/hashicorp/raft"
 
@@ -36,6 +37,8 @@ func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, ter
 	if err != nil {
 		return nil, 0, dir.Unreadable("the Raft log", err)
 	}
+	owner, removed := raft.ServerID(dir.Owner()), false
+	isOwner := func(s raft.Server) bool { return s.ID == owner }
 	for index := base.Index + 1; first > 0 && index <= last; index++ {
 		if ctx.Err() != nil {
 			return nil, 0, context.Cause(ctx)
@@ -49,13 +52,15 @@ func (s *Store) State(ctx context.Context, dir *datadir.Dir) (_ *fsm.Backup, ter
 		}
 		term = l.Term
 		if l.Type == raft.LogConfiguration {
-			base.Configuration = raft.DecodeConfiguration(l.Data)
+			next := raft.DecodeConfiguration(l.Data)
+			removed = slices.ContainsFunc(base.Configuration.Servers, isOwner) && !slices.ContainsFunc(next.Servers, isOwner)
+			base.Configuration = next
 		}
 	}
-	// The record of an older release has no mark. But a sole member cannot have published more than its log held.
+	// The record of an older release has no mark. But a sole member cannot have published more than its log held. A node
+	// that was removed still hears what the remaining member publishes.
 	var record datadir.Published
-	members := base.Configuration.Servers
-	if len(members) == 1 && !dir.BelongsToOther(string(members[0].ID)) && dir.LogMark() == (datadir.LogMark{}) && record.Load(dir.Published()) == nil {
+	if len(base.Configuration.Servers) == 1 && !removed && dir.LogMark() == (datadir.LogMark{}) && record.Load(dir.Published()) == nil {
 		cluster, _ := machine.Cluster()
 		if known, _ := record.Get(); known.Cluster == cluster.ID && known.Revision > max(last, base.Index) {
 			return nil, 0, dir.Unreadable("the Raft log", fmt.Errorf("it ends at %d, but changes up to %d were published", last, known.Revision))

@@ -17,6 +17,8 @@ import (
 	"strings"
 	"testing"
 
+	wal "github.com/hashicorp/raft-wal"
+
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
@@ -457,5 +459,31 @@ func TestBackupOfAFormerMemberWithoutAMark(t *testing.T) {
 	clustertest.SetRecord(t, config, fmt.Sprintf(`{%s,"term":9,"revision":1000}`, cluster))
 	if saved, complete := keys.wantBackup(t, config.DataDir); saved != 3 || !complete {
 		t.Errorf("the backup has %d keys, complete: %v; want 3, true", saved, complete)
+	}
+}
+
+// TestBackupOfALogTruncatedBeforeItsNodeJoined: such a log also lists another node as the sole member, but it has lost
+// acknowledged writes. In a directory of release 0.7, only the published revision shows that.
+func TestBackupOfALogTruncatedBeforeItsNodeJoined(t *testing.T) {
+	t.Parallel()
+	seed, keys := clustertest.StartSeed(t), written{}
+	keys.put(t, seed, "key", 3)
+	joined := clustertest.Join(t, clustertest.JoinConfig(t, seed, "n2"))
+	clustertest.AwaitMember(t, seed, "n2", true)
+	keys.wantAt(t, joined)
+	clustertest.Stop(t, joined)
+	config := clustertest.ConfigOf(joined)
+	log, err := wal.Open(filepath.Join(config.DataDir, "raft"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	last, err := log.LastIndex()
+	if err := errors.Join(err, log.DeleteRange(keys["key.2"], last), log.Close()); err != nil {
+		t.Fatal(err)
+	}
+	cluster := regexp.MustCompile(`"cluster":".*?"`).Find(clustertest.ReadImage(t, config.DataDir)["identity"])
+	clustertest.SetRecord(t, config, fmt.Sprintf(`{%s,"term":2,"revision":%d}`, cluster, keys["key.2"]))
+	if saved, complete := keys.wantBackup(t, config.DataDir); saved != 2 || complete {
+		t.Errorf("the backup has %d keys, complete: %v; want 2, false", saved, complete)
 	}
 }
