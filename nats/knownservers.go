@@ -182,7 +182,7 @@ func (c *Client) prefetchPool() []nats.Server {
 	pool := conn.ServerPool()
 	if dialer := dial.DialerOf(&conn.Opts); dialer != nil && conn.Opts.SkipHostLookup && conn.Opts.InProcessServer == nil {
 		for _, s := range pool {
-			dialer.Names.Prefetch(s.URL.Hostname())
+			dialer.Names.Prefetch(s.URL.Host)
 		}
 	}
 	return pool

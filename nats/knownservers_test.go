@@ -112,7 +112,7 @@ func TestReconnectDoesNotWaitForDNS(t *testing.T) {
 	var silent atomic.Bool
 	var answered sync.Map
 	resolver := func(o *nats.Options) error {
-		dial.DialerOf(o).Names.LookupHost = func(_ context.Context, host string) ([]string, error) {
+		dial.DialerOf(o).Names.Query = func(_ context.Context, host string, _ bool) ([]string, error) {
 			if silent.Load() {
 				<-t.Context().Done()
 				return nil, t.Context().Err()

@@ -1,4 +1,4 @@
-// Package resolver keeps a DNS outage from separating nodes whose addresses have not changed.
+// Package resolver keeps a DNS outage from cutting off nodes whose addresses have not changed.
 //
 // Every dial queries DNS. A name's last addresses are used only while DNS is slow, silent or returns an error:
 //
@@ -23,14 +23,20 @@ import (
 )
 
 const (
-	// patience is how long a name's last addresses are held back while DNS has not answered. It is well below the
+	// fallbackDelay is how long a name's last addresses are held back while DNS has not answered. It is well below the
 	// default election timeout, because a candidate may have to dial the other voters.
-	patience = 100 * time.Millisecond
+	fallbackDelay = 100 * time.Millisecond
+	// ClientFallbackDelay is the same for a client, whose DNS server may be farther away.
+	ClientFallbackDelay = 250 * time.Millisecond
 	// retryAfter is when an unanswered lookup is no longer shared. Its query was probably lost, and the system's
 	// resolver would resend it only after 5 s.
 	retryAfter = time.Second
 	// lookupTimeout leaves time for the system's resolver to try three servers.
 	lookupTimeout = 15 * time.Second
+	// clientLookupTimeout also leaves time to do that for each search domain.
+	clientLookupTimeout = 2 * time.Minute
+	// prefetchAfter is the interval at which [Resolver.Prefetch] looks up a name that has no address.
+	prefetchAfter = time.Minute
 	// refreshAfter is the interval at which [Resolver.Refresh] looks up a name that has resolved.
 	refreshAfter = 5 * time.Second
 	// stagger is the head start of each address of a name over the next one, as in [net.Dialer].
@@ -39,8 +45,10 @@ const (
 
 // Resolver resolves and dials host names, and remembers their last addresses.
 type Resolver struct {
-	query func(ctx context.Context, host string, strict bool) ([]string, error) // tests replace it
-	log   *slog.Logger
+	Query func(ctx context.Context, host string, strict bool) ([]string, error) // tests replace it
+
+	log                          *slog.Logger
+	fallbackDelay, lookupTimeout time.Duration
 
 	alive   context.Context // canceled by Close
 	cancel  context.CancelFunc
@@ -67,8 +75,15 @@ type lookup struct {
 
 // New returns a Resolver that uses the settings of [net.DefaultResolver]. The caller must close it.
 func New(log *slog.Logger) *Resolver {
-	r := &Resolver{query: queryDNS, log: log, names: make(map[string]*name)}
+	r := &Resolver{Query: queryDNS, log: log, fallbackDelay: fallbackDelay, lookupTimeout: lookupTimeout, names: make(map[string]*name)}
 	r.alive, r.cancel = context.WithCancel(context.Background())
+	return r
+}
+
+// ForClient returns a Resolver that logs nothing. It need not be closed, because it has a goroutine only during a lookup.
+func ForClient() *Resolver {
+	r := New(slog.New(slog.DiscardHandler))
+	r.fallbackDelay, r.lookupTimeout = ClientFallbackDelay, clientLookupTimeout
 	return r
 }
 
@@ -83,7 +98,7 @@ func (r *Resolver) Close() {
 // Refresh looks up the host of an address in the background, unless its last answer is recent. Call it regularly for
 // addresses that may have to be dialed during an outage.
 func (r *Resolver) Refresh(hostPort string) {
-	host, _, ok := splitName(hostPort)
+	host, _, ok := SplitName(hostPort)
 	if !ok {
 		return
 	}
@@ -94,8 +109,21 @@ func (r *Resolver) Refresh(hostPort string) {
 	}
 }
 
-// splitName splits host:port, and reports whether the host is a name.
-func splitName(hostPort string) (host, port string, ok bool) {
+// Prefetch is like [Resolver.Refresh], but skips a name that has an address, so that idle clients cause no queries.
+func (r *Resolver) Prefetch(hostPort string) {
+	host, _, ok := SplitName(hostPort)
+	if !ok {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if n := r.names[host]; n == nil || n.ips == nil && time.Since(n.latest.started) >= prefetchAfter {
+		r.start(host)
+	}
+}
+
+// SplitName splits host:port, and reports whether the host is a name.
+func SplitName(hostPort string) (host, port string, ok bool) {
 	host, port, _ = net.SplitHostPort(hostPort)
 	_, err := netip.ParseAddr(host)
 	return host, port, host != "" && err != nil
@@ -135,7 +163,7 @@ func (r *Resolver) start(host string) *name {
 		r.names[host] = n
 	}
 	now := time.Now()
-	l := &lookup{started: now, overdue: now.Add(patience), done: make(chan struct{})}
+	l := &lookup{started: now, overdue: now.Add(r.fallbackDelay), done: make(chan struct{})}
 	if n.latest != nil {
 		select {
 		case <-n.latest.done:
@@ -155,14 +183,14 @@ func (r *Resolver) start(host string) *name {
 	known := n.ips != nil
 	r.lookups.Go(func() {
 		defer close(l.done)
-		ctx, cancel := context.WithTimeout(r.alive, lookupTimeout)
+		ctx, cancel := context.WithTimeout(r.alive, r.lookupTimeout)
 		defer cancel()
 		var ips []string
-		ips, l.err = r.query(ctx, host, false)
+		ips, l.err = r.Query(ctx, host, false)
 		if known && isNotFound(l.err) {
 			// Go also reports "no such host" if the query for the right record failed, and the one for another search
 			// domain or address family found nothing. Strict lookups do not, but fail wherever AAAA queries are dropped.
-			ips, l.err = r.query(ctx, host, true)
+			ips, l.err = r.Query(ctx, host, true)
 		}
 		if r.record(n, l, ips) && r.alive.Err() == nil {
 			r.log.Warn("cannot resolve a name; using its last addresses until DNS responds", "name", host, "error", l.err)
@@ -204,7 +232,7 @@ func isNotFound(err error) bool {
 // Dial opens a TCP connection to one of the addresses that [Resolver.LookupHost] returns. If all of them fail, it returns
 // the error of the first. A nil Resolver dials like [net.Dialer].
 func (r *Resolver) Dial(ctx context.Context, hostPort string) (net.Conn, error) {
-	host, port, ok := splitName(hostPort)
+	host, port, ok := SplitName(hostPort)
 	if r == nil || !ok {
 		return new(net.Dialer).DialContext(ctx, "tcp", hostPort)
 	}
@@ -212,13 +240,16 @@ func (r *Resolver) Dial(ctx context.Context, hostPort string) (net.Conn, error) 
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: err}
 	}
-	return dialAny(ctx, ips, port)
+	return DialAny(ctx, ips, port, new(net.Dialer).DialContext)
 }
 
-// dialAny dials the first address, and the others as soon as that fails or its head start is over.
-func dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
+// DialFunc is the type of [net.Dialer.DialContext].
+type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)
+
+// DialAny dials the first address, and the others as soon as that fails or its head start is over.
+func DialAny(ctx context.Context, ips []string, port string, dial DialFunc) (net.Conn, error) {
 	if len(ips) == 1 {
-		return new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(ips[0], port))
+		return dial(ctx, "tcp", net.JoinHostPort(ips[0], port))
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -229,7 +260,7 @@ func dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
 		wg     sync.WaitGroup
 	)
 	wg.Go(func() {
-		if first, err = dialAny(ctx, ips[:1], port); err == nil {
+		if first, err = DialAny(ctx, ips[:1], port, dial); err == nil {
 			cancel()
 		} else {
 			close(failed)
@@ -240,7 +271,7 @@ func dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
 	case <-time.After(stagger):
 	case <-ctx.Done():
 	}
-	other, otherErr := dialAny(ctx, ips[1:], port) // fails immediately if the first has succeeded
+	other, otherErr := DialAny(ctx, ips[1:], port, dial) // fails immediately if the first has succeeded
 	if otherErr != nil {
 		wg.Wait()
 		return first, err

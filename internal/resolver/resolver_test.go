@@ -37,7 +37,7 @@ func start(t *testing.T) (*Resolver, func(reply)) {
 	t.Cleanup(r.Close)
 	var current atomic.Pointer[reply]
 	current.Store(&reply{ip: old})
-	r.query = func(ctx context.Context, _ string, strict bool) ([]string, error) {
+	r.Query = func(ctx context.Context, _ string, strict bool) ([]string, error) {
 		a := current.Load()
 		select {
 		case <-time.After(a.after):
@@ -74,13 +74,13 @@ func TestLastAddressOnlyWithoutAnswer(t *testing.T) {
 		first, next string
 		took        time.Duration
 	}{
-		"silent":                   {reply{after: time.Hour}, old, old, patience},
+		"silent":                   {reply{after: time.Hour}, old, old, fallbackDelay},
 		"SERVFAIL":                 {reply{err: errFailed}, old, old, 0},
 		"one search domain failed": {reply{err: errGone, strictErr: errFailed}, old, old, 0},
 		"moved":                    {reply{ip: moved}, moved, moved, 0},
 		"removed":                  {reply{err: errGone}, "", "", 0},
-		"moved, and DNS is slow":   {reply{after: 3 * time.Second, ip: moved}, old, moved, patience},
-		"removed, and DNS is slow": {reply{after: 3 * time.Second, err: errGone}, old, "", patience},
+		"moved, and DNS is slow":   {reply{after: 3 * time.Second, ip: moved}, old, moved, fallbackDelay},
+		"removed, and DNS is slow": {reply{after: 3 * time.Second, err: errGone}, old, "", fallbackDelay},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -102,7 +102,7 @@ func TestSilenceDelaysOneDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, set := start(t)
 		set(reply{after: time.Hour})
-		wantLookup(t, r, old, patience)
+		wantLookup(t, r, old, fallbackDelay)
 		wantLookup(t, r, old, 0)
 		time.Sleep(retryAfter)
 		wantLookup(t, r, old, 0)
@@ -114,13 +114,37 @@ func TestSlowLookupIsOvertaken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, set := start(t)
 		set(reply{after: 10 * time.Second, ip: old})
-		wantLookup(t, r, old, patience)
+		wantLookup(t, r, old, fallbackDelay)
 		set(reply{ip: moved})
 		time.Sleep(refreshAfter)
 		r.Refresh(host + ":7000")
 		time.Sleep(time.Minute)
 		set(reply{err: errFailed})
 		wantLookup(t, r, moved, 0)
+	})
+}
+
+// TestPrefetchSparesDNS: a client repeats a lookup in the background only if the name has no address, and only once a minute.
+func TestPrefetchSparesDNS(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := ForClient()
+		var queries atomic.Int32
+		r.Query = func(context.Context, string, bool) ([]string, error) {
+			if queries.Add(1) == 1 {
+				return nil, errFailed
+			}
+			return []string{old}, nil
+		}
+		for minute, want := range []int32{1, 2, 2} {
+			for range 60 {
+				r.Prefetch(host + ":4222")
+				r.Prefetch(old + ":4222")
+				time.Sleep(time.Second)
+			}
+			if got := queries.Load(); got != want {
+				t.Errorf("%d queries after %d minutes; want %d", got, minute+1, want)
+			}
+		}
 	})
 }
 
@@ -147,14 +171,31 @@ func TestDialTriesEveryAddress(t *testing.T) {
 	}
 	ip, port, _ := net.SplitHostPort(l.Addr().String())
 	for _, ips := range [][]string{{ip, "::1"}, {"::1", ip}, {"::1", ip, "::1"}} {
-		conn, err := dialAny(wait.Bounded(t), ips, port)
+		conn, err := DialAny(wait.Bounded(t), ips, port, new(net.Dialer).DialContext)
 		if err != nil {
 			t.Fatalf("dial %v: %v", ips, err)
 		}
 		conn.Close()
 	}
 	l.Close()
-	if conn, err := dialAny(wait.Bounded(t), []string{ip, "::1"}, port); conn != nil || !errors.Is(err, syscall.ECONNREFUSED) {
+	if conn, err := DialAny(wait.Bounded(t), []string{ip, "::1"}, port, new(net.Dialer).DialContext); conn != nil || !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("dial without a listener = %v, %v; want connection refused", conn, err)
 	}
+}
+
+// TestSilentAddressIsOvertaken: an address that drops packets costs only its head start, and its dial is canceled.
+func TestSilentAddressIsOvertaken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		_, err := DialAny(t.Context(), []string{old, moved}, "4222", func(ctx context.Context, _, address string) (net.Conn, error) {
+			if address == old+":4222" {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return new(net.TCPConn), nil
+		})
+		if took := time.Since(began); err != nil || took != stagger {
+			t.Errorf("DialAny = %v after %v; want a connection after %v", err, took, stagger)
+		}
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math/rand/v2"
 	"net"
 	"os"
 	"runtime"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/resolver"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -106,7 +108,7 @@ func quiet(o *nats.Options) error {
 // withDialer is the option that sets the dialer. Each connection gets its own, even if several share the same
 // options.
 func withDialer(o *nats.Options) error {
-	o.CustomDialer = protocol.FailStopDialer{Dialer: &Dialer{options: o}}
+	o.CustomDialer = protocol.FailStopDialer{Dialer: &Dialer{Names: resolver.ForClient(), options: o}}
 	return nil
 }
 
@@ -119,13 +121,14 @@ const (
 // Dialer dials the successive connections of one client. It gets host names only with [nats.SkipHostLookup]. [Options] omits
 // that, because it would also affect a dialer that replaces this one.
 type Dialer struct {
-	Names   Names
+	Names   *resolver.Resolver
 	options *nats.Options // read late, to honor the options that follow; may be nil
 
-	progress atomic.Uint64 // shared by the connections
-	worked   atomic.Bool   // the last connection has received data after its handshake
-	timedOut atomic.Bool   // a dial or a read has timed out
-	postpone atomic.Bool   // dials fail with ErrPostponed
+	progress   atomic.Uint64 // shared by the connections
+	worked     atomic.Bool   // the last connection has received data after its handshake
+	everWorked atomic.Bool   // any connection has
+	timedOut   atomic.Bool   // a dial or a read has timed out
+	postpone   atomic.Bool   // dials fail with ErrPostponed
 
 	mu         sync.Mutex
 	took       time.Duration // by the last successful dial
@@ -137,29 +140,38 @@ func (d *Dialer) Dial(network, address string) (net.Conn, error) {
 	if d.postpone.Load() {
 		return nil, ErrPostponed
 	}
-	host, port, err := net.SplitHostPort(address)
-	var ips []string
-	if err == nil {
-		ips, err = d.Names.resolve(host, d.progress.Load() == 0) // until a server has responded, waiting is all there is to do
+	timeout := d.timeout(time.Now())
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		return d.dialIP(ctx, timeout, network, address)
 	}
+	host, port, isName := resolver.SplitName(address)
+	if !isName {
+		return dial(context.Background(), network, address)
+	}
+	ips, err := d.lookUp(host)
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
-	if d.options == nil || !d.options.NoRandomize {
-		shuffle(ips)
+	if d.options == nil || !d.options.NoRandomize { // as in nats.go
+		rand.Shuffle(len(ips), func(i, j int) { ips[i], ips[j] = ips[j], ips[i] })
 	}
-	var c net.Conn
-	for _, ip := range ips {
-		if c, err = d.dialIP(network, net.JoinHostPort(ip, port)); err == nil {
-			break
-		}
-	}
-	return c, err
+	return resolver.DialAny(context.Background(), ips, port, dial)
 }
 
-func (d *Dialer) dialIP(network, address string) (net.Conn, error) {
+// lookUp returns the addresses of a name. The lookup of nats.go has no timeout, so with silent DNS each name in the pool would
+// delay a reconnect by 10 s or more. A client that has never had a working connection does wait, because it may not retry.
+func (d *Dialer) lookUp(host string) ([]string, error) {
+	if !d.everWorked.Load() {
+		return d.Names.LookupHost(context.Background(), host)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), resolver.ClientFallbackDelay)
+	defer cancel()
+	return d.Names.LookupHost(ctx, host)
+}
+
+func (d *Dialer) dialIP(ctx context.Context, timeout time.Duration, network, address string) (net.Conn, error) {
 	began := time.Now()
-	c, err := dialWithin(d.timeout(began), network, address)
+	c, err := dialWithin(ctx, timeout, network, address)
 	if err != nil {
 		d.noteTimeout(err)
 		return nil, err
@@ -184,8 +196,8 @@ func (d *Dialer) noteTimeout(err error) {
 
 // dialWithin is [net.DialTimeout], except that it keeps a connection that was established in time while this process was
 // too busy to notice.
-func dialWithin(timeout time.Duration, network, address string) (net.Conn, error) {
-	ctx, cancel := context.WithCancel(context.Background())
+func dialWithin(parent context.Context, timeout time.Duration, network, address string) (net.Conn, error) {
+	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
 	defer time.AfterFunc(timeout, func() {
 		for range 10 {
@@ -194,7 +206,7 @@ func dialWithin(timeout time.Duration, network, address string) (net.Conn, error
 		cancel()
 	}).Stop()
 	c, err := new(net.Dialer).DialContext(ctx, network, address)
-	if failed, ok := errors.AsType[*net.OpError](err); ok && errors.Is(err, context.Canceled) {
+	if failed, ok := errors.AsType[*net.OpError](err); ok && errors.Is(err, context.Canceled) && parent.Err() == nil {
 		failed.Err = os.ErrDeadlineExceeded
 	}
 	return c, err
@@ -260,6 +272,7 @@ func (c *slowConn) received() {
 	defer c.mu.Unlock()
 	if c.ready {
 		c.dialer.worked.Store(true)
+		c.dialer.everWorked.Store(true)
 	} else if !c.extendTo.IsZero() {
 		c.Conn.SetDeadline(c.extendTo) // fails only if the connection is closed
 		c.extendTo = time.Time{}

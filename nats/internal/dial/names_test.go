@@ -2,55 +2,47 @@ package dial
 
 import (
 	"context"
+	"errors"
 	"net"
-	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/resolver"
 )
 
-// TestLastAddressesServeOnlyAnOutage checks that any answer of DNS wins, a late one for the next dial.
-func TestLastAddressesServeOnlyAnOutage(t *testing.T) {
+// TestOnlyAReconnectSkipsSlowDNS checks that a first connection waits for DNS, even after another server has greeted and then
+// rejected the client.
+func TestOnlyAReconnectSkipsSlowDNS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const late = 5 * time.Second
-		var n Names
-		for _, step := range []struct {
-			name    string
-			delay   time.Duration
-			answer  string
-			err     error
-			patient bool
-			want    string
-		}{
-			{"silent, and never resolved", late, "", &net.DNSError{IsTimeout: true}, false, ""},
-			{"slow, at the first connection", late, "192.0.2.1", nil, true, "192.0.2.1"},
-			{"silent", late, "", &net.DNSError{IsTimeout: true}, false, "192.0.2.1"},
-			{"SERVFAIL", 0, "", &net.DNSError{IsTemporary: true}, false, "192.0.2.1"},
-			{"a new address", 0, "192.0.2.2", nil, false, "192.0.2.2"},
-			{"a late new address", late, "192.0.2.3", nil, false, "192.0.2.2"},
-			{"the next dial", late, "192.0.2.3", nil, false, "192.0.2.3"},
-			{"no such host", 0, "", &net.DNSError{IsNotFound: true}, false, ""},
-			{"silent after that", late, "", &net.DNSError{IsTimeout: true}, false, ""},
-		} {
-			n.LookupHost = func(context.Context, string) ([]string, error) {
-				time.Sleep(step.delay)
-				return strings.Fields(step.answer), step.err
+		d := &Dialer{Names: resolver.ForClient()}
+		defer d.Names.Close()
+		d.Names.Query = func(ctx context.Context, _ string, _ bool) ([]string, error) {
+			select {
+			case <-time.After(20 * time.Second): // the first DNS server is down, and there are search domains
+				return []string{"127.0.0.1"}, nil
+			case <-ctx.Done():
+				return nil, ctx.Err()
 			}
+		}
+		c := &slowConn{dialer: d}
+		c.received()
+		if _, err := d.lookUp("a.test"); err != nil {
+			t.Errorf("the first connection did not wait for DNS: %v", err)
+		}
+		c.ready = true
+		c.received()
+		for host, known := range map[string]bool{"a.test": true, "b.test": false} {
 			began := time.Now()
-			ips, err := n.resolve("node.test", step.patient)
-			if got := strings.Join(ips, " "); got != step.want || (err == nil) != (got != "") {
-				t.Errorf("%s: got %q and %v, want %q", step.name, got, err, step.want)
+			if ips, err := d.lookUp(host); (err == nil) != known || time.Since(began) != resolver.ClientFallbackDelay {
+				t.Errorf("a reconnect to %s got %v and %v after %v", host, ips, err, time.Since(began))
 			}
-			if took := time.Since(began); !step.patient && took > lookupPatience {
-				t.Errorf("%s: waited for %v", step.name, took)
-			}
-			time.Sleep(2 * late)
 		}
 	})
 }
 
-// TestDialerUsesEveryAddress checks that clients spread over the addresses of a name, and skip those that refuse.
+// TestDialerUsesEveryAddress checks that clients spread over the addresses of a name, and skip those that refuse. It also checks
+// that they keep the addresses if DNS has failed for the right search domain, which Go reports as "no such host".
 func TestDialerUsesEveryAddress(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -59,8 +51,18 @@ func TestDialerUsesEveryAddress(t *testing.T) {
 	}
 	defer l.Close()
 	_, port, _ := net.SplitHostPort(l.Addr().String())
-	ips := []string{"::1", "127.0.0.2", "127.0.0.1"}
-	d := Dialer{Names: Names{LookupHost: func(context.Context, string) ([]string, error) { return ips, nil }}}
+	d := Dialer{Names: resolver.ForClient()}
+	defer d.Names.Close()
+	answers := make(chan []string, 1)
+	answers <- []string{"::1", "127.0.0.1"}
+	d.Names.Query = func(_ context.Context, _ string, strict bool) ([]string, error) {
+		select {
+		case ips := <-answers:
+			return ips, nil
+		default:
+			return nil, &net.DNSError{IsNotFound: !strict, IsTemporary: strict}
+		}
+	}
 	for range 10 {
 		c, err := d.Dial("tcp", "node.test:"+port)
 		if err != nil {
@@ -68,13 +70,17 @@ func TestDialerUsesEveryAddress(t *testing.T) {
 		}
 		c.Close()
 	}
+	l.Close()
 	first := make(map[string]bool)
 	for range 100 {
-		order := slices.Clone(ips)
-		shuffle(order)
-		first[order[0]] = true
+		c, err := d.Dial("tcp", "node.test:"+port)
+		if failed, ok := errors.AsType[*net.OpError](err); ok { // that of the first address
+			first[failed.Addr.String()] = true
+		} else {
+			c.Close() // another test has taken the port
+		}
 	}
-	if len(first) != 2 || first["::1"] {
-		t.Errorf("clients start at %v, want both IPv4 addresses", first)
+	if len(first) != 2 {
+		t.Errorf("clients start at %v, want both addresses", first)
 	}
 }
