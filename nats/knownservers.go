@@ -31,8 +31,9 @@ const (
 // pool pins every address in it: nats.go never drops it again, and no longer shows whether it is advertised.
 //
 // Dead addresses slow down every reconnect, so each new address replaces an old one, as it does when a pod is recreated. If
-// that was pinned and is still in use, as after scaling up, nats.go adds it again with the next list that a server advertises.
-// An address that the application has passed is never replaced.
+// that was pinned, it stays in the pool until the next partition, because removing it would pin the new addresses and hide that
+// partition. Meanwhile the dialer tries it only in the second round, in case it is still in use, as after scaling up. An address
+// that the application has passed is never replaced.
 type knownServers struct {
 	mu     sync.Mutex
 	copied time.Time
@@ -45,9 +46,9 @@ type knownServer struct {
 	seen time.Time // when it was last known to be advertised
 }
 
-// remember copies the server pool, and reports whether that holds a pinned address which has been replaced. Call it only while
-// the cluster works, because it also forgets removed servers.
-func (k *knownServers) remember(now time.Time, pool func() []nats.Server) (outdated bool) {
+// remember copies the server pool, and reports whether a pinned address has just been replaced. Call it only while the cluster
+// works, because it also forgets removed servers.
+func (k *knownServers) remember(now time.Time, pool func() []nats.Server) (replaced bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if now.Sub(k.copied) < rememberInterval {
@@ -78,11 +79,11 @@ func (k *knownServers) remember(now time.Time, pool func() []nats.Server) (outda
 	for _, host := range doubtful[:min(added, len(doubtful))] {
 		delete(k.byHost, host)
 		if k.pinned[host] {
-			k.pinned[host] = false
+			k.pinned[host], replaced = false, true
 		}
 	}
 	k.copied = now
-	return slices.ContainsFunc(servers, k.isReplaced)
+	return replaced
 }
 
 // isNew reports whether s has joined the pool since the last copy. The caller must hold k.mu, as for isReplaced.
@@ -94,6 +95,15 @@ func (k *knownServers) isNew(s nats.Server) bool {
 func (k *knownServers) isReplaced(s nats.Server) bool {
 	wanted, pinned := k.pinned[s.URL.Host]
 	return pinned && !wanted
+}
+
+// tellDialer passes the replaced addresses to the connection's dialer, unless that is the application's.
+func (k *knownServers) tellDialer(conn *nats.Conn) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if dialer := dial.DialerOf(&conn.Opts); dialer != nil {
+		dialer.SetReplaced(slices.DeleteFunc(slices.Collect(maps.Keys(k.pinned)), func(host string) bool { return k.pinned[host] }))
+	}
 }
 
 // beyondPartition returns the remembered servers that are missing from pool, provided that they could form a quorum: apart from
@@ -138,7 +148,7 @@ func (k *knownServers) setPool(conn *nats.Conn, restored []*url.URL) bool {
 		}
 	}
 	state, err := conn.TLSConnectionState()
-	if current == "" || len(restored)+len(dropped) == 0 || err == nil && losesTLSName(state, conn.Opts.TLSConfig, pins) {
+	if current == "" || err == nil && losesTLSName(state, conn.Opts.TLSConfig, pins) {
 		return false
 	}
 	var texts []string
@@ -172,7 +182,7 @@ func (c *Client) rememberServers() { c.rememberServersAt(time.Now()) }
 
 func (c *Client) rememberServersAt(now time.Time) {
 	if c.servers.remember(now, c.prefetchPool) {
-		c.servers.setPool(c.o.Conn, nil)
+		c.servers.tellDialer(c.o.Conn)
 	}
 }
 
@@ -196,6 +206,10 @@ func (c *Client) leavePartition() {
 		conn := c.o.Conn
 		missing := c.servers.beyondPartition(conn.ServerPool(), len(conn.DiscoveredServers()))
 		rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
-		return missing != nil && c.servers.setPool(conn, missing)
+		if missing == nil || !c.servers.setPool(conn, missing) {
+			return false
+		}
+		c.servers.tellDialer(conn)
+		return true
 	})
 }

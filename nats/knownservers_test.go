@@ -49,8 +49,8 @@ func TestReplacedServersAreNoPartition(t *testing.T) {
 	}
 }
 
-// TestPinnedServersAreReplaced checks that the pool does not grow in the rolling restarts that follow a partition, and that it
-// keeps an address of the application even if that is dead.
+// TestPinnedServersAreReplaced checks that the pool does not grow in the rolling restarts that follow a partition, that it
+// keeps an address of the application even if that is dead, and that the client still notices the next partition.
 func TestPinnedServersAreReplaced(t *testing.T) {
 	t.Parallel()
 	var running []*server.Server
@@ -85,6 +85,7 @@ func TestPinnedServersAreReplaced(t *testing.T) {
 	}
 	join()
 	join()
+	restored := []string{running[1].Addr().String(), running[2].Addr().String()}
 	stop(1)
 	stop(1)
 	wait.Eventually(t, "the other servers are dropped", func() bool { return len(conn.Servers()) == 1 })
@@ -98,9 +99,30 @@ func TestPinnedServersAreReplaced(t *testing.T) {
 		stop(0)
 		join()
 	}
-	// The given server was not replaced, so the client remembers one address too few. It also keeps the current one.
-	if pool := conn.Servers(); len(pool) > 4 || !slices.Contains(pool, given) {
-		t.Errorf("the pool is %v, want %s and at most 3 others", pool, given)
+	wait.Eventually(t, "the client knows the running servers", func() bool { return len(conn.DiscoveredServers()) == 3 })
+	if pool := conn.Servers(); len(pool) != 6 || !slices.Contains(pool, given) {
+		t.Errorf("the pool is %v, want %s, the 2 restored addresses and 3 discovered ones", pool, given)
+	}
+	dialer := dial.DialerOf(&conn.Opts)
+	for _, address := range restored {
+		wait.Eventually(t, "the dialer skips "+address, func() bool {
+			conn.Flush() // so that the next dial counts as the first after a lost connection
+			other, err := dialer.Dial("tcp", address)
+			if err == nil {
+				other.Close()
+			}
+			return strings.Contains(fmt.Sprint(err), "skipped")
+		})
+	}
+
+	current := conn.ConnectedServerId()
+	for range 2 {
+		stop(slices.IndexFunc(running, func(s *server.Server) bool { return s.ID() != current }))
+	}
+	wait.Eventually(t, "the other servers are dropped again", func() bool { return len(conn.DiscoveredServers()) == 1 })
+	c.leavePartition()
+	if pool := conn.Servers(); len(pool) < 4 || slices.Contains(pool, "nats://"+restored[0]) || !slices.Contains(pool, given) {
+		t.Errorf("after the second partition the pool is %v, want %s and the last 3 servers", pool, given)
 	}
 }
 

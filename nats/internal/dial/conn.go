@@ -11,6 +11,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -133,6 +134,8 @@ type Dialer struct {
 	mu         sync.Mutex
 	took       time.Duration // by the last successful dial
 	hurryUntil time.Time
+	replaced   []string // see SetReplaced
+	toSkip     []string // those that have not been skipped since the last connection was lost
 }
 
 // Dial implements [nats.CustomDialer].
@@ -141,6 +144,9 @@ func (d *Dialer) Dial(network, address string) (net.Conn, error) {
 		return nil, ErrPostponed
 	}
 	timeout := d.timeout(time.Now())
+	if d.skip(address) {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: errReplaced}
+	}
 	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
 		return d.dialIP(ctx, timeout, network, address)
 	}
@@ -182,6 +188,24 @@ func (d *Dialer) dialIP(ctx context.Context, timeout time.Duration, network, add
 	return &slowConn{Conn: c, dialer: d}, nil
 }
 
+var errReplaced = errors.New("skipped, because a new address has replaced this one")
+
+// SetReplaced sets the addresses that are probably dead, but are still in the pool. Each is skipped once after a working
+// connection is lost, so a wrong guess costs at most one round of attempts.
+func (d *Dialer) SetReplaced(addresses []string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.replaced = addresses
+}
+
+func (d *Dialer) skip(address string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	before := len(d.toSkip)
+	d.toSkip = slices.DeleteFunc(d.toSkip, func(a string) bool { return a == address })
+	return len(d.toSkip) < before
+}
+
 // ErrPostponed is the error of a dial during [Dialer.Postpone].
 var ErrPostponed = errors.New("nats: the connection is made in the background")
 
@@ -219,7 +243,7 @@ func (d *Dialer) timeout(now time.Time) time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.worked.Swap(false) {
-		d.hurryUntil = now.Add(nats.DefaultTimeout)
+		d.hurryUntil, d.toSkip = now.Add(nats.DefaultTimeout), slices.Clone(d.replaced)
 	}
 	if now.Before(d.hurryUntil) {
 		return min(max(dialFactor*d.took, minDialTimeout), nats.DefaultTimeout)

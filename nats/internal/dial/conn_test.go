@@ -241,3 +241,22 @@ func TestReconnectBackoff(t *testing.T) {
 		t.Errorf("with the application's options, the pause is %v; want 1ms", got)
 	}
 }
+
+// TestReplacedAddressIsSkippedOnce checks that a server is still reached if its address was wrongly taken for replaced.
+func TestReplacedAddressIsSkippedOnce(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	var d Dialer
+	d.SetReplaced([]string{broker.Addr().String()})
+	for range 2 {
+		d.worked.Store(true)
+		if _, err := d.Dial("tcp", broker.Addr().String()); !errors.Is(err, errReplaced) {
+			t.Errorf("the first dial returned %v, want %v", err, errReplaced)
+		}
+		c, err := d.Dial("tcp", broker.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Close()
+	}
+}
