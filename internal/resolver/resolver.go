@@ -1,4 +1,4 @@
-// Package resolver keeps a DNS outage from cutting off nodes whose addresses have not changed.
+// Package resolver keeps a DNS outage from making nodes unreachable whose addresses have not changed.
 //
 // Every dial queries DNS. A name's last addresses are used only while DNS is slow, silent or returns an error:
 //
@@ -31,10 +31,8 @@ const (
 	// retryAfter is when an unanswered lookup is no longer shared. Its query was probably lost, and the system's
 	// resolver would resend it only after 5 s.
 	retryAfter = time.Second
-	// lookupTimeout leaves time for the system's resolver to try three servers.
-	lookupTimeout = 15 * time.Second
-	// clientLookupTimeout also leaves time to do that for each search domain.
-	clientLookupTimeout = 2 * time.Minute
+	// lookupTimeout leaves time for the system's resolver to try three servers for each search domain.
+	lookupTimeout = 2 * time.Minute
 	// prefetchAfter is the interval at which [Resolver.Prefetch] looks up a name that has no address.
 	prefetchAfter = time.Minute
 	// refreshAfter is the interval at which [Resolver.Refresh] looks up a name that has resolved.
@@ -47,8 +45,8 @@ const (
 type Resolver struct {
 	Query func(ctx context.Context, host string, strict bool) ([]string, error) // tests replace it
 
-	log                          *slog.Logger
-	fallbackDelay, lookupTimeout time.Duration
+	log           *slog.Logger
+	fallbackDelay time.Duration
 
 	alive   context.Context // canceled by Close
 	cancel  context.CancelFunc
@@ -75,7 +73,7 @@ type lookup struct {
 
 // New returns a Resolver that uses the settings of [net.DefaultResolver]. The caller must close it.
 func New(log *slog.Logger) *Resolver {
-	r := &Resolver{Query: queryDNS, log: log, fallbackDelay: fallbackDelay, lookupTimeout: lookupTimeout, names: make(map[string]*name)}
+	r := &Resolver{Query: queryDNS, log: log, fallbackDelay: fallbackDelay, names: make(map[string]*name)}
 	r.alive, r.cancel = context.WithCancel(context.Background())
 	return r
 }
@@ -83,7 +81,7 @@ func New(log *slog.Logger) *Resolver {
 // ForClient returns a Resolver that logs nothing. It need not be closed, because it has a goroutine only during a lookup.
 func ForClient() *Resolver {
 	r := New(slog.New(slog.DiscardHandler))
-	r.fallbackDelay, r.lookupTimeout = ClientFallbackDelay, clientLookupTimeout
+	r.fallbackDelay = ClientFallbackDelay
 	return r
 }
 
@@ -183,7 +181,7 @@ func (r *Resolver) start(host string) *name {
 	known := n.ips != nil
 	r.lookups.Go(func() {
 		defer close(l.done)
-		ctx, cancel := context.WithTimeout(r.alive, r.lookupTimeout)
+		ctx, cancel := context.WithTimeout(r.alive, lookupTimeout)
 		defer cancel()
 		var ips []string
 		ips, l.err = r.Query(ctx, host, false)

@@ -199,3 +199,14 @@ func TestSilentAddressIsOvertaken(t *testing.T) {
 		}
 	})
 }
+
+// TestFirstLookupOutwaitsADeadServer: if the first DNS server is dead, the system's resolver waits for it once per search domain.
+func TestFirstLookupOutwaitsADeadServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, set := start(t)
+		set(reply{after: 40 * time.Second, ip: moved})
+		if ips, err := r.LookupHost(t.Context(), "new."+host); err != nil || len(ips) != 1 {
+			t.Errorf("LookupHost = %v, %v; want %s", ips, err, moved)
+		}
+	})
+}
