@@ -162,6 +162,7 @@ func (l *listings) send(ctx context.Context, b Lister, q *listingRequest) error 
 		state:     state,
 		chunks:    l.chunks(b, q, state),
 		resumed:   q.after != "",
+		plain:     q.encoding != protocol.Binary,
 		cancel:    cancel,
 		ackSignal: make(chan struct{}, 1),
 	}
@@ -200,6 +201,7 @@ type listing struct {
 	caller  caller
 	id      string
 	resumed bool // it continues an interrupted list
+	plain   bool // the client has not asked for binary chunks, as Go clients do
 	cancel  context.CancelCauseFunc
 
 	// Used only by the goroutine that sends the reply, which lends those for sending to keepAlive.

@@ -67,7 +67,11 @@ func (reply *listing) encodeLong(ctx context.Context, turns *scan.Turns) (chunk,
 // keepAlive sends empty chunks until ctx is done or the window is full. They keep the client from resending its request, and
 // let it end the reply. Nothing else may send in the meantime.
 func (reply *listing) keepAlive(ctx context.Context) {
-	timing.Sleep(ctx, longestSilence-time.Since(reply.silentSince))
+	silence := longestSilence
+	if reply.plain { // nats req prints only the first chunk, and an empty one looks like an empty result
+		silence = reply.owner.ackTime
+	}
+	timing.Sleep(ctx, silence-time.Since(reply.silentSince))
 	for ctx.Err() == nil && reply.room(0) && reply.send(chunk{more: true}) == nil {
 		timing.Sleep(ctx, keepAliveInterval)
 	}

@@ -20,6 +20,11 @@ func startScanning(t *testing.T) (*kvtest.Backend, *kvtest.KV) {
 	return backend, kvtest.StartWith(t, backend, service.Options{AckTime: time.Hour})
 }
 
+func asGoClient(h nats.Header) nats.Header {
+	h.Set(protocol.HeaderEncoding, string(protocol.Binary))
+	return h
+}
+
 // TestScansBlockNoSmallList: more scans than there are slots take neither the turn nor the slot of another list.
 func TestScansBlockNoSmallList(t *testing.T) {
 	t.Parallel()
@@ -49,7 +54,7 @@ func TestScansBlockNoSmallList(t *testing.T) {
 func TestScanWaitsForSilentClient(t *testing.T) {
 	t.Parallel()
 	backend, k := startScanning(t)
-	scan := k.Ask("kv.list", kvtest.Scan, nil)
+	scan := k.Ask("kv.list", kvtest.Scan, asGoClient(nats.Header{}))
 	for range protocol.MaxOpenChunks {
 		if m, c, failure := scan.Next(); failure != nil || c.Last || len(m.Data) > 0 {
 			t.Fatalf("got chunk %+v with %d bytes, %v; want an empty one", c, len(m.Data), failure)
@@ -62,10 +67,28 @@ func TestScanWaitsForSilentClient(t *testing.T) {
 	}
 }
 
+// TestPlainScanStartsWithItsEntries: nats req prints only the first chunk, so that must not be empty.
+func TestPlainScanStartsWithItsEntries(t *testing.T) {
+	t.Parallel()
+	backend, k := startScanning(t)
+	plain := k.Ask("kv.list", kvtest.Scan, nil)
+	wait.Eventually(t, "the scan is long", func() bool { return k.Service.LongScans() == 1 })
+	later := k.Ask("kv.list", kvtest.Scan, asGoClient(nats.Header{}))
+	for range 2 {
+		if _, _, failure := later.Next(); failure != nil {
+			t.Fatal(failure)
+		}
+	}
+	backend.Scanning.Store(false)
+	if failure := plain.All(); failure != nil || len(plain.Changes) != 3 || plain.Chunks != 1 {
+		t.Errorf("the scan has %d entries in %d chunks, %v; want 3 in one", len(plain.Changes), plain.Chunks, failure)
+	}
+}
+
 func TestClientEndsScan(t *testing.T) {
 	t.Parallel()
 	_, k := startScanning(t)
-	m, _, failure := k.Ask("kv.since", kvtest.Scan, since("0")).Next()
+	m, _, failure := k.Ask("kv.since", kvtest.Scan, asGoClient(since("0"))).Next()
 	if failure != nil {
 		t.Fatal(failure)
 	}
