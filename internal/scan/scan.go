@@ -8,6 +8,7 @@ package scan
 import (
 	"context"
 	"runtime"
+	"time"
 )
 
 // Pace is a service.Pace.
@@ -18,6 +19,13 @@ type Pace interface {
 // ShortPauses is how often a reader may pause for one chunk before it has to queue. A * with a few thousand values thus
 // does not wait for one with millions.
 const ShortPauses = 8
+
+// A long scan keeps each turn for a share of the time that it has waited for it. Otherwise it would wait for a chunk of every
+// open list after each pause, and take minutes beside a hundred of them. A small read waits for those chunks anyway.
+const (
+	waitShare   = 8
+	longestTurn = 25 * time.Millisecond
+)
 
 // Queue limits the long scans that compete for the turns of a pace.
 type Queue struct {
@@ -36,14 +44,18 @@ func (q *Queue) Turns() Turns { return Turns{queue: q} }
 // Turns is the turns of one reader. Only one goroutine at a time may use it.
 type Turns struct {
 	queue    *Queue
-	release  func() // ends the current turn; nil if there is none
-	taken    int    // turns since the last call of End
-	admitted bool   // it has a place in queue.places
+	release  func()    // ends the current turn; nil if there is none
+	taken    int       // turns since the last call of End
+	admitted bool      // it has a place in queue.places
+	until    time.Time // a long scan keeps its current turn until then
 }
 
-// Next ends the current turn, if any, and waits for another. Call it before reading a chunk, and at each pause. If ctx is done
-// first, it returns its cause.
+// Next ends the current turn, unless a long scan may keep it, and waits for another. Call it before reading a chunk, and at
+// each pause. If ctx is done first, it returns its cause.
 func (t *Turns) Next(ctx context.Context) (err error) {
+	if t.admitted && time.Now().Before(t.until) {
+		return context.Cause(ctx)
+	}
 	t.endTurn()
 	if t.Long() && !t.admitted {
 		select {
@@ -54,7 +66,9 @@ func (t *Turns) Next(ctx context.Context) (err error) {
 		}
 	}
 	t.taken++
+	began := time.Now()
 	t.release, err = t.queue.pace.Take(ctx)
+	t.until = time.Now().Add(min(time.Since(began)/waitShare, longestTurn))
 	return err
 }
 

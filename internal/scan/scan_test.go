@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"testing"
 	"testing/synctest"
+	"time"
 )
 
 // countingPace has any number of turns, and counts those in use.
@@ -52,4 +53,36 @@ func TestLongScansQueue(t *testing.T) {
 			t.Errorf("the next scan did not continue: %v", err)
 		}
 	})
+}
+
+// crowdedPace makes a reader wait for each turn, and counts the turns.
+type crowdedPace struct {
+	wait  time.Duration
+	turns int
+}
+
+func (p *crowdedPace) Take(context.Context) (func(), error) {
+	time.Sleep(p.wait)
+	p.turns++
+	return func() {}, nil
+}
+
+// TestLongScanKeepsUpWithACrowd: a scan takes fewer turns the longer it waits for each, and short ones if it is nearly alone.
+func TestLongScanKeepsUpWithACrowd(t *testing.T) {
+	const pauses, work = 500, time.Millisecond
+	for wait, perTurn := range map[time.Duration]int{0: 1, 8 * time.Millisecond: 1, 80 * time.Millisecond: 10, time.Minute: 25} {
+		synctest.Test(t, func(t *testing.T) {
+			pace := &crowdedPace{wait: wait}
+			turns := NewQueue(pace).Turns()
+			for range ShortPauses + 1 + pauses {
+				if err := turns.Next(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(work)
+			}
+			if want := ShortPauses + 1 + pauses/perTurn; pace.turns != want {
+				t.Errorf("a scan that waits %v for each turn took %d of them; want %d", wait, pace.turns, want)
+			}
+		})
+	}
 }
