@@ -5,6 +5,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/keytree"
+	"github.com/watchcast/watchcast/internal/scan"
 )
 
 // Listing holds the entries that a filter matches, at one revision.
@@ -12,20 +13,15 @@ type Listing struct {
 	// Revision is the revision of the last command that the listing includes.
 	Revision uint64
 
-	next   func() *Entry // returns pause at a pause, and nil at the end
-	state  ordered       // copy of the state; empty for a listing of one key
-	clone  bool          // see Clone
-	pauses bool          // see WithPauses
+	next  func() *Entry // returns pause at a pause, and nil at the end
+	state ordered       // copy of the state; empty for a listing of one key
+	clone bool          // see Clone
+	pauses
 }
+
+type pauses = scan.Pauses // so that the embedded field is not exported
 
 var pause = new(Entry)
-
-// WithPauses returns the remaining entries, with a zero Entry after every few thousand keys that the filter has rejected.
-// A server can then interrupt a long scan with few matches.
-func (l Listing) WithPauses() Listing {
-	l.pauses = true
-	return l
-}
 
 // Clone returns the remaining entries with values that the caller owns. Each is copied as it is read.
 func (l Listing) Clone() Listing {

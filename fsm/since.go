@@ -39,14 +39,8 @@ type Changes struct {
 	// later.
 	Revision uint64
 
-	next   func() (KeyChange, bool) // returns a zero KeyChange and true at a pause
-	pauses bool                     // see WithPauses
-}
-
-// WithPauses is like [Listing.WithPauses]. A pause is a zero KeyChange.
-func (c Changes) WithPauses() Changes {
-	c.pauses = true
-	return c
+	next func() (KeyChange, bool) // returns a zero KeyChange and true at a pause
+	pauses
 }
 
 // KeyChange is the newest change of a key.
@@ -80,7 +74,7 @@ func (c Changes) All() iter.Seq[KeyChange] {
 			return // the zero Changes
 		}
 		for k, ok := c.next(); ok; k, ok = c.next() {
-			if (k.Key != "" || c.pauses) && !yield(k) {
+			if (k.Key != "" || bool(c.pauses)) && !yield(k) {
 				return
 			}
 		}

@@ -26,6 +26,7 @@ type Timeline struct {
 	trails  tree[trail]
 	gaps    gaps
 	batches batchindex.Index
+	batchSource
 }
 
 // KeyVersion is a [Version] with its key.
@@ -49,10 +50,12 @@ func (f *FSM) Timeline(filter fanout.Filter) (Timeline, error) {
 	if !s.history.limits.Enabled() {
 		return Timeline{}, errHistoryOff
 	}
-	return Timeline{
+	t := Timeline{
 		Revision: s.revision, Floor: s.history.floorUnder(filter.Prefix()), filter: filter,
 		entries: s.entries.tree.Copy(), trails: s.history.copy().trails, gaps: s.gaps, batches: s.history.batches.Copy(),
-	}, nil
+	}
+	t.batchSource = t.summaries
+	return t, nil
 }
 
 // ScanAll calls visit for the versions of every key that has changed at one of the revisions, whether or not it matches the

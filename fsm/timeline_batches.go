@@ -7,17 +7,11 @@ import (
 	"github.com/watchcast/watchcast/internal/batchindex"
 )
 
-func init() {
-	batchindex.Of = func(timeline any, revisions []uint64, turn func(func()) error) (batchindex.Index, []batchindex.Summary, error) {
-		t := timeline.(Timeline)
-		summaries, err := t.summaries(revisions, turn)
-		return t.batches, summaries, err
-	}
-}
+type batchSource = batchindex.Source // so that the embedded field is not exported
 
-// summaries returns a summary of each revision. One that is not indexed has a single change, which it seeks among the
-// matching keys.
-func (t Timeline) summaries(revisions []uint64, turn Turn) ([]batchindex.Summary, error) {
+// summaries is the timeline's [batchindex.Source]. A revision that is not indexed has a single change, which it seeks among
+// the matching keys.
+func (t Timeline) summaries(revisions []uint64, turn func(work func()) error) (batchindex.Index, []batchindex.Summary, error) {
 	found := make([]batchindex.Summary, len(revisions))
 	small, lowest := make(map[uint64]*batchindex.Summary), uint64(math.MaxUint64)
 	for i, revision := range revisions {
@@ -29,7 +23,7 @@ func (t Timeline) summaries(revisions []uint64, turn Turn) ([]batchindex.Summary
 		}
 	}
 	if len(small) == 0 {
-		return found, nil
+		return t.batches, found, nil
 	}
 	merge := func(v batchindex.Summary) bool {
 		if s := small[v.Revision]; s != nil {
@@ -43,7 +37,7 @@ func (t Timeline) summaries(revisions []uint64, turn Turn) ([]batchindex.Summary
 		}
 		t.trails.Get(key).summarize(current, merge)
 	})
-	return found, err
+	return t.batches, found, err
 }
 
 // summary describes the version in e, which was followed by that in next unless next is nil.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/batchindex"
+	"github.com/watchcast/watchcast/internal/scan"
 )
 
 // scanSummaries returns the summary of each revision that has versions, from the history of each key.
@@ -80,7 +81,7 @@ func TestBatchIndexAgreesWithAScan(t *testing.T) {
 		}
 		if !drops {
 			want := scanSummaries(m)
-			got, _ := m.timeline(t, ">").summaries(slices.Collect(maps.Keys(want)), inline)
+			_, got, _ := m.timeline(t, ">").summaries(slices.Collect(maps.Keys(want)), inline)
 			if slices.ContainsFunc(got, func(s batchindex.Summary) bool { return s.Count == 0 || s != want[s.Revision] }) {
 				t.Fatalf("the summaries are\n%v, want\n%v", got, want)
 			}
@@ -115,7 +116,7 @@ func TestHistorySinceSkipsOtherKeys(t *testing.T) {
 		changes, err := m.HistorySince(filter, 0)
 		var keys []string
 		pauses := 0
-		for c := range changes.WithPauses().All() {
+		for c := range scan.Pausing(changes).All() {
 			if c.Key == "" {
 				pauses++
 			} else {

@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/dryrun"
 	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/scan"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -133,7 +134,7 @@ func (b backend) List(filter fanout.Filter) (service.Listing, error) {
 		held := b.held()
 		all := b.node.machine.List(filter)
 		next := func(l fsm.Listing) func() (nats.Change, bool) {
-			return each(l.WithPauses().Entries(), func(e fsm.Entry) nats.Change {
+			return each(scan.Pausing(l).Entries(), func(e fsm.Entry) nats.Change {
 				if e.Key == "" {
 					return nats.Change{}
 				}
@@ -152,7 +153,7 @@ func (b backend) Since(filter fanout.Filter, revision uint64) (service.Listing, 
 	l, err := readState(b, func() (service.Listing, error) {
 		held := b.held()
 		changes, err := b.node.machine.Since(filter, revision)
-		return service.Listing{Revision: changes.Revision, Next: each(changes.WithPauses().All(), b.change), Held: held}, err
+		return service.Listing{Revision: changes.Revision, Next: each(scan.Pausing(changes).All(), b.change), Held: held}, err
 	})
 	if gone, ok := errors.AsType[*protocol.GoneError](err); ok {
 		gone.Restored = b.node.machine.RestoreTime()
@@ -165,7 +166,7 @@ func (n *Node) initialState(filter fanout.Filter) (fanout.Snapshot, error) {
 	if err := n.recovering(); err != nil {
 		return fanout.Snapshot{}, err
 	}
-	l := n.machine.List(filter).WithPauses()
+	l := scan.Pausing(n.machine.List(filter))
 	return fanout.Snapshot{Revision: l.Revision, Next: func() *fanout.Event {
 		for e := range l.Entries() {
 			if e.Key == "" {
@@ -243,7 +244,7 @@ func (b backend) HistorySince(filter fanout.Filter, revision uint64) (service.Li
 	return readState(b, func() (service.Listing, error) {
 		held := b.held()
 		changes, err := b.node.machine.HistorySince(filter, revision)
-		return service.Listing{Revision: changes.Revision, Next: each(changes.WithPauses().All(), b.change), Held: held}, err
+		return service.Listing{Revision: changes.Revision, Next: each(scan.Pausing(changes).All(), b.change), Held: held}, err
 	})
 }
 

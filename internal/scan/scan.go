@@ -3,6 +3,8 @@
 // A search pauses after every few thousand keys that it rejects, and its reader then gives up its turn. That alone would make
 // a small read wait for a turn of every open scan, and a crowd of scans would all finish late, after their callers have timed
 // out. So a reader that has paused several times without filling a chunk also waits in a [Queue], in the order of arrival.
+//
+// Applications never see a pause. Only a node's own readers ask for them, with [Pausing] and [WithPauses].
 package scan
 
 import (
@@ -90,14 +92,3 @@ func (t *Turns) endTurn() {
 		t.release = nil
 	}
 }
-
-type pausesKey struct{}
-
-// WithPauses returns a context for a watcher that wants to know when the search for its initial state pauses. It then receives
-// a zero event. This is not a watch option, because only a node's HTTP watches need it.
-func WithPauses(ctx context.Context) context.Context {
-	return context.WithValue(ctx, pausesKey{}, true)
-}
-
-// WantsPauses reports whether ctx comes from [WithPauses].
-func WantsPauses(ctx context.Context) bool { return ctx.Value(pausesKey{}) != nil }

@@ -50,15 +50,15 @@ func needsWhole(err error) bool {
 	return errors.Is(err, errReadWhole) || errors.Is(err, nats.ErrTooLarge) || errors.Is(err, &nats.Error{Code: nats.CodeBadRequest})
 }
 
-// patience returns how long a number of requests may take before one list of all keys is likely to be faster. Nodes up to
+// lookupTime returns how long a number of requests may take before one list of all keys is likely to be faster. Nodes up to
 // release 0.8 scan all of them for each request. Tests replace it.
-var patience = func(requests int) time.Duration { return time.Second + time.Duration(requests)*20*time.Millisecond }
+var lookupTime = func(requests int) time.Duration { return time.Second + time.Duration(requests)*20*time.Millisecond }
 
 // list calls visit for the matching keys until it returns an error. It returns the revisions of the first and the last reply.
 func (l lookup) list(ctx context.Context, visit func(nats.Change) error) (first, last uint64, err error) {
 	began := time.Now()
 	for i, group := range l.groups {
-		if time.Since(began) > patience(i) {
+		if time.Since(began) > lookupTime(i) {
 			return 0, 0, errReadWhole
 		}
 		list, err := l.client.List(narrow.To(ctx, group), l.within)

@@ -26,14 +26,14 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// setPatience makes lookups independent of the host's speed. The test must not be parallel.
-func setPatience(t *testing.T, f func(requests int) time.Duration) {
-	old := patience
-	patience = f
-	t.Cleanup(func() { patience = old })
+// setLookupTime makes lookups independent of the host's speed. The test must not be parallel.
+func setLookupTime(t *testing.T, f func(requests int) time.Duration) {
+	old := lookupTime
+	lookupTime = f
+	t.Cleanup(func() { lookupTime = old })
 }
 
-func endlessPatience(int) time.Duration { return math.MaxInt64 }
+func unlimited(int) time.Duration { return math.MaxInt64 }
 
 func clientOf(t *testing.T, url string) (*nats.Client, *natsgo.Conn) {
 	conn := natstest.Connect(t, url)
@@ -73,7 +73,7 @@ func putAll(t *testing.T, c *nats.Client, value string, keys ...string) {
 
 // The bytes that the client receives stand in for the steps of the node.
 func TestImportDoesNotReadUnrelatedKeys(t *testing.T) {
-	setPatience(t, endlessPatience)
+	setLookupTime(t, unlimited)
 	c, conn := clientOf(t, clitest.StartNode(t).NATSURL())
 	const others, valueBytes = 30_000, 100
 	before, _ := c.Revision(t.Context())
@@ -114,7 +114,7 @@ func TestImportDoesNotReadUnrelatedKeys(t *testing.T) {
 }
 
 func TestLookupsCompareLikeAWholeList(t *testing.T) {
-	setPatience(t, endlessPatience)
+	setLookupTime(t, unlimited)
 	c, _ := clientOf(t, clitest.StartNode(t).NATSURL())
 	r := rand.New(rand.NewPCG(1, 2))
 	someKeys := func(prefix string, count int) (keys []string) {
@@ -155,7 +155,7 @@ func TestLookupsCompareLikeAWholeList(t *testing.T) {
 }
 
 func TestLookupOfSeveralRequestsShowsOneRevision(t *testing.T) {
-	setPatience(t, endlessPatience)
+	setLookupTime(t, unlimited)
 	n := clitest.StartNode(t)
 	c, _ := clientOf(t, n.NATSURL())
 	keys := numbered("k%04d", 2*protocol.MaxPatterns+1)
@@ -184,7 +184,7 @@ func TestLookupOfSeveralRequestsShowsOneRevision(t *testing.T) {
 
 // A node up to release 0.8 scans the store for each request, which this test only pretends.
 func TestSlowLookupsGiveWayToOneList(t *testing.T) {
-	setPatience(t, func(requests int) time.Duration { return time.Duration(1-2*requests) * time.Hour })
+	setLookupTime(t, func(requests int) time.Duration { return time.Duration(1-2*requests) * time.Hour })
 	c, _ := clientOf(t, clitest.StartNode(t).NATSURL())
 	putAll(t, c, "v", "k999.a.b", "other")
 	d, err := compare(t.Context(), c, entriesOf("v", numbered("k%d.a.b", 1000)...), "", newProgress(io.Discard))
