@@ -22,7 +22,7 @@ import (
 // It lists a snapshot until it is removed, even if its files are corrupt or missing. It opens a corrupt snapshot only
 // once, and reports it.
 //
-// WORKAROUND(hashicorp/raft): remove the list when Raft's own store reports corrupt snapshots. Version 1.8.0 omits
+// WORKAROUND(hashicorp/raft): remove the list when Raft's own store reports corrupt snapshots. Version 1.7.3 omits
 // those with unreadable metadata. Raft sends followers the first listed snapshot, so it would keep resending the
 // previous one, which the log no longer reaches back to. It rereads other corrupt snapshots every few milliseconds.
 type knownSnapshots struct {

@@ -7,7 +7,7 @@ import "github.com/hashicorp/raft"
 //
 // The cache uses at most cachedEntries × cachedBytes = 8 MiB. A batch with a larger entry is not cached at all.
 //
-// WORKAROUND(hashicorp/raft): replace it with [raft.LogCache] when that limits its size in bytes. Version 1.8.0 limits
+// WORKAROUND(hashicorp/raft): replace it with [raft.LogCache] when that limits its size in bytes. Version 1.7.3 limits
 // only the number of entries.
 type logCache struct {
 	*raft.LogCache
