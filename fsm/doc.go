@@ -50,9 +50,9 @@
 //
 // # Versions
 //
-// Commands and snapshots are decoded strictly: this version rejects everything that it would not have written
 // Commands and snapshots are decoded strictly: the decoder rejects anything that the encoder would not have
 // written. If it skipped an unknown field, a command could do one thing on a new replica and another on an old
+// one.
 //
 // A later version may add operations and fields to version 1 of the command encoding, under new numbers. It
 // must still read everything older. It may propose the new ones only when every member of the cluster
