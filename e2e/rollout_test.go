@@ -69,36 +69,33 @@ func wantExit(t *testing.T, command string, code int, printed string) {
 
 // TestRolloutWithNginx runs the sessions about rollouts on two hosts, one of which is frozen during the push.
 func TestRolloutWithNginx(t *testing.T) {
-	for _, page := range []string{"README.md", "docs/rollout.md"} {
-		text := strings.ReplaceAll(readPage(t, page), "--expect 40", "--expect 2")
-		steps := prompt.Split(mustMatch(t, page, text, "(?s)```console\n([^`]*watchcast rollout .*?)```")[1], -1)[1:]
-		t.Run(filepath.Base(page), func(t *testing.T) {
-			startDeploying(t)
-			sync, _ := cutCommand(steps[0])
-			push, _ := cutCommand(steps[1])
-			live, frozen := startWebHost(t, "web-07", sync), startWebHost(t, "web-31", sync)
-			writeSite(t, "return 200 hello")
-			wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 0, "2 of 2 are current")
-			frozen.wantServes(t, "hello")
+	const page = "docs/rollout.md"
+	text := strings.ReplaceAll(readPage(t, page), "--expect 40", "--expect 2")
+	steps := prompt.Split(mustMatch(t, page, text, "(?s)```console\n([^`]*watchcast rollout .*?)```")[1], -1)[1:]
+	startDeploying(t)
+	sync, _ := cutCommand(steps[0])
+	push, _ := cutCommand(steps[1])
+	live, frozen := startWebHost(t, "web-07", sync), startWebHost(t, "web-31", sync)
+	writeSite(t, "return 200 hello")
+	wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 0, "2 of 2 are current")
+	frozen.wantServes(t, "hello")
 
-			frozen.sync.Signal(syscall.SIGSTOP)
-			writeSite(t, "retrun 200 hi")
-			for _, step := range steps[1:] {
-				command, printed := cutCommand(step)
-				if !strings.Contains(printed, "failing") {
-					wantExit(t, command, 0, printed)
-					continue
-				}
-				wantExit(t, command, 6, printed)
-				frozen.sync.Signal(syscall.SIGCONT)
-			}
-			live.wantServes(t, "hello")
-
-			writeSite(t, "return 200 hi; listen "+strings.TrimPrefix(os.Getenv("NATS_URL"), "nats://")) // the port is taken
-			frozen.sync.Signal(syscall.SIGCONT)
-			wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 6, "watchcast-reload-nginx failed")
-		})
+	frozen.sync.Signal(syscall.SIGSTOP)
+	writeSite(t, "retrun 200 hi")
+	for _, step := range steps[1:] {
+		command, printed := cutCommand(step)
+		if !strings.Contains(printed, "failing") {
+			wantExit(t, command, 0, printed)
+			continue
+		}
+		wantExit(t, command, 6, printed)
+		frozen.sync.Signal(syscall.SIGCONT)
 	}
+	live.wantServes(t, "hello")
+
+	writeSite(t, "return 200 hi; listen "+strings.TrimPrefix(os.Getenv("NATS_URL"), "nats://")) // the port is taken
+	frozen.sync.Signal(syscall.SIGCONT)
+	wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 6, "watchcast-reload-nginx failed")
 }
 
 // TestCanaryRecipe runs the recipe's script with a good change, one that the canary rejects, one that only the other host

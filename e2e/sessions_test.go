@@ -26,7 +26,7 @@ var (
 	elsewhere = map[string]string{
 		"TestTutorial":             `docs/tutorial.md: `,
 		"TestNginx":                `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
-		"TestRolloutWithNginx":     `(README|docs/rollout).md: watchcast (sync .* --report|import site/|rollout|revert shop)`,
+		"TestRolloutWithNginx":     `docs/rollout.md: watchcast (sync .* --report|import site/|rollout|revert shop)`,
 		"TestUsers":                `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
 		"TestTokens":               `docs/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
 		"TestExternalNATSSessions": `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
