@@ -89,13 +89,26 @@ func startShop(t *testing.T, l language, c cluster) *shop {
 	}
 	t.Cleanup(s.other.Close)
 
-	code := strings.ReplaceAll(examples(t, l, "docs/recipes.md", "NODES")[0], "10_000", strconv.Itoa(cacheSize))
+	code := strings.ReplaceAll(invalidationRecipe(t, l), "10_000", strconv.Itoa(cacheSize))
 	command := append(l.script("recipe"), strings.ReplaceAll(code, `"NODES"`, `["`+strings.Join(urls, `", "`)+`"]`))
 	if l == golang {
 		command = []string{buildRecipe(t, code), strings.Join(urls, ",")}
 	}
 	s.url = "http://127.0.0.1:" + start(t, nil, command, db.URL).line()
 	return s
+}
+
+// invalidationRecipe returns the recipe's code, with NODES in place of the HTTP URL.
+func invalidationRecipe(t *testing.T, l language) string {
+	if l == python {
+		return examples(t, l, "docs/recipes.md", "NODES")[0]
+	}
+	name := map[language]string{golang: "main.go", javascript: "cache.mjs"}[l]
+	code, err := os.ReadFile(filepath.Join("../../examples/invalidation", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.ReplaceAll(string(code), "http://localhost:8080", "NODES")
 }
 
 // buildRecipe compiles the Go recipe with the main function in testdata.
@@ -277,7 +290,7 @@ var invalidationScenarios = map[string]func(*testing.T, *shop){
 	"concurrent writers": func(_ *testing.T, s *shop) { s.writeConcurrently(func() {}) },
 }
 
-// TestCacheInvalidationRecipe runs the code in docs/recipes.md.
+// TestCacheInvalidationRecipe runs the code in docs/recipes.md and examples/invalidation.
 func TestCacheInvalidationRecipe(t *testing.T) {
 	eachOf(t, func(t *testing.T, l language) {
 		s := startShop(t, l, startCluster(t, 1))
