@@ -44,7 +44,7 @@ func monitored(t *testing.T, anotherResponds bool) *server {
 
 func (s *server) accept() {
 	s.closed = make(chan struct{})
-	s.link.socket.Store(&socket{Conn: fakeSocket{closed: s.closed}})
+	s.link.socket.Store(newSocket(fakeSocket{closed: s.closed}, ""))
 }
 
 // replyAfter replies after each delay, for the given time, and returns the number of reconnects.

@@ -1,8 +1,16 @@
 package natslink
 
 import (
+	"context"
+	"log/slog"
 	"net"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/resolver"
 )
 
 // fakeDialer connects to any address.
@@ -46,4 +54,37 @@ func TestSilentServerIsSkippedOnce(t *testing.T) {
 		t.Error("Dial connected to the silent server again; want an error")
 	}
 	mustDial(t, l, "b:4222")
+}
+
+// TestNodeLeavesMovedName: both connections of a node follow a late answer, although they share a resolver.
+func TestNodeLeavesMovedName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		names := resolver.New(slog.New(slog.DiscardHandler))
+		defer names.Close()
+		moves := time.Now().Add(time.Minute)
+		names.Query = func(context.Context, string, bool) ([]string, error) {
+			if time.Sleep(time.Second); time.Now().Before(moves) {
+				return []string{"10.0.0.1"}, nil
+			}
+			return []string{"10.0.0.2"}, nil
+		}
+		links := []*Link{{dialer: fakeDialer{}}, {dialer: fakeDialer{}}}
+		for _, l := range links {
+			if err := Resolve(names)(&nats.Options{CustomDialer: l}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, want := range []struct {
+			address string
+			open    bool
+		}{{"10.0.0.1:4222", true}, {"10.0.0.1:4222", false}, {"10.0.0.2:4222", true}} {
+			sockets := []*socket{mustDial(t, links[0], "nats.test:4222"), mustDial(t, links[1], "nats.test:4222")}
+			time.Sleep(time.Minute)
+			for _, s := range sockets {
+				if open := s.open.Err() == nil; s.address != want.address || open != want.open {
+					t.Errorf("the connection to %s has open = %v; want %+v", s.address, open, want)
+				}
+			}
+		}
+	})
 }

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"net"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/watchcast/watchcast/internal/resolver"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestOnlyAReconnectSkipsSlowDNS checks that a first connection waits for DNS, even after another server has greeted and then
@@ -83,4 +85,37 @@ func TestDialerUsesEveryAddress(t *testing.T) {
 	if len(first) != 2 {
 		t.Errorf("clients start at %v, want both addresses", first)
 	}
+}
+
+// TestClientLeavesMovedName checks that a client survives a failed first lookup, and that it leaves a remembered address
+// when DNS recovers with another one.
+func TestClientLeavesMovedName(t *testing.T) {
+	t.Parallel()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	_, port, _ := net.SplitHostPort(l.Addr().String())
+	d := Dialer{Names: resolver.ForClient()}
+	defer d.Names.Close()
+	var queries atomic.Int32
+	var moved atomic.Bool
+	d.Names.Query = func(context.Context, string, bool) ([]string, error) {
+		if queries.Add(1) == 2 {
+			return []string{"127.0.0.1"}, nil
+		} else if moved.Load() {
+			return []string{"127.0.0.2"}, nil
+		}
+		return nil, &net.DNSError{Err: "server misbehaving"}
+	}
+	var c net.Conn
+	for range 2 {
+		if c, err = d.Dial("tcp", "node.test:"+port); err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+	}
+	moved.Store(true)
+	wait.Eventually(t, "the connection is closed", func() bool { return c.SetReadDeadline(time.Time{}) != nil })
 }
