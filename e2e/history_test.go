@@ -20,9 +20,6 @@ func TestHistorySessions(t *testing.T) {
 		return mustMatch(t, "put", n.nats("req", "kv.put."+key, value, "-H", "Watch-Author:"+author), `Watch-Rev: (\d+)`)[1]
 	}
 	padding := regexp.MustCompile(`  +`) // depends on the width of the numbers
-	for _, connections := range []string{"512", "1024"} {
-		put("deploy@ci", "nginx.conf", "events {\n    worker_connections "+connections+";\n}\n")
-	}
 	good := put("deploy@ci", "app.db.host", "db1.example.com")
 	for _, s := range session.FindAllStringSubmatch(readPage(t, "docs/history.md"), -1) {
 		put("bob@laptop", "app.db.host", "db2.exmaple.com")
