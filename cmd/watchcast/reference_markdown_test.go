@@ -43,26 +43,18 @@ func (p *page) helpText(text string) {
 	}
 }
 
-// options renders a table with the first sentence of each flag's help, and lists the other sentences after it.
+// options renders a table of flags.
 func (p *page) options(options []option) {
 	if len(options) == 0 {
 		return
 	}
 	p.header("Flag", "Variable", "Default", "Description")
-	notes := ""
 	for _, o := range options {
 		fallback := code(o.fallback)
 		if strings.Contains(o.fallback, " ") {
 			fallback = escape(o.fallback)
 		}
-		summary, rest := firstSentence(o.help)
-		p.row(code(o.usage), code(o.variable), fallback, escape(summary))
-		if rest != "" {
-			notes += wrap(code("--"+o.name)+": "+escape(rest), "- ", "  ", 120) + "\n"
-		}
-	}
-	if notes != "" {
-		p.WriteString("\n" + notes)
+		p.row(code(o.usage), code(o.variable), fallback, escape(o.help))
 	}
 }
 
@@ -86,15 +78,6 @@ func (p *page) exitCodes(list string) {
 			p.row("any", escape(item))
 		}
 	}
-}
-
-var sentenceEnd = regexp.MustCompile(`\.\s`)
-
-func firstSentence(text string) (first, rest string) {
-	if at := sentenceEnd.FindStringIndex(text); at != nil {
-		return text[:at[0]+1], text[at[1]:]
-	}
-	return text, ""
 }
 
 // literal matches the parts of a help text that must be code in Markdown: flags, variables, URLs and wildcards.

@@ -117,7 +117,7 @@ func optionsOf(app *kong.Application) (all []option) {
 	return all
 }
 
-// guides maps a command to the page that explains everything in its help. The reference links there instead of repeating it.
+// guides maps a command to the page that explains it. The reference links there instead of repeating the rest of its help.
 var guides = map[string]string{
 	"watchcast history": "[History and undo](history.md)",
 	"watchcast revert":  "[History and undo](history.md#revert-one-key)",
@@ -132,6 +132,9 @@ var guides = map[string]string{
 
 // statedAtTop matches the sentences that each command's help needs, but that the top of docs/cli.md states for all.
 var statedAtTop = regexp.MustCompile(`(The node's address comes from|The node need not be the leader,|--http can also be set with) [^.]*\. ?`)
+
+// obviousArgument matches the help of an argument that adds nothing to its name, its command's text and the top of docs/cli.md.
+var obviousArgument = regexp.MustCompile(`^(Key, in NATS subject form|Key or pattern|Value|Node ID|Backup file|.* are NATS wildcards)\.$`)
 
 // flagGroup is a set of flags that several commands share, and that the reference lists once.
 type flagGroup struct {
@@ -188,10 +191,9 @@ func commandReference(t *testing.T) string {
 	shared := flagGroups(t)
 	var index, p page
 	index.heading(2, "All commands")
-	index.header("Command", "Purpose")
+	var names []string
 	add := func(app *kong.Application, usage string) {
-		summary, _ := firstSentence(app.Help)
-		index.row(link(app.Name), escape(summary))
+		names = append(names, fmt.Sprintf("[%s](#%s)", code(strings.TrimPrefix(app.Name, "watchcast ")), anchor(app.Name)))
 		p.heading(2, app.Name)
 		p.codeBlock(app.Name + usage)
 		description, codes, _ := strings.Cut(app.Help, exitCodes)
@@ -201,10 +203,9 @@ func commandReference(t *testing.T) string {
 		} else {
 			p.helpText(statedAtTop.ReplaceAllString(description, ""))
 		}
-		if len(app.Positional) > 0 {
-			p.header("Argument", "Description")
-			for _, arg := range app.Positional {
-				p.row(code(arg.Summary()), escape(arg.Help))
+		for _, arg := range app.Positional {
+			if !obviousArgument.MatchString(arg.Help) {
+				p.paragraph(code(arg.Summary()) + ": " + escape(arg.Help))
 			}
 		}
 		own := optionsOf(app)
@@ -239,6 +240,7 @@ func commandReference(t *testing.T) string {
 		p.heading(2, s.title)
 		p.options(s.options)
 	}
+	index.paragraph(strings.Join(names, ", "))
 	return index.String() + p.String()
 }
 

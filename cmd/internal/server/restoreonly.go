@@ -31,7 +31,7 @@ type onlyFlags struct {
 	Only    *string `env:"-" placeholder:"PATTERN" help:"Restore only the matching keys, as ordinary writes through any node. * and > are NATS wildcards."`
 	DryRun  bool    `name:"dry-run" short:"n" env:"-" help:"With --only: write nothing; print a line for each key that would be set (+), changed (~) or deleted (-)."`
 	Missing bool    `env:"-" help:"With --only: do not overwrite existing keys."`
-	Delete  bool    `env:"-" help:"With --only: also delete matching keys that are not in the backup."`
+	Delete  bool    `env:"-" help:"With --only: also delete matching keys that are not in the backup, except lock keys."`
 }
 
 // Validate rejects conflicting flags.
