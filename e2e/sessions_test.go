@@ -33,7 +33,7 @@ var (
 		"TestOperatorMode":         `docs/external-nats.md: (nats auth |watchcast node .* --nats-creds|watchcast put .* --creds)`,
 		"TestHealthWithoutNode":    `docs/troubleshooting.md: watchcast health$`,
 		"TestBackupWithoutQuorum":  `docs/backup.md: watchcast backup --stale`,
-		"TestDeletedPrefix":        `docs/backup.md: (ls backups|watchcast list .* --backup|watchcast restore --only)`,
+		"TestDeletedPrefix":        `docs/backup.md: (watchcast list .* --backup|watchcast restore --only)`,
 		"TestHistorySessions":      `docs/history.md: watchcast (history|get|revert|retention|delete --purge)\b`,
 		"TestClusterOnOneMachine":  `docs/cluster.md: for i in 1 2 3; do `,
 		"TestDemoSessions":         `(README.md: docker compose|docs/cluster.md: watchcast members|docs/demo.md: (docker compose|nats -s nats://127|curl -s 127))`,
