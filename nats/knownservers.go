@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -39,6 +40,15 @@ type knownServers struct {
 	copied time.Time
 	byHost map[string]knownServer
 	pinned map[string]bool // discovered hosts that the client has pinned; false once they are replaced
+
+	suspected atomic.Pointer[suspectedPartition] // until the cluster works on a later connection
+}
+
+// suspectedPartition describes the connection that [Client.leavePartition] has closed.
+type suspectedPartition struct {
+	connection uint64
+	server     string     // without credentials
+	missing    []*url.URL // the other side
 }
 
 type knownServer struct {
@@ -181,6 +191,7 @@ func losesTLSName(state tls.ConnectionState, config *tls.Config, servers []*url.
 func (c *Client) rememberServers() { c.rememberServersAt(time.Now()) }
 
 func (c *Client) rememberServersAt(now time.Time) {
+	c.confirmPartition()
 	if c.servers.remember(now, c.prefetchPool) {
 		c.servers.tellDialer(c.o.Conn)
 	}
@@ -202,7 +213,7 @@ func (c *Client) prefetchPool() []nats.Server {
 // leader cannot be reached. If the other servers are down, nats.go returns to the current one. That happens only once, because
 // they are then no longer missing from the pool.
 func (c *Client) leavePartition() {
-	c.reconnect(slog.LevelWarn, "leaving a NATS server that has lost contact with most of its cluster", func() bool {
+	c.reconnect(slog.LevelInfo, "this NATS server no longer advertises most of the others; trying them", func() bool {
 		conn := c.o.Conn
 		missing := c.servers.beyondPartition(conn.ServerPool(), len(conn.DiscoveredServers()))
 		rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
@@ -210,6 +221,20 @@ func (c *Client) leavePartition() {
 			return false
 		}
 		c.servers.tellDialer(conn)
+		c.servers.suspected.Store(&suspectedPartition{c.connection(), conn.ConnectedUrlRedacted(), missing})
 		return true
 	})
+}
+
+// confirmPartition logs a warning if the cluster works at one of the missing servers. Until then, a partitioned server looks
+// just like the last one to stop when all nodes are replaced.
+func (c *Client) confirmPartition() {
+	p := c.servers.suspected.Load()
+	if p == nil || c.connection() == p.connection || !c.servers.suspected.CompareAndSwap(p, nil) {
+		return
+	}
+	current := c.o.Conn.ConnectedUrl()
+	if slices.ContainsFunc(p.missing, func(u *url.URL) bool { return u.String() == current }) {
+		c.o.Logger.Warn("leaving a NATS server that has lost contact with most of its cluster", "server", p.server)
+	}
 }

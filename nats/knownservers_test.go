@@ -3,7 +3,9 @@ package nats
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
+	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -123,6 +125,36 @@ func TestPinnedServersAreReplaced(t *testing.T) {
 	c.leavePartition()
 	if pool := conn.Servers(); len(pool) < 4 || slices.Contains(pool, "nats://"+restored[0]) || !slices.Contains(pool, given) {
 		t.Errorf("after the second partition the pool is %v, want %s and the last 3 servers", pool, given)
+	}
+}
+
+// TestOnlyARealPartitionIsAWarning checks that the client always tries the missing servers, but warns only if they are running.
+func TestOnlyARealPartitionIsAWarning(t *testing.T) {
+	t.Parallel()
+	for name, warnings := range map[string]int{"partitioned": 1, "stopped": 0} {
+		t.Run(name, func(t *testing.T) {
+			alone, _ := natstest.StartBroker(t)
+			otherSide, _ := natstest.StartBroker(t)
+			conn := natstest.Dial(t, alone.ClientURL(), ClientConn()...)
+			var log strings.Builder
+			logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+			c, pool := &Client{o: ClientOptions{Conn: conn, Logger: logger}}, conn.ServerPool()
+			for range 2 {
+				link := faultnet.NewLink(t, otherSide.Addr().String())
+				if name == "stopped" {
+					link.Refuse()
+				}
+				pool = append(pool, nats.Server{URL: &url.URL{Scheme: "nats", Host: link.Addr()}})
+			}
+			c.servers.remember(time.Now(), func() []nats.Server { return pool })
+			c.leavePartition()
+			wait.Eventually(t, "the client has reconnected", func() bool { return c.connection() > 1 && conn.IsConnected() })
+			c.rememberServers()
+			c.rememberServers()
+			if got := strings.Count(log.String(), "level=WARN"); got != warnings {
+				t.Errorf("got %d warnings, want %d: %s", got, warnings, &log)
+			}
+		})
 	}
 }
 
