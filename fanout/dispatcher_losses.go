@@ -73,6 +73,10 @@ func (g *gaps) forget() {
 // addGap records that the dispatcher missed the revisions from..to.
 func (d *Dispatcher) addGap(from, to uint64) {
 	d.gaps.add(from, to)
+	d.countGap(from, to)
+}
+
+func (d *Dispatcher) countGap(from, to uint64) {
 	d.registry.stats.gaps.Add(1)
 	d.registry.stats.lost.Add(to - from + 1)
 }

@@ -46,12 +46,13 @@
 //
 // # How events are lost
 //
-// There are three cases, all counted in [Stats]:
+// There are four cases, all counted in [Stats]:
 //
 //   - The ring wraps around before the dispatcher has read it. Every watcher receives a Lagged event.
 //   - A watcher's buffer is full, by count or by bytes. Its [Policy] decides what to drop. By default,
 //     buffered events stay, new ones are dropped, and a Lagged event precedes the next one that fits.
 //   - Events are still pending after too many bytes of later events ([WithBufferBytes] with [DropOldest]).
+//   - A dispatcher that was stopped cannot deliver its backlog within about a second; see [Dispatcher.Run].
 //
 // A watcher reads history directly from the ring: the events of [FromRevision], or those that follow the
 // state of [WithInitial]. The writer can overtake it there, unless its policy is [Conflate]. Only that
