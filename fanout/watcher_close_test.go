@@ -326,3 +326,23 @@ func TestIdleDispatcherPinsNothing(t *testing.T) {
 		}
 	}
 }
+
+// TestAbandonedWatcherInSynctest: the process dies if a finalizer touches a channel of the bubble.
+func TestAbandonedWatcherInSynctest(t *testing.T) {
+	var abandoned []weak.Pointer[watcher]
+	synctest.Test(t, func(t *testing.T) {
+		released := make(chan struct{})
+		h := newHarness(t, 64, RegistryOptions{Snapshot: func(Filter) (Snapshot, error) {
+			return Snapshot{Next: func() *Event { return nil }, Close: func() { close(released) }}, nil
+		}}).run(t)
+		selecting, unread := h.watch(t, "a"), h.watch(t, "a", WithInitial())
+		selecting.Ready()
+		h.stop()
+		drain(selecting)
+		abandoned = append(abandoned, weak.Make(selecting.inner), weak.Make(unread.inner))
+	})
+	wait.Eventually(t, "the watchers are collected", func() bool {
+		runtime.GC()
+		return abandoned[0].Value() == nil && abandoned[1].Value() == nil
+	})
+}
