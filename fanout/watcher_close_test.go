@@ -346,3 +346,20 @@ func TestAbandonedWatcherInSynctest(t *testing.T) {
 		return abandoned[0].Value() == nil && abandoned[1].Value() == nil
 	})
 }
+
+func TestEndedWatcherIsStale(t *testing.T) {
+	bubble(t, 64, func(t *testing.T, h *harness) {
+		stopped, canceled, closed := h.watch(t, "a"), h.watch(t, "a", WithBuffer(1), WithPolicy(Cancel)), h.watch(t, "a")
+		stopped.Stop()
+		h.put("a", "a")
+		if err := closed.Stale(); err != nil {
+			t.Errorf("an open watcher is stale: %v", err)
+		}
+		h.stop()
+		for w, want := range map[*Watcher]error{stopped: ErrClosed, canceled: ErrLagged, closed: ErrClosed, new(Watcher): ErrClosed} {
+			if err := w.Stale(); !errors.Is(err, want) {
+				t.Errorf("Stale = %v, want %v", err, want)
+			}
+		}
+	})
+}

@@ -2,6 +2,7 @@ package nats
 
 import (
 	"errors"
+	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -80,4 +81,35 @@ func TestPanicWithoutACacheFile(t *testing.T) {
 		}()
 		f.withCallback("apply", f.bus, deliberate)
 	})
+}
+
+func TestGoexitInACallback(t *testing.T) {
+	for _, role := range []string{"validate", "apply"} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newSettingsFixture(t)
+			f.put("app.workers", "4")
+			m := f.mustWithCallback(role, func(workers int) {
+				if workers == 0 {
+					time.Sleep(time.Second) // so that the first WaitApplied is already waiting
+					runtime.Goexit()
+				}
+			})
+			f.put("app.workers", "0")
+			for _, revision := range []uint64{2, 1, 100} {
+				if err := m.WaitApplied(t.Context(), revision); err == nil || m.Stale() == nil {
+					t.Errorf("%s: WaitApplied(%d) = %v and Stale = %v, want errors", role, revision, err, m.Stale())
+				}
+			}
+			m.Close()
+
+			exit := func(int) { runtime.Goexit() }
+			go f.withCallback(role, f.bus, exit)
+			if synctest.Wait(); f.bus.Stats().Watchers != 0 {
+				t.Errorf("%s: an exit in the first call leaves the mirror running", role)
+			}
+			if _, err := f.withCallback(role, lateSource{}, exit); err == nil {
+				t.Errorf("%s: the start succeeded after an exit on the cached keys", role)
+			}
+		})
+	}
 }

@@ -183,6 +183,13 @@ func (m *Mirror) Close() {
 func (m *Mirror) start(ctx context.Context, stop context.CancelCauseFunc, w *fanout.MirrorWriter, fallback func(error) *Snapshot) {
 	var backoff timing.Backoff
 	var logged string
+	locked := false
+	defer func() {
+		if locked { // fallback did not return
+			stop(errors.New("a callback ended its goroutine while it applied the cached keys"))
+			m.mu.Unlock()
+		}
+	}()
 	deadline := time.Now().Add(m.source.Wait)
 	for pause := m.source.Timeout; ; {
 		if left := time.Until(deadline); left > 0 {
@@ -203,6 +210,7 @@ func (m *Mirror) start(ctx context.Context, stop context.CancelCauseFunc, w *fan
 		}
 		pause = backoff.Next(RetryPause, StartTimeout)
 		m.mu.Lock()
+		locked = true
 		switch {
 		case m.starting.Err() != nil:
 		case !errors.Is(ctx.Err(), context.Canceled) && m.fallBack(w, fallback(m.why)):
@@ -216,7 +224,7 @@ func (m *Mirror) start(ctx context.Context, stop context.CancelCauseFunc, w *fan
 		default:
 			m.source.Log(slog.LevelWarn, m.why.Error())
 		}
-		logged = m.why.Error()
+		logged, locked = m.why.Error(), false
 		m.mu.Unlock()
 	}
 }
