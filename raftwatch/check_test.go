@@ -136,3 +136,35 @@ func TestOptionalMethods(t *testing.T) {
 		t.Errorf("without State CheckChanges returns %v", err)
 	}
 }
+
+// TestStateMayLendItsValues: like a database cursor, State overwrites each value after it has yielded it.
+func TestStateMayLendItsValues(t *testing.T) {
+	t.Parallel()
+	s := newServices()
+	s.addresses = map[string]string{"a": "one", "b": "two"}
+	m, err := New(s, Options{Changes: changesOf, State: func() iter.Seq2[string, []byte] {
+		return func(yield func(string, []byte) bool) {
+			s.All()(func(key string, value []byte) bool {
+				defer clear(value)
+				return yield(key, value)
+			})
+		}
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	mirror, err := m.Mirror(t.Context(), ">")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mirror.Close()
+	for key, want := range s.All() {
+		if got, _ := mirror.Get(key); string(got) != string(want) {
+			t.Errorf("%s = %q, want %q", key, got, want)
+		}
+	}
+	if err := m.CheckChanges(); err != nil {
+		t.Error(err)
+	}
+}
