@@ -90,7 +90,7 @@ const maxKept = 1024
 
 // Push stages e. Readers see it after the next [Producer.Flush]. e.Revision is the producer's own revision.
 // As with [Ring.Push], the events of a batch come consecutively, each event is pushed once, and a nil event
-// is ignored.
+// is ignored. Neither e nor its values are copied, so do not modify them afterwards.
 //
 // The front sets Source, SourceRevision and, at any later time, Revision, so do not read these fields after
 // Push.

@@ -12,7 +12,8 @@
 //
 // One process can run several nodes. Importing this package exposes /debug/pprof/ and /debug/vars on
 // [net/http.DefaultServeMux], because nats-server and the Prometheus client register them there. An
-// application that serves HTTP should use its own ServeMux.
+// application that serves HTTP should use its own ServeMux. The import can also reset the standard logger after another
+// package's init function has configured it, so call log.SetOutput, log.SetFlags or slog.SetDefault in main.
 //
 // # Guarantees
 //
