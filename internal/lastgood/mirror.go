@@ -52,6 +52,11 @@ func StartTimeoutFor(ctx context.Context) time.Duration {
 
 type progressKey struct{}
 
+// WithProgress returns a context for which [Progress] returns progress.
+func WithProgress(ctx context.Context, progress func()) context.Context {
+	return context.WithValue(ctx, progressKey{}, progress)
+}
+
 // Progress returns the function that a [fanout.Source] calls for each key that it loads under ctx, so that a large load is
 // not taken for an outage. It travels in the context, like an HTTP trace, because the source may be wrapped.
 func Progress(ctx context.Context) func() {
@@ -281,7 +286,7 @@ func (m *Mirror) open(ctx context.Context) (*fanout.Mirror, error) {
 	var opened atomic.Bool
 	defer m.arrived.Store(nil)
 	defer opened.Store(true)
-	return m.source.Open(context.WithValue(ctx, progressKey{}, func() {
+	return m.source.Open(WithProgress(ctx, func() {
 		if !opened.Load() {
 			m.arrived.Store(new(time.Now()))
 		}

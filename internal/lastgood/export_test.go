@@ -1,4 +1,0 @@
-package lastgood
-
-// ProgressKey is the context key of [Progress].
-var ProgressKey = progressKey{}

@@ -1,0 +1,2 @@
+// Package locks tests package nats/lock against a cluster: mutual exclusion, leases and fencing.
+package locks
