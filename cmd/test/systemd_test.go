@@ -16,16 +16,22 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestSystemdIsNotified: a node notifies systemd that it has started, even while it waits for the other initial
-// members, which systemd may start later.
-func TestSystemdIsNotified(t *testing.T) {
-	t.Parallel()
-	dir, err := os.MkdirTemp("", "notify") // the path of a socket must be short
+// socketDir returns a temporary directory for a Unix socket. On macOS, t.TempDir leaves too few of the path's 104 bytes.
+func socketDir(t *testing.T) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	socket := filepath.Join(dir, "s")
+	return dir
+}
+
+// TestSystemdIsNotified: a node notifies systemd that it has started, even while it waits for the other initial
+// members, which systemd may start later.
+func TestSystemdIsNotified(t *testing.T) {
+	t.Parallel()
+	socket := filepath.Join(socketDir(t), "s")
 	systemd, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)

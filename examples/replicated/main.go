@@ -1,10 +1,14 @@
 // Command replicated is a service whose replicas each embed a node. Any replica accepts a change to the settings, and
-// reads its own writes. Start three of them, with the IDs a, b and c:
+// reads its own writes. Start three of them, each in its own terminal with the same secret and variables:
 //
 //	cd examples
 //	export CLUSTER_SECRET=$(openssl rand -hex 24)
 //	openssl rand -hex 24 >admin.token
-//	go run ./replicated -id a -http 127.0.0.1:8081 -peers a=127.0.0.1,b=127.0.0.2,c=127.0.0.3
+//	PEERS=a=127.0.0.1:7001,b=127.0.0.1:7002,c=127.0.0.1:7003
+//	ROUTES=127.0.0.1:6001,127.0.0.1:6002,127.0.0.1:6003
+//	go run ./replicated -id a -http 127.0.0.1:8081 -routes 127.0.0.1:6001 -peers $PEERS -join-routes $ROUTES
+//	go run ./replicated -id b -http 127.0.0.1:8082 -routes 127.0.0.1:6002 -peers $PEERS -join-routes $ROUTES
+//	go run ./replicated -id c -http 127.0.0.1:8083 -routes 127.0.0.1:6003 -peers $PEERS -join-routes $ROUTES
 //
 //	curl -X PUT -d 20 127.0.0.1:8081/settings/limit
 //	curl 127.0.0.1:8082/settings

@@ -134,14 +134,14 @@ func TestSyncStaysInItsDirectory(t *testing.T) {
 	}
 }
 
-// TestSyncRenameThatChangesOnlyCase: on a case-insensitive file system, renaming Host to host keeps the file. Two links
-// to one file simulate such a file system.
+// TestSyncRenameThatChangesOnlyCase: on a case-insensitive file system, renaming Host to host keeps the file. On other
+// file systems, two links to one file simulate that.
 func TestSyncRenameThatChangesOnlyCase(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	clitest.Put(t, n, "app.Host", "1")
 	mustSync(t, n, "app.>", dir)
-	if err := os.Link(filepath.Join(dir, "Host"), filepath.Join(dir, "host")); err != nil {
+	if err := os.Link(filepath.Join(dir, "Host"), filepath.Join(dir, "host")); err != nil && !errors.Is(err, os.ErrExist) {
 		t.Fatal(err)
 	}
 	clitest.Delete(t, n, "app.Host")

@@ -14,7 +14,7 @@ import (
 // sync wrote itself, even before a restart, is simply replaced.
 func TestSyncBacksUpHandwrittenFile(t *testing.T) {
 	t.Parallel()
-	n, dir := clitest.StartNode(t), t.TempDir()
+	n, dir := clitest.StartNode(t), resolvedTempDir(t)
 	const mine = "# my settings\nDB_HOST=localhost\nDEBUG=1\n"
 	file, kept := filepath.Join(dir, "app.env"), filepath.Join(dir, backupName("app.env"))
 	clitest.WriteFile(t, file, mine)

@@ -241,11 +241,21 @@ func TestSyncRejectsBadFlags(t *testing.T) {
 	}
 }
 
+// resolvedTempDir returns a temporary directory as sync prints it, without symbolic links such as /var on macOS.
+func resolvedTempDir(t *testing.T) string {
+	t.Helper()
+	dir, err := filepath.EvalSymlinks(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
 // TestSyncEmptiesNothing: if no key matches, as with a misspelled pattern, or a template produces no output, the files
 // stay and the command does not run. With --allow-empty, they are emptied.
 func TestSyncEmptiesNothing(t *testing.T) {
 	t.Parallel()
-	n, dir := clitest.StartNode(t), t.TempDir()
+	n, dir := clitest.StartNode(t), resolvedTempDir(t)
 	file, conf, ran := dir+"/prod.env", dir+"/conf/", dir+"/ran"
 	clitest.WriteFile(t, dir+"/none.tmpl", `{{ range keys "b.*" }}{{ .Value }}{{ end }}`+"\n")
 	clitest.WriteFile(t, file, "OLD=1\n")

@@ -16,8 +16,11 @@ func byKey(a, b Entry) int { return strings.Compare(a.Key, b.Key) }
 func TestDirectoryRoundTrip(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
 	entries := []Entry{
-		{Key: "nginx.conf", Value: []byte("a\r\n")}, {Key: "../x", Value: []byte{0, 0xff}}, {Key: "Host"}, {Key: "host", TTL: 1500 * time.Millisecond},
+		{Key: "nginx.conf", Value: []byte("a\r\n")}, {Key: "../x", Value: []byte{0, 0xff}}, {Key: "empty"}, {Key: "host", TTL: 1500 * time.Millisecond},
 		{Key: strings.Repeat("é/", 300) + "a", Value: []byte("1")}, {Key: strings.Repeat("é/", 300) + "b", Value: []byte("2"), TTL: time.Hour},
+	}
+	if _, err := os.Stat(strings.ToUpper(t.TempDir())); err != nil { // the file system is case-sensitive
+		entries = append(entries, Entry{Key: "Host"})
 	}
 	for range 2 { // the second time replaces the files
 		if err := WriteDir(dir, entries); err != nil {
