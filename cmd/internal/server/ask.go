@@ -16,11 +16,11 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/errno"
 	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/node"
 )
@@ -260,7 +260,7 @@ func explainRequestError(addr string, err error) error {
 		return fmt.Errorf("the server at %s is not the node: %w; see --http-ca and --http-tls-cert", addr, urlErr.Err)
 	case errors.As(err, &op) && op.Op == "dial" && !op.Timeout():
 		return fmt.Errorf("cannot reach a node at %s: %w; is it running, and is this its --http?", addr, op.Err)
-	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET):
+	case errors.Is(err, io.EOF), errors.Is(err, errno.ConnReset):
 		return fmt.Errorf("the node at %s %w; has it exited? see its log", addr, errHungUp)
 	case ok && op == nil && !urlErr.Timeout() && !errors.Is(err, context.Canceled):
 		return fmt.Errorf("the server at %s does not speak HTTP; is this a Watchcast node's --http?", addr)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/errno"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
@@ -173,7 +174,7 @@ func TestTurnInFailingCluster(t *testing.T) {
 // TestNotReadyAfterRestart: the command gives up on a node whose process has been missing for two minutes. One that
 // responds may take longer.
 func TestNotReadyAfterRestart(t *testing.T) {
-	refused, busy := fmt.Errorf("no response: %w", syscall.ECONNREFUSED), errors.New("it is not ready")
+	refused, busy := fmt.Errorf("no response: %w", errno.ConnRefused), errors.New("it is not ready")
 	for _, c := range []struct {
 		err   error
 		after time.Duration

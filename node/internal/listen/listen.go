@@ -4,8 +4,9 @@ package listen
 import (
 	"errors"
 	"net"
-	"syscall"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/errno"
 )
 
 // inUseTimeout is how long TCP retries an address that is in use. Between fork and exec, a child process holds
@@ -17,7 +18,7 @@ const inUseTimeout = 250 * time.Millisecond
 func TCP(addr string) (net.Listener, error) {
 	for deadline := time.Now().Add(inUseTimeout); ; time.Sleep(time.Millisecond) {
 		l, err := net.Listen("tcp", addr)
-		if !errors.Is(err, syscall.EADDRINUSE) || time.Now().After(deadline) {
+		if !errors.Is(err, errno.AddrInUse) || time.Now().After(deadline) {
 			return l, err
 		}
 	}

@@ -3,10 +3,11 @@ package listen
 import (
 	"errors"
 	"net"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/errno"
 )
 
 // TestAddressHeldByChild: a closed listener's descriptor stays open for a moment, as in a child process between
@@ -34,7 +35,7 @@ func TestAddressHeldByChild(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
-		if _, err := TCP(addr); !errors.Is(err, syscall.EADDRINUSE) {
+		if _, err := TCP(addr); !errors.Is(err, errno.AddrInUse) {
 			t.Errorf("listen on an address in use = %v, want EADDRINUSE", err)
 		}
 	})
