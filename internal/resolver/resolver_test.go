@@ -7,11 +7,11 @@ import (
 	"net"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/errno"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
@@ -178,7 +178,7 @@ func TestDialTriesEveryAddress(t *testing.T) {
 		conn.Close()
 	}
 	l.Close()
-	if conn, err := DialAny(wait.Bounded(t), []string{ip, "::1"}, port, new(net.Dialer).DialContext); conn != nil || !errors.Is(err, syscall.ECONNREFUSED) {
+	if conn, err := DialAny(wait.Bounded(t), []string{ip, "::1"}, port, new(net.Dialer).DialContext); conn != nil || !errors.Is(err, errno.ConnRefused) {
 		t.Errorf("dial without a listener = %v, %v; want connection refused", conn, err)
 	}
 }
