@@ -24,6 +24,18 @@ for (const key of ["odd.a b", "odd.a%20b", "odd.*"]) {
   await mirror.close();
 }
 
+// A hold copies its value.
+const buffer = new TextEncoder().encode("here"), hold = await client.hold("copied", buffer, { ttl: 4000 });
+buffer.fill(0);
+const recreated = await client.watch("copied");
+await client.deleteAll("copied");
+for await (const event of recreated) {
+  if (event.op !== "put") continue;
+  assert.equal(event.value, "here");
+  break;
+}
+await hold.release();
+
 // Every call ends when its signal fires, and rejects a misspelled option.
 const down = new Client(nowhere, { timeout: 240_000 });
 const empty = await down.mirror(">", { wait: false });
