@@ -4,10 +4,15 @@ package clients_test
 
 import (
 	"fmt"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"syscall"
 	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 )
 
 // lockContended: the clients and the command line exclude each other.
@@ -138,4 +143,64 @@ func heldKeys(t *testing.T, c cluster, drivers []*driver) {
 		d.signal(syscall.SIGKILL)
 		other.awaitKeys(key, 0)
 	})
+}
+
+// heldKeysRestored: the backup contains the keys of an earlier run. A holder never overwrites such a copy. It creates its
+// key again once the copy has expired, and gives up if the copy has no TTL or is renewed. A lock stays lost.
+func heldKeysRestored(t *testing.T, c cluster, drivers []*driver) {
+	other, backup := c.connect(t, golang), filepath.Join(t.TempDir(), "backup")
+	earlier := map[string]uint64{}
+	for _, d := range drivers {
+		for name, value := range (values{"svc.same": "up", "svc.moved": "elsewhere", "svc.renewed": "up"}) {
+			earlier[d.key(name)] = result[uint64](other, "put", d.key(name), value, longTTL)
+		}
+		earlier[d.key("svc.permanent")] = result[uint64](other, "put", d.key("svc.permanent"), "up")
+	}
+	run(t, ".", watchcast(t), "backup", backup, "--http", c[c.leader(t)].http)
+	other.do("clear", "svc.>")
+	for _, d := range drivers {
+		for _, name := range []string{"svc.same", "svc.moved", "svc.renewed", "svc.permanent", "svc.absent"} {
+			d.do("hold", d.key(name), "up", 4)
+		}
+		d.do("lock", d.key("job"), longTTL)
+	}
+	other.awaitKeys("svc.>", 5*len(drivers))
+	run(t, ".", watchcast(t), "restore", backup, "--http", c[c.leader(t)].http)
+
+	client, err := nats.Dial(wait.Bounded(t), "nats://"+c[0].nats)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	renew := func(key string, ttl time.Duration) {
+		if err := client.Renew(wait.Bounded(t), key, ttl, nats.IfRevision(earlier[key])); err != nil {
+			t.Fatalf("cannot renew the restored copy of %s: %v", key, err)
+		}
+	}
+	together(t, drivers, func(d *driver) {
+		d.fails("LockLost", "lost", d.key("job"))
+		d.fails("Conflict", "lost", d.key("svc.permanent"))
+		d.send("lost", d.key("svc.renewed"))
+		d.send("put", d.key("ended"), "") // runs as soon as the hold has ended
+		wait.Eventually(t, "the renewals end the hold", func() bool {
+			renew(d.key("svc.renewed"), longTTL*time.Second)
+			_, err := client.Get(wait.Bounded(t), d.key("ended"))
+			return err == nil
+		})
+		if r := d.receive(); r.Error != "Conflict" {
+			t.Errorf("%s: the hold ended with %q; want Conflict", d.language, r.Error)
+		}
+		d.succeeded()
+		renew(d.key("svc.same"), time.Second) // so that the copies expire
+		renew(d.key("svc.moved"), time.Second)
+		for _, key := range []string{d.key("svc.same"), d.key("svc.moved"), d.key("svc.absent")} {
+			wait.Eventually(t, key+" is held again", func() bool {
+				e, err := client.Get(wait.Bounded(t), key)
+				return err == nil && string(e.Value) == "up" && e.Revision > earlier[key]
+			})
+		}
+	})
+	if locks := result[values](other, "entries", "job.>"); len(locks) > 0 {
+		t.Errorf("locks were taken again: %v", locks)
+	}
 }

@@ -44,6 +44,7 @@ var scenarios = []struct {
 	{"lock holder paused", 1, lockHolderPaused, ""},
 	{"cluster frozen", 1, clusterFrozen, ""},
 	{"held keys", 1, heldKeys, ""},
+	{"held keys restored", 3, heldKeysRestored, ""},
 }
 
 // TestScenarios runs each scenario against the Go, Python, asyncio and JavaScript clients together, with a process for
