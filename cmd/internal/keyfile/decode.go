@@ -193,7 +193,7 @@ func (d *decoder) add(line int32, e Entry) error {
 	case twice && line == 0:
 		return fmt.Errorf("%s is set twice; remove one of them", fanout.SubjectForm(e.Key))
 	case twice:
-		return document.Errorf(line, "%s is already set in line %d; remove one of them", fanout.SubjectForm(e.Key), first.line)
+		return alreadySet(line, e.Key, first.line)
 	}
 	d.seen[e.Key] = place{d.document, line, int32(len(d.Entries))}
 	d.Entries = append(d.Entries, e)
@@ -228,6 +228,10 @@ func (d *decoder) warn(line int32, format string, args ...any) {
 		d.warned = append(d.warned, format)
 		d.Warnings = append(d.Warnings, document.Errorf(line, format, args...).Error())
 	}
+}
+
+func alreadySet(line int32, key string, first int32) error {
+	return document.Errorf(line, "%s is already set in line %d; remove one of them", fanout.SubjectForm(key), first)
 }
 
 func emptyName(line int32) error {

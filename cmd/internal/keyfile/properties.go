@@ -67,12 +67,15 @@ func escapeProperty(text string, isName bool) string {
 
 func (d *decoder) properties(data []byte) error {
 	all := strings.Split(newlines.Replace(string(data)), "\n")
-	comment, previous := "", ""
+	comments := newKeyComments(d, func(key string) []string {
+		return []string{key, d.propertyKey(d.propertyName(key)), d.propertyKey(typed.FlatName(key))}
+	})
+	previous := ""
 	for i := 0; i < len(all); i++ {
 		raw := strings.TrimPrefix(all[i], byteOrderMark)
 		line, text := int32(i+1), strings.TrimLeft(raw, " \t\f")
 		if trimmed := strings.TrimSpace(text); trimmed == "" || text[0] == '#' || text[0] == '!' {
-			comment = text
+			comments.read(line, text)
 			if len(raw) == len(text) && (trimmed == "#---" || trimmed == "!---") { // Spring's separator
 				d.document++
 			}
@@ -112,15 +115,11 @@ func (d *decoder) properties(data []byte) error {
 		if len(value) > 1 && value[0] == '"' && strings.IndexByte(value[1:], '"') == len(value)-2 {
 			d.warn(line, "%.60q keeps its quotes, which are part of the value in a .properties file", key)
 		}
-		full, ttl := parseKeyComment(comment)
-		if full != "" && (full == e.Key || d.propertyName(full) == key || typed.FlatName(full) == key) {
-			e.Key, e.TTL = full, ttl
-		}
-		if err := d.addText(line, e); err != nil {
+		if err := comments.add(line, e); err != nil {
 			return err
 		}
-		comment = ""
 	}
+	comments.warnIfMisplaced()
 	return nil
 }
 
