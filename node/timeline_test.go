@@ -169,3 +169,22 @@ func TestBatchesAreLinkedAlsoAfterASnapshot(t *testing.T) {
 		})
 	}
 }
+
+// Each import ends with a full batch, so only the keys that the next one writes again show where it ends.
+func TestImportsAreSeparatedWhereverAPageStarts(t *testing.T) {
+	t.Parallel()
+	s := newScriptedStore(t)
+	for range 3 {
+		s.write("ann", 1, numbered("app.", 3*fsm.MaxBatch)...)
+	}
+	want := []string{"yes", "yes", "no", "yes", "yes", "no", "yes", "yes"}
+	for _, when := range []string{"as applied", "after a snapshot"} {
+		for i := range want {
+			before := s.last - uint64(i)
+			if got, _ := s.links("app.>", before); !slices.Equal(got, want[i:]) {
+				t.Errorf("%s, continued is %q before revision %d; want %q", when, got, before, want[i:])
+			}
+		}
+		s.reload()
+	}
+}

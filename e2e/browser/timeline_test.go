@@ -62,6 +62,7 @@ func TestUndoABadImport(t *testing.T) {
 	do(t, ctx, chromedp.Click(`nav a[href="#history"]`))
 	awaitText(t, ctx, "#timeline article", "putshop.a"+markup+"deleteshop.b")
 	awaitText(t, ctx, "#timeline article", "and 193 more")
+	awaitText(t, ctx, "#timeline article", "may include an import that ended just before")
 	do(t, ctx, chromedp.Click("#timeline article:first-child button"))
 	awaitText(t, ctx, "#plan-diff", "restore shop.a\n-"+markup+"\n+good\nrestore shop.b\n+good\ndelete shop.new.0\n-bad\n")
 	awaitText(t, ctx, "#plan-note", "not restored: shop.secret")

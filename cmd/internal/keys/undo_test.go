@@ -245,6 +245,23 @@ func TestHistoryWarnsOfAnImportThatLooksLikePuts(t *testing.T) {
 	})
 }
 
+// If the first import ends with a full batch and the second writes other keys, they look exactly like one import.
+func TestHistoryWarnsThatAnUndoMayCoverTwoImports(t *testing.T) {
+	t.Parallel()
+	wait.Retry(t, func() error { // a busy host may pause too long between the imports
+		term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+		for _, section := range []string{"flags", "routes"} {
+			term.run(cli.OK, "import", yamlSections(t, 128, section, "v"), "--prefix", "gw")
+		}
+		for pattern, want := range map[string]bool{"gw.>": true, "gw.routes.>": false} {
+			if out := term.run(cli.OK, "history", pattern); strings.Contains(out, "may also cover an earlier import") != want {
+				return fmt.Errorf("want a warning: %v; history %s printed:\n%s", want, pattern, out)
+			}
+		}
+		return nil
+	})
+}
+
 // The batches are full only by their bytes, and the pattern matches only some keys of each.
 func TestHistorySuggestsAnUndoForAllLargeBatches(t *testing.T) {
 	t.Parallel()
