@@ -271,18 +271,16 @@ func explainRequestError(addr string, err error) error {
 // responseError returns the error that a response reports.
 func responseError(addr string, resp *http.Response) error {
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes))
-	switch reason := strings.TrimSpace(string(body)); {
+	var coded struct{ Code, Error string }
+	_ = json.Unmarshal(body, &coded) // some errors are plain text
+	switch reason := cmp.Or(coded.Error, strings.TrimSpace(string(body))); {
 	case err != nil:
 		return fmt.Errorf("the response from %s was interrupted: %w", addr, err)
 	case resp.StatusCode > 500 && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/html"):
 		return proxyError(addr, resp)
-	case resp.StatusCode == http.StatusNotFound || reason == "":
+	case resp.StatusCode == http.StatusNotFound && coded.Code != "not_found", reason == "":
 		return fmt.Errorf("%s responded with %s; is this a Watchcast node's --http?", addr, resp.Status)
 	default:
-		var coded struct{ Error string }
-		if json.Unmarshal(body, &coded) == nil {
-			reason = cmp.Or(coded.Error, reason)
-		}
 		return fmt.Errorf("the node at %s rejected the request: %s", addr, reason)
 	}
 }

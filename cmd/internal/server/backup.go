@@ -63,7 +63,8 @@ func (p Program) backup(ctx context.Context, args []string, stdout, stderr io.Wr
 	if done {
 		return code
 	}
-	info, size, err := f.run(ctx)
+	var former bool
+	info, size, err := f.run(archive.WithFormerMember(ctx, &former))
 	if err != nil {
 		fmt.Fprintln(stderr, p.of("backup")+":", strings.TrimPrefix(cli.OneLine(err), "node: "))
 		return cli.Failed
@@ -73,7 +74,18 @@ func (p Program) backup(ctx context.Context, args []string, stdout, stderr io.Wr
 		of = fmt.Sprintf("term %d, ", info.Term)
 	}
 	fmt.Fprintf(stdout, "%s: %srevision %d of cluster %s, %d keys, %d bytes\n", f.File, of, info.Revision, info.Cluster.ID, info.Keys, size)
+	if former || f.Stale && f.wasRemoved(ctx) {
+		fmt.Fprintln(stderr, p.of("backup")+": warning: this node is not a member of its cluster, so the backup lacks any later writes; back up a current member if there is one")
+	}
 	return cli.OK
+}
+
+// wasRemoved reports whether the node at --http is known to have been removed from its cluster.
+func (f *backupFlags) wasRemoved(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	var m memberList
+	return askNode(ctx, http.MethodGet, f.httpFlags, "/v1/members", nil, &m) == nil && m.Removed
 }
 
 // Validate rejects mutually exclusive flags.

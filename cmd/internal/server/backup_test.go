@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -83,4 +85,62 @@ func TestIncompleteBackup(t *testing.T) {
 	if got := slices.Collect(keys); len(got) != 1 || got[0].Key != "kept" {
 		t.Errorf("the incomplete backup holds %v, want only the first key", got)
 	}
+}
+
+func TestBackupAndRestoreReportWhatAdminHandlerServes(t *testing.T) {
+	t.Parallel()
+	n, file := nodetest.Start(t), filepath.Join(t.TempDir(), "state.backup")
+	if _, err := n.Put(t.Context(), "a", nil); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := (&backupFlags{File: file, httpFlags: httpFlags{HTTP: n.HTTPURL()}}).run(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for want, handler := range map[string]http.Handler{
+		"Node.AdminHandler serves only": n.AdminHandler(),
+		"is this a Watchcast node":      http.NotFoundHandler(),
+	} {
+		server := httptest.NewServer(handler)
+		t.Cleanup(server.Close)
+		for _, args := range [][]string{{"backup", "--force"}, {"restore"}, {"restore", "--only", ">"}} {
+			var stderr strings.Builder
+			code := Node(t.Context(), append(args, "--http", server.URL, file), io.Discard, &stderr)
+			if code != cli.Failed || !strings.Contains(stderr.String(), want) {
+				t.Errorf("%q: exit code %d, stderr %q; want a failure with %q", args, code, &stderr, want)
+			}
+		}
+	}
+}
+
+func TestBackupWarnsOfAFormerMember(t *testing.T) {
+	t.Parallel()
+	wait.Retry(t, func() error { // Raft tries only once to send a node its own removal
+		dir := t.TempDir()
+		nodes := nodetest.Cluster(t, 2, func(c *node.Config) { c.InMemory, c.DataDir = false, filepath.Join(dir, c.ID) })
+		if nodes[0].Leader() != nodes[0].Status().ID {
+			slices.Reverse(nodes)
+		}
+		former := nodes[1]
+		if err := nodes[0].Remove(wait.Bounded(t), former.Status().ID); err != nil {
+			return err
+		}
+		wait.Eventually(t, "the node learns of its removal", func() bool {
+			_, err := former.Get(wait.Bounded(t), "a")
+			return errors.Is(err, node.ErrRemoved)
+		})
+		var failures error
+		for _, n := range nodes {
+			check := func(flags ...string) error {
+				var stderr strings.Builder
+				code := Node(t.Context(), append([]string{"backup", filepath.Join(t.TempDir(), "backup")}, flags...), io.Discard, &stderr)
+				if want := n == former; code != cli.OK || strings.Contains(stderr.String(), "not a member") != want {
+					return fmt.Errorf("%q: exit code %d, stderr %q; want success, and a warning: %v", flags, code, &stderr, want)
+				}
+				return nil
+			}
+			data := filepath.Join(dir, n.Status().ID)
+			failures = errors.Join(failures, check("--stale", "--http", n.HTTPURL()), n.Close(), check("--data", data))
+		}
+		return failures
+	})
 }
