@@ -56,6 +56,7 @@ func editRaftLine(level slog.Level, msg string, args []any) (slog.Level, []any) 
 	request, connection := slices.Contains(notSent, msg), msg == OrdinaryEnd || msg == unsentResponse
 	switch {
 	case msg == ordinaryElection, msg == ordinaryFollower, msg == ordinaryWait, msg == badChecksum, slices.ContainsFunc(args, loggedByNode),
+		slices.Contains(args, any(raft.ErrNothingNewToSnapshot)),
 		connection && slices.ContainsFunc(args, closedHere), request && slices.ContainsFunc(args, notConnected):
 		level = slog.LevelDebug
 	case request, connection, msg == unreachable:
