@@ -560,7 +560,9 @@ def _call(apply: Apply, values: dict[str, bytes], typed: bool) -> BaseException 
     try:
         if inspect.isawaitable(apply({key: decode(data, typed) for key, data in values.items()})):
             return TypeError("apply returned an awaitable, which only AsyncClient awaits")
-    except (Exception, SystemExit) as e:
+    except KeyboardInterrupt:  # under gevent, Ctrl-C arrives in whichever greenlet is running
+        raise
+    except BaseException as e:
         return e
     return None
 

@@ -50,6 +50,17 @@ class Blocking(unittest.TestCase):
             client.lock("once", ttl=600, timeout=0)
         self.assertEqual(client.list("once.>"), [])
 
+    def test_base_exception_in_apply_is_a_rejection(self) -> None:
+        def apply(state: dict[str, Any]) -> None:
+            if state.get("base.a") == "bad":
+                raise asyncio.CancelledError
+
+        with client.mirror("base.>", apply=apply) as mirror:
+            mirror.wait(client.put("base.a", "bad"))
+            self.assertIn("rejected: CancelledError", mirror.stale)
+            mirror.wait(client.put("base.a", "good"))
+            self.assertEqual(mirror.stale, "")
+
     def test_mirror_is_a_mapping(self) -> None:
         with client.mirror("map.>") as mirror:
             self.assertIsInstance(mirror, Mapping)
