@@ -242,7 +242,7 @@ func TestLostConsumerIsNamedUntilReplaced(t *testing.T) {
 				for _, v := range s.Consumers {
 					got = append(got, v.Name+" "+string(v.Status))
 				}
-				return strings.Join(got, ", ") == want
+				return s.loaded && strings.Join(got, ", ") == want
 			})
 			if s.allCurrent() == strings.Contains(want, "gone") {
 				t.Fatalf("with --expect %d and %s, success = %v", expect, want, s.allCurrent())
