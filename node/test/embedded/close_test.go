@@ -1,6 +1,7 @@
 package embedded_test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -37,4 +38,34 @@ func TestCloseKeepsAcknowledgedChanges(t *testing.T) {
 			t.Fatalf("a watcher's events end at revision %d; want %d", seen, last)
 		}
 	}
+}
+
+// TestFollowerCatchesUpBeforeItCloses: the leader acknowledges a write before its followers have applied it.
+func TestFollowerCatchesUpBeforeItCloses(t *testing.T) {
+	t.Parallel()
+	wait.Retry(t, func() error {
+		leader, followers := clustertest.Split(t, clustertest.StartCluster(t, 3))
+		for _, n := range followers {
+			ctx := wait.Bounded(t)
+			w, err := n.Watch(ctx, "a")
+			if err != nil {
+				t.Fatal(err)
+			}
+			wait.Eventually(t, "the follower is current", func() bool { return n.Leader() != "" && w.Stale() == nil })
+			var last, seen uint64
+			for range 5 {
+				last = clustertest.Put(t, leader, "a", "1")
+			}
+			if err := n.Close(); err != nil {
+				t.Fatal(err)
+			}
+			for e := range w.Events() {
+				seen = e.Revision
+			}
+			if seen != last {
+				return fmt.Errorf("the events on %s end at revision %d; want %d", n.ID(), seen, last)
+			}
+		}
+		return nil
+	})
 }
