@@ -43,15 +43,27 @@ func (d *Dispatcher) abandon(through uint64) {
 		return
 	}
 	d.countGap(from, through)
+	var ops opSet
+	for _, e := range events {
+		ops |= 1 << e.Op
+	}
 	for _, e := range slices.Backward(events) {
 		lost := gaps{list: []gap{{from, e.Revision}}}
 		for _, w := range d.registry.watchersOf(e.Key) {
-			if cause := w.reportGaps(&lost); cause != nil {
-				d.cancel(w, cause)
+			if w.wantsAny(ops) {
+				if cause := w.reportGaps(&lost); cause != nil {
+					d.cancel(w, cause)
+				}
 			}
 			w.end(ErrClosed, true)
 		}
 	}
+}
+
+func (w *watcher) wantsAny(ops opSet) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.buf.ops == 0 || w.buf.ops&ops != 0
 }
 
 func (d *Dispatcher) reportAllGaps() {

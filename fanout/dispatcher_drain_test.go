@@ -58,7 +58,7 @@ func TestCloseReportsWhatItCannotDeliverInTime(t *testing.T) {
 		h := slowHarness(t)
 		key, pattern, all := h.watch(t, "app.a"), h.watch(t, "app.*"), h.watch(t, ">")
 		canceling := h.watch(t, "app.a", WithPolicy(Cancel))
-		quiet := []*Watcher{h.watch(t, "other"), h.watch(t, "other.>")}
+		quiet := []*Watcher{h.watch(t, "other"), h.watch(t, "other.>"), h.watch(t, "app.a", WithOps(Delete))}
 		h.put(slices.Repeat([]string{"app.a"}, 2000)...)
 		quiet = append(quiet, h.watch(t, "app.a"))
 		h.put("last")
@@ -124,5 +124,31 @@ func TestCloseIgnoresUnwatchedChanges(t *testing.T) {
 		}
 		bus.Close()
 		wantEvents(t, drain(w))
+	})
+}
+
+func TestMirrorReportsALossAtClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := slowHarness(t)
+		h.registry.options.Snapshot = func(Filter) (Snapshot, error) {
+			if h.ring.Revision() > 0 {
+				time.Sleep(time.Minute) // the registry closes before the reload
+			}
+			return Snapshot{Next: func() *Event { return nil }}, nil
+		}
+		m, err := MirrorOf(t.Context(), h.registry.Watch, "last")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer m.Close()
+		synctest.Wait()
+		h.put(append(slices.Repeat([]string{"a"}, 2000), "last")...)
+		h.runStopped()
+		if err := m.Stale(); !errors.Is(err, ErrClosed) {
+			t.Errorf("as soon as the source has closed, Stale = %v, want ErrClosed", err)
+		}
+		if err := m.Wait(t.Context(), 2001); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrLagged) {
+			t.Errorf("Wait = %v, want ErrClosed and ErrLagged", err)
+		}
 	})
 }

@@ -95,7 +95,7 @@ func TestGoexitInACallback(t *testing.T) {
 				}
 			})
 			f.put("app.workers", "0")
-			for _, revision := range []uint64{2, 1, 100} {
+			for _, revision := range []uint64{100, 2, 1} {
 				if err := m.WaitApplied(t.Context(), revision); err == nil || m.Stale() == nil {
 					t.Errorf("%s: WaitApplied(%d) = %v and Stale = %v, want errors", role, revision, err, m.Stale())
 				}
