@@ -45,7 +45,8 @@ func TestFollowerCatchesUpBeforeItCloses(t *testing.T) {
 	t.Parallel()
 	wait.Retry(t, func() error {
 		leader, followers := clustertest.Split(t, clustertest.StartCluster(t, 3))
-		for _, n := range followers {
+		n := followers[0]
+		for range 5 {
 			ctx := wait.Bounded(t)
 			w, err := n.Watch(ctx, "a")
 			if err != nil {
@@ -65,6 +66,7 @@ func TestFollowerCatchesUpBeforeItCloses(t *testing.T) {
 			if seen != last {
 				return fmt.Errorf("the events on %s end at revision %d; want %d", n.ID(), seen, last)
 			}
+			n = clustertest.Restart(t, n)
 		}
 		return nil
 	})
