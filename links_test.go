@@ -65,11 +65,11 @@ var pageInCode = regexp.MustCompile(`\bdocs/[\w/-]+\.md\b`)
 // TestPagesNamedInCode checks that the pages which comments, messages and build files refer to exist.
 func TestPagesNamedInCode(t *testing.T) {
 	err := filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
+		if path == "bin" { // holds the sources of earlier releases
+			return fs.SkipDir
+		}
 		if ext := filepath.Ext(path); err != nil || ext != ".go" && ext != ".yaml" && path != "Makefile" {
 			return err
-		}
-		if strings.HasPrefix(path, "bin"+string(filepath.Separator)) { // holds the sources of earlier releases
-			return nil
 		}
 		for _, page := range pageInCode.FindAllString(readFile(t, path), -1) {
 			if _, err := os.Stat(page); err != nil {
@@ -122,6 +122,9 @@ var (
 func TestNames(t *testing.T) {
 	tests := make(map[string]bool) // by name, and by "directory name"
 	err := filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
+		if path == "bin" { // holds the sources of earlier releases
+			return fs.SkipDir
+		}
 		if err != nil || !strings.HasSuffix(path, "_test.go") {
 			return err
 		}
