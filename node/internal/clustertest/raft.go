@@ -92,9 +92,9 @@ func (g Impersonator) HandOver(to *node.Node) {
 	g.t.Helper()
 	var answer raft.TimeoutNowResponse
 	request := &raft.TimeoutNowRequest{RPCHeader: g.Header()}
-	if err := g.transport.TimeoutNow(RaftID(to), Inside(to).Consensus.Address(), request, &answer); err != nil {
-		g.t.Fatal(err)
-	}
+	wait.Retry(g.t, func() error { // the node times out a slow handshake
+		return g.transport.TimeoutNow(RaftID(to), Inside(to).Consensus.Address(), request, &answer)
+	})
 }
 
 // Votes reports whether a node grants its vote in a term to a candidate whose log ends with end.
@@ -104,9 +104,9 @@ func (g Impersonator) Votes(who *node.Node, term uint64, end raft.Log) bool {
 	request := &raft.RequestVoteRequest{
 		RPCHeader: g.Header(), Term: term, LastLogIndex: end.Index, LastLogTerm: end.Term, LeadershipTransfer: true,
 	}
-	if err := g.transport.RequestVote(RaftID(who), Inside(who).Consensus.Address(), request, &answer); err != nil {
-		g.t.Fatal(err)
-	}
+	wait.Retry(g.t, func() error { // the node times out a slow handshake
+		return g.transport.RequestVote(RaftID(who), Inside(who).Consensus.Address(), request, &answer)
+	})
 	return answer.Granted
 }
 

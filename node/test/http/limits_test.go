@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
@@ -31,7 +32,7 @@ func connectAndSend(t *testing.T, addr, says string) net.Conn {
 }
 
 // TestUnknownConnectionsAreLimited: the number of connections that have not authenticated as nodes is limited,
-// whatever they send. When they close, new ones are accepted. The node logs a refusal once.
+// whatever they send. When they close, new ones are accepted. The node logs one refusal per period.
 func TestUnknownConnectionsAreLimited(t *testing.T) {
 	t.Parallel()
 	var log clustertest.Log
@@ -40,7 +41,7 @@ func TestUnknownConnectionsAreLimited(t *testing.T) {
 	c.ID, c.Raft, c.Logger = "n1", "127.0.0.1:0", slog.New(slog.NewTextHandler(&log, nil))
 	n := clustertest.StartReady(t, c)
 	port := clustertest.Inside(n).Consensus.Port
-	addr := port.Addr().String()
+	addr, began := port.Addr().String(), time.Now()
 	for _, says := range []string{"", "G", "GET /v1/identity HTTP/1.1\r\n", transport.HandshakeMagic, "\x07"} {
 		var strangers []net.Conn
 		wait.Eventually(t, "no more connections are accepted that send "+says, func() bool {
@@ -55,7 +56,14 @@ func TestUnknownConnectionsAreLimited(t *testing.T) {
 	for range port.Strangers.Max + 1 {
 		connectAndSend(t, addr, "")
 	}
-	wait.Eventually(t, "the refused connection is logged", func() bool { return len(log.Lines("refused a connection: too many are open")) == 1 })
+	const refusal = "refused a connection: too many are open"
+	wait.Eventually(t, "the refused connection is logged", func() bool {
+		connectAndSend(t, addr, "") // on a busy host, the first ones may have timed out
+		return len(log.Lines(refusal)) > 0
+	})
+	if lines, most := log.Lines(refusal), 1+int(time.Since(began)/logging.Period); len(lines) > most {
+		t.Errorf("logged %q, want at most %d lines", lines, most)
+	}
 }
 
 // TestPeerConnectionsAreNotLimited: connections between nodes do not count toward this limit.
