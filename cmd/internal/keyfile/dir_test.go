@@ -19,7 +19,7 @@ func TestDirectoryRoundTrip(t *testing.T) {
 		{Key: "nginx.conf", Value: []byte("a\r\n")}, {Key: "../x", Value: []byte{0, 0xff}}, {Key: "empty"}, {Key: "host", TTL: 1500 * time.Millisecond},
 		{Key: strings.Repeat("é/", 300) + "a", Value: []byte("1")}, {Key: strings.Repeat("é/", 300) + "b", Value: []byte("2"), TTL: time.Hour},
 	}
-	if _, err := os.Stat(strings.ToUpper(t.TempDir())); err != nil { // the file system is case-sensitive
+	if probe := t.TempDir(); os.Mkdir(probe+"/a", 0o700) == nil && os.Mkdir(probe+"/A", 0o700) == nil { // the file system is case-sensitive
 		entries = append(entries, Entry{Key: "Host"})
 	}
 	for range 2 { // the second time replaces the files
