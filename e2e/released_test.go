@@ -48,12 +48,13 @@ const (
 	v07
 	v08
 	v09
+	v010
 )
 
 // releases maps the commit of each release to its number.
 var releases = map[string]int{
 	"704ce69": v01, "979dd27": v02, "31491a2": v03, "f38ae014": v04, "4ea64c6c": v05,
-	"3acfe4d3": v06, "cf4bc221": v07, "e1dcd3fc": v08, "069d4868": v09,
+	"3acfe4d3": v06, "cf4bc221": v07, "e1dcd3fc": v08, "069d4868": v09, "507b86b5": v010,
 }
 
 // release returns the release under test.
