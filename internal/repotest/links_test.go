@@ -1,4 +1,4 @@
-package watchcast_test
+package repotest
 
 import (
 	"io/fs"
@@ -39,6 +39,7 @@ func readFile(t *testing.T, path string) string {
 
 // TestIndexes checks that the index of the manual, and that of the ADRs, links to every page in its directory.
 func TestIndexes(t *testing.T) {
+	t.Chdir(root)
 	for _, page := range pages(t) {
 		dir, name := filepath.Split(page)
 		if dir != "" && name != "README.md" && !strings.Contains(readFile(t, dir+"README.md"), "]("+name+")") {
@@ -49,6 +50,7 @@ func TestIndexes(t *testing.T) {
 
 // TestExamplesAreListed checks that the index of the examples links to each of them.
 func TestExamplesAreListed(t *testing.T) {
+	t.Chdir(root)
 	entries, err := os.ReadDir("examples")
 	if err != nil {
 		t.Fatal(err)
@@ -64,6 +66,7 @@ var pageInCode = regexp.MustCompile(`\bdocs/[\w/-]+\.md\b`)
 
 // TestPagesNamedInCode checks that the pages which comments, messages and build files refer to exist.
 func TestPagesNamedInCode(t *testing.T) {
+	t.Chdir(root)
 	err := filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
 		if path == "bin" { // holds the sources of earlier releases
 			return fs.SkipDir
@@ -85,6 +88,7 @@ func TestPagesNamedInCode(t *testing.T) {
 
 // TestLinks checks that every link within the documentation leads to an existing file and heading.
 func TestLinks(t *testing.T) {
+	t.Chdir(root)
 	read := func(page string) string { return codeBlock.ReplaceAllString(readFile(t, page), "") }
 	for _, page := range pages(t) {
 		for _, l := range link.FindAllStringSubmatch(read(page), -1) {
@@ -120,6 +124,7 @@ var (
 
 // TestNames: the tests and Go files that the documentation names exist.
 func TestNames(t *testing.T) {
+	t.Chdir(root)
 	tests := make(map[string]bool) // by name, and by "directory name"
 	err := filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
 		if path == "bin" { // holds the sources of earlier releases

@@ -1,4 +1,4 @@
-package watchcast_test
+package repotest
 
 import (
 	"os"
@@ -26,6 +26,7 @@ func matches(t *testing.T, file, expression string) (groups [][]string) {
 // TestReleasesAgree: make released checks every release that the manual lists, and the changelog, the binaries and the
 // client packages carry the version of the newest one.
 func TestReleasesAgree(t *testing.T) {
+	t.Chdir(root)
 	releases := matches(t, "docs/upgrading.md", `(?m)^\| (\d+\.\d+) \| [\d-]{10} \| ([0-9a-f]+) \|$`)
 	checked := matches(t, "tools/released.txt", `(?m)^(\d+\.\d+) +commit +([0-9a-f]+)\b`)
 	for _, r := range releases {

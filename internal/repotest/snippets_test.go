@@ -1,4 +1,4 @@
-package watchcast_test
+package repotest
 
 import (
 	"context"
@@ -29,6 +29,7 @@ type snippet struct{ page, code, output string }
 
 // TestSnippets runs each Go program in the documentation against a new node, and compares what it prints with the page.
 func TestSnippets(t *testing.T) {
+	t.Chdir(root)
 	var snippets []snippet
 	for _, page := range pages(t) {
 		for _, block := range goBlock.FindAllStringSubmatch(readFile(t, page), -1) {

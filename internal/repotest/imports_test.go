@@ -1,5 +1,4 @@
-// Package watchcast_test holds the tests of the repository as a whole.
-package watchcast_test
+package repotest
 
 import (
 	"fmt"
@@ -49,6 +48,7 @@ var testSupport = regexp.MustCompile(`^e2e\b|test$|(^|/)(test|testing)/`)
 
 // TestImportsGoOneWay checks every import between our packages against layers.
 func TestImportsGoOneWay(t *testing.T) {
+	t.Chdir(root)
 	all, err := imports()
 	if err != nil {
 		t.Fatal(err)
@@ -79,6 +79,7 @@ func TestImportsGoOneWay(t *testing.T) {
 
 // TestHeavyDependencies keeps nats-server out of packages that need no broker, and Raft out of fanout and nats.
 func TestHeavyDependencies(t *testing.T) {
+	t.Chdir(root)
 	const (
 		broker = "github.com/nats-io/nats-server/v2/server"
 		raft   = "github.com/hashicorp/raft"
@@ -109,6 +110,7 @@ func TestHeavyDependencies(t *testing.T) {
 // TestClientTestsNeedNoRaft: a user's go mod tidy also loads the tests of every package that the program links, and fails
 // if Raft is among their imports and the user has another version of go-metrics.
 func TestClientTestsNeedNoRaft(t *testing.T) {
+	t.Chdir(root)
 	linked := slices.Concat(deps(t, "nats/lock"), deps(t, "fanout/fanouttest"))
 	linked = slices.DeleteFunc(linked, func(pkg string) bool { return !strings.HasPrefix(pkg, module) })
 	out, err := exec.Command("go", append([]string{"list", "-test", "-f", `{{.ImportPath}} {{join .Deps " "}}`}, linked...)...).Output()
