@@ -24,6 +24,7 @@ const (
 //   - If it is also slow, it costs a reconnect, at most once per name in leaveInterval.
 //   - That reconnect uses the answer that caused it, so it is not checked and cannot cause another.
 //   - An error or "no such host" offers no better address, so the connection stays, and the lookup is retried while it is open.
+//     The same goes for an answer without an address of the family in use, because the other family may be unreachable.
 type Tracker struct {
 	*Resolver
 
@@ -75,7 +76,7 @@ func (t *Tracker) Connected(open context.Context, found Result, ip string, leave
 	open, t.stop = context.WithCancel(open)
 	t.background(open, func(ctx context.Context) {
 		timing.Sleep(ctx, holdOff)
-		if ips := t.awaitAddresses(ctx, found); ctx.Err() == nil && !slices.Contains(ips, ip) {
+		if ips := t.awaitAddresses(ctx, found, ip); ctx.Err() == nil && !slices.Contains(ips, ip) {
 			t.mu.Lock()
 			t.left[found.host] = departure{at: time.Now()}
 			t.mu.Unlock()
