@@ -1,6 +1,8 @@
 package fanout
 
 import (
+	"context"
+	"errors"
 	"slices"
 	"time"
 )
@@ -10,9 +12,17 @@ const (
 	drainRead    = 256         // events between two checks of that deadline
 )
 
+// closeError returns the error with which watchers close when the context of [Dispatcher.Run] has ended.
+func closeError(ctx context.Context) error {
+	if cause := context.Cause(ctx); errors.Is(cause, ErrClosed) {
+		return cause
+	}
+	return ErrClosed
+}
+
 // drain gives each watcher its changes that have been published so far, or a Lagged event for them. It does not follow a
 // producer that is still running.
-func (d *Dispatcher) drain() {
+func (d *Dispatcher) drain(closed error) {
 	through, deadline := d.ring.Revision(), time.Now().Add(drainTimeout)
 	events := make([]*Event, 0, drainRead)
 	d.skipUnwatched() // the ring may have evicted those events, which is no loss
@@ -25,7 +35,7 @@ func (d *Dispatcher) drain() {
 	}
 	d.reportAllGaps()
 	if d.cursor.Last() < through {
-		d.abandon(through)
+		d.abandon(through, closed)
 		d.delivered.Store(through)
 	}
 }
@@ -34,7 +44,7 @@ func (d *Dispatcher) drain() {
 //
 // It starts with the newest event, so the first match of a watcher is the end of its loss. Closing the watcher then takes it
 // out of the registry, which makes the cost the sum of events and watchers instead of their product.
-func (d *Dispatcher) abandon(through uint64) {
+func (d *Dispatcher) abandon(through uint64, closed error) {
 	from := d.cursor.Last() + 1
 	events := d.cursor.Poll(make([]*Event, 0, d.ring.Len()+1))
 	if d.cursor.Last() < through || slices.ContainsFunc(events, (*Event).Control) { // any key may have changed
@@ -55,7 +65,7 @@ func (d *Dispatcher) abandon(through uint64) {
 					d.cancel(w, cause)
 				}
 			}
-			w.end(ErrClosed, true)
+			w.end(closed, true)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package fanout
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -51,6 +52,26 @@ func slowHarness(t *testing.T) *harness {
 	h := &harness{ring: newTestRing(t, 4096), registry: newTestRegistry(t, RegistryOptions{Buffer: 4096})}
 	h.newDispatcher(t, DispatcherOptions{Observe: func(Delivery) { time.Sleep(drainTimeout / 2) }})
 	return h
+}
+
+// TestWatchersCloseWithACauseThatWrapsErrClosed covers a watcher whose backlog is abandoned, and a quiet one.
+func TestWatchersCloseWithACauseThatWrapsErrClosed(t *testing.T) {
+	behind := fmt.Errorf("%w: behind", ErrClosed)
+	for cause, want := range map[error]error{behind: behind, errors.New("shutting down"): ErrClosed} {
+		synctest.Test(t, func(t *testing.T) {
+			h := slowHarness(t)
+			watchers := []*Watcher{h.watch(t, "app.a"), h.watch(t, "other")}
+			h.put(slices.Repeat([]string{"app.a"}, 2000)...)
+			ctx, cancel := context.WithCancelCause(t.Context())
+			cancel(cause)
+			h.dispatcher.Run(ctx)
+			for _, w := range watchers {
+				if w.Err() != want {
+					t.Errorf("after the cause %q, the watcher of %s ended with %q; want %q", cause, w.inner.filter, w.Err(), want)
+				}
+			}
+		})
+	}
 }
 
 func TestCloseReportsWhatItCannotDeliverInTime(t *testing.T) {

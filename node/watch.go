@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
@@ -75,3 +78,35 @@ func (n *Node) watch(ctx context.Context, register func() (*fanout.Watcher, erro
 // errWatchClosed is returned for a watch on a closed node. It also wraps package fanout's error, because
 // applications may check for that one.
 var errWatchClosed = fmt.Errorf("%w: %w", errs.ErrClosed, fanout.ErrClosed)
+
+// errClosedBehind ends the watchers of a node for which [Node.catchUpForWatchers] failed.
+var errClosedBehind = fmt.Errorf("%w: changes may be missing, because the node could not catch up with a leader before it closed", fanout.ErrClosed)
+
+// catchUpForWatchers lets a closing node apply the writes that a leader has already acknowledged, which may be the application's
+// own. It retries for a second, because the leader may also be closing, and its successor may be this node. A node that has
+// failed, was removed, or has had no leader for longer than an election takes does not wait.
+func (n *Node) catchUpForWatchers() error {
+	if n.registry.Len() == 0 || !n.consensus.HasOthers() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	for {
+		switch t, _ := n.currentTerm(); {
+		case t != nil && n.Leader() == n.ID(): // a term starts once the earlier ones are applied
+			return nil
+		case !n.isMember(), n.verdict().Leaderless:
+			return ErrNoLeader
+		}
+		if err := n.reads.follower.wait(ctx); err == nil || !timing.Sleep(ctx, consensus.LeaderPoll) {
+			return err
+		}
+	}
+}
+
+// dispatch runs d until ctx ends, and then closes the watchers with closeError, if there is one.
+func (n *Node) dispatch(ctx context.Context, d *fanout.Dispatcher) {
+	running, stop := context.WithCancelCause(context.Background())
+	context.AfterFunc(ctx, func() { stop(n.closeError) })
+	d.Run(running) // returns an error only when it was stopped
+}
