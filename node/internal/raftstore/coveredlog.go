@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/node/internal/walfiles"
 )
 
 // CoveredLog lets a follower continue after it receives a snapshot that ends before the end of its log. For example,
@@ -159,11 +161,9 @@ type abstainingStore struct {
 
 var errAbstain = errors.New("node: cannot vote until the leader has sent more log entries after its snapshot")
 
-const lastVoteTerm = "LastVoteTerm"
-
 // SetUint64 implements [raft.StableStore].
 func (a abstainingStore) SetUint64(key []byte, value uint64) error {
-	if string(key) == lastVoteTerm && (a.log.hasStaleEnd() || a.log.snapshots.lacksEntries()) {
+	if string(key) == walfiles.LastVoteTerm && (a.log.hasStaleEnd() || a.log.snapshots.lacksEntries()) {
 		return errAbstain
 	}
 	return a.StableStore.SetUint64(key, value)
