@@ -137,7 +137,9 @@ func (m *Machine) publish(ctx context.Context, r *raft.Raft, url string, o Publi
 		received: publisher.NewBeaconTracker(string(o.Node), false),
 		acks:     publisher.NewAckTracker(string(o.Node)),
 	}
-	if err := p.connect(url); err != nil {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if err := p.connect(ctx, url); err != nil {
 		return err
 	}
 	var monitors sync.WaitGroup
@@ -150,6 +152,7 @@ func (m *Machine) publish(ctx context.Context, r *raft.Raft, url string, o Publi
 			monitors.Go(func() { natslink.Of(conn).Monitor(connected, conn, natslink.DefaultLimit, p.logger) })
 		}
 	}
+	defer cancel() // before the connections are closed, which waits for their logins
 	return p.follow(ctx)
 }
 
@@ -228,9 +231,9 @@ func connClosedError(conn *nats.Conn) error {
 }
 
 // connect opens both connections and subscribes to the messages between nodes.
-func (p *publishing) connect(url string) (err error) {
+func (p *publishing) connect(ctx context.Context, url string) (err error) {
 	o := p.o
-	if p.service, err = p.dial(url, "service", o.Conn, append(service.ConnOptions(),
+	if p.service, err = p.dial(ctx, url, "service", o.Conn, append(service.ConnOptions(),
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(), // the server's configuration may be corrected while the node runs
 		nats.PingInterval(5*time.Second),
@@ -244,7 +247,7 @@ func (p *publishing) connect(url string) (err error) {
 	if o.PublisherURL != "" || o.PublisherConn != nil {
 		options = o.PublisherConn
 	}
-	if p.publisher, err = p.dial(publisherURL, "publisher", options, publisher.ConnOptions()); err != nil {
+	if p.publisher, err = p.dial(ctx, publisherURL, "publisher", options, publisher.ConnOptions()); err != nil {
 		p.service.Close()
 		return err
 	}
@@ -262,7 +265,7 @@ func (p *publishing) disconnect() {
 
 // dial opens a connection. If no server is reachable yet, the client library connects as soon as one is. The
 // application's options come first, because some of the required ones must override them.
-func (p *publishing) dial(url, name string, custom, required []nats.Option) (*nats.Conn, error) {
+func (p *publishing) dial(ctx context.Context, url, name string, custom, required []nats.Option) (*nats.Conn, error) {
 	options := []nats.Option{
 		nats.Name(fmt.Sprintf("%s %s %s", p.o.Cluster, p.o.Node, name)),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
@@ -277,7 +280,7 @@ func (p *publishing) dial(url, name string, custom, required []nats.Option) (*na
 	if dialer != nil {
 		options = append(options, nats.SetCustomDialer(protocol.FailStopDialer{Dialer: dialer}))
 	}
-	options = append(options, natslink.Wrap())
+	options = append(options, natslink.Wrap(), natslink.HurryAfter(ctx))
 	conn, err := nats.Connect(url, options...)
 	if err != nil && !isLoginOrTLSError(err) {
 		p.logger.Warn("cannot connect to NATS yet; retrying", "connection", name, "error", err)

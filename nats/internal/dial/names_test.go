@@ -27,12 +27,13 @@ func TestOnlyAReconnectSkipsSlowDNS(t *testing.T) {
 				return nil, ctx.Err()
 			}
 		}
-		c := &slowConn{dialer: d}
+		c, _ := movingPair(t)
+		c.dialer = d
 		c.received()
 		if _, err := d.lookUp("a.test"); err != nil {
 			t.Errorf("the first connection did not wait for DNS: %v", err)
 		}
-		c.ready = true
+		c.SetDeadline(time.Time{})
 		c.received()
 		for host, known := range map[string]bool{"a.test": true, "b.test": false} {
 			began := time.Now()

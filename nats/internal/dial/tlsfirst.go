@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/handshake"
 )
 
 // TLSFirst returns the option that wraps the dialer in TLS, for a load balancer that terminates it.
@@ -110,7 +112,7 @@ func (c *tlsFirstConn) Read(p []byte) (int, error) {
 		if _, err := io.ReadFull(c.Conn, start); err != nil {
 			return 0, err
 		}
-		c.SetReadDeadline(time.Now().Add(busyTimeout(c.timeout)))
+		c.SetReadDeadline(time.Now().Add(handshake.BusyTimeout(c.timeout)))
 		if string(start) == greeting { // not over WebSocket, which needs no offer
 			start = append(start, `"tls_available":true,`...)
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/handshake"
 )
 
 // connectedDialer returns a connection that exists already.
@@ -29,7 +30,7 @@ func TestTLSFirstSkipsAFrozenServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for greeting, want := range map[string]time.Duration{"": nats.DefaultTimeout, "INFO {}\r\n": maxHandshakeTimeout} {
+	for greeting, want := range map[string]time.Duration{"": nats.DefaultTimeout, "INFO {}\r\n": handshake.MaxTimeout} {
 		synctest.Test(t, func(t *testing.T) {
 			client, balancer := net.Pipe()
 			defer client.Close()

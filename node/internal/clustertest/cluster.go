@@ -78,7 +78,7 @@ func ClusterConfigs(t testing.TB, size int, adjust ...func(*node.Config)) (confi
 func TryStartCluster(t testing.TB, size int, adjust ...func(*node.Config)) (nodes []*node.Node) {
 	t.Helper()
 	for _, c := range ClusterConfigs(t, size, adjust...) {
-		n, err := startNode(wait.Bounded(t), c)
+		n, err := node.Start(wait.Bounded(t), c)
 		if errors.Is(err, node.ErrListen) {
 			for _, n := range nodes {
 				Stop(t, n)

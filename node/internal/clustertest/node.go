@@ -2,9 +2,7 @@ package clustertest
 
 import (
 	"bytes"
-	"context"
 	"errors"
-	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -20,25 +18,16 @@ import (
 func Start(t *testing.T, c node.Config) *node.Node {
 	t.Helper()
 	ctx := wait.Bounded(t)
-	n, err := startNode(ctx, c)
+	n, err := node.Start(ctx, c)
 	for errors.Is(err, node.ErrListen) && ctx.Err() == nil {
 		// Between fork and exec, another test's child process holds the ports of stopped nodes.
-		n, err = startNode(ctx, c)
+		n, err = node.Start(ctx, c)
 	}
 	if err != nil {
 		t.Fatalf("start: %v", err)
 	}
 	t.Cleanup(func() { Shutdown(t, n) })
 	return n
-}
-
-// startNode is [node.Start], but retries if a busy host misses the 2 s for the handshake with an external NATS server.
-func startNode(ctx context.Context, c node.Config) (*node.Node, error) {
-	for {
-		if n, err := node.Start(ctx, c); c.NATSURL == "" || !errors.Is(err, os.ErrDeadlineExceeded) || ctx.Err() != nil {
-			return n, err
-		}
-	}
 }
 
 // Restart starts a stopped node again with its configuration, which adjust may change.

@@ -1,0 +1,79 @@
+package broker_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/handshake"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// behindLink returns the configuration of a node that reaches the server of conn through a link.
+func behindLink(t *testing.T, conn *natsgo.Conn) (node.Config, *faultnet.Link) {
+	config, link := clustertest.OnBroker(t, conn), faultnet.NewLink(t, conn.ConnectedAddr())
+	config.NATSURL = link.URL()
+	return config, link
+}
+
+// TestSlowLogin: a node starts and reconnects although each login takes longer than nats.go allows.
+func TestSlowLogin(t *testing.T) {
+	t.Parallel()
+	conn := clustertest.ExternalBroker(t)
+	config, link := behindLink(t, conn)
+	link.Delay(natsgo.DefaultTimeout*5/4, 0)
+	n := clustertest.Start(t, config)
+	link.Cut()
+	broker := clustertest.Inside(n).Broker
+	for _, own := range []*natsgo.Conn{broker.Service, broker.Publisher} {
+		wait.Eventually(t, own.Opts.Name+" has reconnected", func() bool { return own.Stats().Reconnects > 0 && own.IsConnected() })
+	}
+	link.Heal()
+	clustertest.WaitReady(t, n)
+	wantServed(t, n, conn)
+}
+
+// TestSlowLoginDelaysNoShutdown: neither a canceled start nor Close waits for a login to use its extra time.
+func TestSlowLoginDelaysNoShutdown(t *testing.T) {
+	t.Parallel()
+	const limit = handshake.MaxTimeout * 3 / 4
+	t.Run("start", func(t *testing.T) {
+		t.Parallel()
+		wait.Faster(t, "stopping", limit, func() time.Duration {
+			config, link := behindLink(t, clustertest.ExternalBroker(t))
+			link.Stall(faultnet.ToServer)
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			failed := make(chan error, 1)
+			go func() {
+				_, err := node.Start(ctx, config)
+				failed <- err
+			}()
+			wait.Eventually(t, "the node is logging in", func() bool { return link.Held(faultnet.ToServer) > 0 })
+			began := time.Now()
+			if cancel(); <-failed == nil {
+				t.Error("the node started without a login")
+			}
+			return time.Since(began)
+		})
+	})
+	t.Run("reconnect", func(t *testing.T) {
+		t.Parallel()
+		wait.Faster(t, "stopping", limit, func() time.Duration {
+			config, link := behindLink(t, clustertest.ExternalBroker(t))
+			n := clustertest.StartReady(t, config)
+			link.Refuse()
+			link.Stall(faultnet.ToServer)
+			link.Allow()
+			wait.Eventually(t, "both connections are logging in", func() bool { return link.Held(faultnet.ToServer) >= 2 })
+			began := time.Now()
+			clustertest.Stop(t, n)
+			return time.Since(began)
+		})
+	})
+}
