@@ -9,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/authorname"
+	"github.com/watchcast/watchcast/internal/jsonline"
 )
 
 // Headers for the history. They extend existing requests instead of adding subjects, so the permission to
@@ -103,8 +104,7 @@ func EncodeHistory(key string, versions []Version, inline int) ([]byte, error) {
 		wire.Versions[i] = w
 	}
 	var data bytes.Buffer
-	e := json.NewEncoder(&data)
-	e.SetEscapeHTML(false)
+	e := jsonline.NewEncoder(&data)
 	if err := e.Encode(wire); err != nil {
 		return nil, fmt.Errorf("nats: encode the history: %w", err)
 	}

@@ -3,7 +3,6 @@ package service
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
@@ -12,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/jsonline"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -57,9 +57,7 @@ func ReadTimeline(ctx context.Context, pace *Pace, from TimelineReader, q Timeli
 	}
 	defer release()
 	var data bytes.Buffer
-	encoder := json.NewEncoder(&data)
-	encoder.SetEscapeHTML(false)
-	err = encoder.Encode(page)
+	err = jsonline.NewEncoder(&data).Encode(page)
 	return data.Bytes(), err
 }
 

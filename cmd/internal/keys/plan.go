@@ -3,7 +3,6 @@ package keys
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/linediff"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/jsonline"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -80,9 +80,7 @@ func (d *Differences) printJSON(w io.Writer) error {
 		}
 		changes[i] = p
 	}
-	encoder := json.NewEncoder(w)
-	encoder.SetEscapeHTML(false)
-	return encoder.Encode(struct {
+	return jsonline.NewEncoder(w).Encode(struct {
 		Revision  uint64          `json:"revision"`
 		Changes   []plannedChange `json:"changes"`
 		Unchanged int             `json:"unchanged"`

@@ -3,7 +3,6 @@ package rollout
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/jsonline"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -190,9 +190,7 @@ func (s summary) headline() string {
 func (f *rolloutFlags) print(stdout io.Writer, reporter *connect.Reporter, s summary) error {
 	s.arrange(f.Prefix)
 	if f.JSON {
-		encoder := json.NewEncoder(stdout)
-		encoder.SetEscapeHTML(false)
-		return encoder.Encode(s)
+		return jsonline.NewEncoder(stdout).Encode(s)
 	}
 	if len(s.Consumers) == 0 {
 		return nil

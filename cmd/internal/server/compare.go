@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/internal/jsonline"
 )
 
 const compareText = `Compares the keys, values and revisions of all members at one revision, and reports any node that differs. It changes nothing, and writes continue. The cluster needs a leader, but the node at --http can be any member.
@@ -52,7 +53,7 @@ func (p Program) compare(ctx context.Context, args []string, stdout, stderr io.W
 	c, err := askComparison(asked, f.httpFlags)
 	switch {
 	case err == nil && f.JSON:
-		err = json.NewEncoder(stdout).Encode(c)
+		err = jsonline.NewEncoder(stdout).Encode(c)
 	case err == nil:
 		err = c.printTable(stdout)
 	case ctx.Err() != nil:

@@ -15,6 +15,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/internal/jsonline"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -50,7 +51,7 @@ func (p Program) status(ctx context.Context, args []string, stdout, stderr io.Wr
 		err = fmt.Errorf("the node at %s did not respond within %v", f.HTTP, f.Timeout)
 	}
 	if err == nil && f.JSON {
-		_, err = fmt.Fprintln(stdout, strings.TrimSpace(string(whole)))
+		_, err = fmt.Fprintln(stdout, strings.TrimSpace(string(jsonline.Escape(whole))))
 	} else if err == nil {
 		err = printStatus(stdout, s)
 	}

@@ -1,7 +1,6 @@
 package watch
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"time"
@@ -9,6 +8,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/jsonline"
 )
 
 // linePrinter returns a function that prints an event in readable form: time, operation, key, revision and value.
@@ -47,8 +47,7 @@ type object struct {
 
 // jsonPrinter returns a function that prints an event as one line of JSON.
 func jsonPrinter(w io.Writer) func(e *fanout.Event, position string) error {
-	encoder := json.NewEncoder(w)
-	encoder.SetEscapeHTML(false)
+	encoder := jsonline.NewEncoder(w)
 	return func(e *fanout.Event, position string) error {
 		o := object{
 			Key:          fanout.SubjectForm(e.Key),

@@ -91,7 +91,7 @@ func WatchHTTP(t *testing.T, url, lastID string) *EventStream {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if kind := resp.Header.Get("Content-Type"); resp.StatusCode != http.StatusOK || kind != "text/event-stream" {
+	if kind := resp.Header.Get("Content-Type"); resp.StatusCode != http.StatusOK || kind != "text/event-stream; charset=utf-8" {
 		t.Fatalf("%s returned %d with content type %s, want 200 and an event stream", url, resp.StatusCode, kind)
 	}
 	t.Cleanup(func() { cancel(); resp.Body.Close() })

@@ -29,7 +29,7 @@ func (e *eventSource) Unwrap() http.ResponseWriter { return e.ResponseWriter }
 func (e *eventSource) WriteHeader(status int) {
 	if status == http.StatusServiceUnavailable {
 		e.refused, status = true, http.StatusOK
-		e.Header().Set("Content-Type", "text/event-stream")
+		e.Header().Set("Content-Type", "text/event-stream; charset=utf-8")
 	}
 	e.ResponseWriter.WriteHeader(status)
 }

@@ -5,7 +5,6 @@ package kvapi
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -21,6 +20,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/jsonline"
 	"github.com/watchcast/watchcast/internal/scan"
 	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/internal/timing"
@@ -255,7 +255,7 @@ func (h *Handler) reject(w http.ResponseWriter, err error) {
 func (h *Handler) respond(w http.ResponseWriter, status int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	err := newEncoder(stall.NewWriter(w, stallTimeout)).Encode(body)
+	err := jsonline.NewEncoder(stall.NewWriter(w, stallTimeout)).Encode(body)
 	if err != nil {
 		h.log.Debug("cannot send a response", "error", err)
 	}
@@ -264,16 +264,10 @@ func (h *Handler) respond(w http.ResponseWriter, status int, body any) {
 // respondPaced is like respond, for a body that is expensive to build.
 func (h *Handler) respondPaced(w http.ResponseWriter, r *http.Request, build func() any) {
 	w.Header().Set("Content-Type", "application/json")
-	err := h.pace.Stream(r.Context(), stall.NewWriter(w, stallTimeout), func(out io.Writer) error { return newEncoder(out).Encode(build()) })
+	err := h.pace.Stream(r.Context(), stall.NewWriter(w, stallTimeout), func(out io.Writer) error { return jsonline.NewEncoder(out).Encode(build()) })
 	if err != nil {
 		h.log.Debug("cannot send a response", "error", err)
 	}
-}
-
-func newEncoder(out io.Writer) *json.Encoder {
-	encoder := json.NewEncoder(out)
-	encoder.SetEscapeHTML(false)
-	return encoder
 }
 
 // written responds to a successful write.

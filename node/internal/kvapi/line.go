@@ -34,7 +34,7 @@ func lineOf(e *fanout.Event) line {
 	}
 }
 
-// append appends the line with its newline. The output equals that of encoding/json, whose reflection and allocations
+// append appends the line with its newline. The output equals that of package jsonline, whose reflection and allocations
 // would take most of the CPU time of a fleet's start.
 func (l line) append(b []byte) []byte {
 	b = append(b, '{')
@@ -72,7 +72,7 @@ var escapes = func() (all [256]string) {
 	return all
 }()
 
-// appendString appends valid UTF-8 as a JSON string. It also escapes U+2028 and U+2029, at which some clients split lines.
+// appendString appends valid UTF-8 as a JSON string. It also escapes the line breaks that jsonline.Escape does.
 func appendString(b, text []byte) []byte {
 	b = append(b, '"')
 	start := 0
@@ -80,6 +80,8 @@ func appendString(b, text []byte) []byte {
 		switch {
 		case escapes[c] != "":
 			b, start = append(append(b, text[start:i]...), escapes[c]...), i+1
+		case c == 0xc2 && text[i+1] == 0x85:
+			b, start = append(append(b, text[start:i]...), `\u0085`...), i+2
 		case c == 0xe2 && text[i+1] == 0x80 && text[i+2]&^1 == 0xa8:
 			b, start = append(append(append(b, text[start:i]...), `\u202`...), '8'+text[i+2]&1), i+3
 		}

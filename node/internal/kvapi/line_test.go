@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/jsonline"
 )
 
 // FuzzLine compares the encoding of a line with encoding/json's.
@@ -14,7 +15,7 @@ func FuzzLine(f *testing.F) {
 	for c := range 256 {
 		f.Add(string([]byte{'k', byte(c)}), []byte{'a', byte(c), 'z'}, uint64(c))
 	}
-	for i, text := range []string{"", `{"a":"<b>\\"}`, "é\u2027\u2028\u2029\u202a😀", "\u2028", "\xe2\x80", "k\xe2"} {
+	for i, text := range []string{"", `{"a":"<b>\\"}`, "é\u2027\u2028\u2029\u202a😀", "\u2028", "\u0084\u0085\u0086Å\u0085", "\xe2\x80", "k\xe2"} {
 		f.Add(text, []byte(text), uint64(i+1))
 	}
 	f.Fuzz(func(t *testing.T, key string, value []byte, n uint64) {
@@ -44,7 +45,7 @@ func FuzzLine(f *testing.F) {
 			fields.TTL = l.ttl.String()
 		}
 		var want bytes.Buffer
-		if err := newEncoder(&want).Encode(fields); err != nil {
+		if err := jsonline.NewEncoder(&want).Encode(fields); err != nil {
 			t.Fatal(err)
 		}
 		if got := l.append(nil); !bytes.Equal(got, want.Bytes()) {

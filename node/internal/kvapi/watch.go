@@ -109,8 +109,8 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 			return // the client reconnects, and gets the error then
 		}
 		if first {
-			w.Header().Set("Content-Type", "text/event-stream")
-			w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx would buffer the events
+			w.Header().Set("Content-Type", "text/event-stream; charset=utf-8") // some libraries default to Latin-1
+			w.Header().Set("X-Accel-Buffering", "no")                          // otherwise nginx would buffer the events
 			// A proxy that compresses holds events back until it has a full block. Caddy ignores no-transform, but leaves
 			// a response alone if it has an encoding.
 			w.Header().Set("Cache-Control", "no-store, no-transform")

@@ -111,7 +111,7 @@ func TestMethodsOverHTTP(t *testing.T) {
 	if got := clustertest.Do(t, "OPTIONS", url+"/v1/kv/k", ""); got.Code != http.StatusNoContent || got.Head.Get("Allow") != "DELETE, GET, HEAD, PUT" {
 		t.Errorf("OPTIONS = %+v, want 204 with the allowed methods", got)
 	}
-	if got := clustertest.Do(t, "HEAD", url+"/v1/watch?match=a", ""); got.Code != http.StatusOK || got.Head.Get("Content-Type") != "text/event-stream" {
+	if got := clustertest.Do(t, "HEAD", url+"/v1/watch?match=a", ""); got.Code != http.StatusOK || got.Head.Get("Content-Type") != "text/event-stream; charset=utf-8" {
 		t.Errorf("HEAD of a watch = %+v, want 200 and text/event-stream", got)
 	}
 }

@@ -275,7 +275,7 @@ func TestEventSourceReconnects(t *testing.T) {
 		t.Errorf("response to a plain client = %+v, want 503", got)
 	}
 	got := clustertest.Do(t, "GET", url, "", "Accept", "text/event-stream")
-	if got.Code != http.StatusOK || got.Head.Get("Content-Type") != "text/event-stream" || !strings.HasPrefix(got.Body, ": ") || !strings.Contains(got.Body, "too many watchers") {
+	if got.Code != http.StatusOK || got.Head.Get("Content-Type") != "text/event-stream; charset=utf-8" || !strings.HasPrefix(got.Body, ": ") || !strings.Contains(got.Body, "too many watchers") {
 		t.Errorf("response to an EventSource = %+v, want 200 with the reason in a comment", got)
 	}
 	if got := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/watch", "", "Accept", "text/event-stream"); got.Code != http.StatusBadRequest {
