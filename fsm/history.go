@@ -172,7 +172,8 @@ func (f *FSM) GetAt(key string, revision uint64) (Entry, error) {
 	if e.permanent() && e.original().Revision <= revision {
 		return *e.original(), nil
 	}
-	absent := kverr.New(fmt.Sprintf("%v: key %q did not exist at revision %d", ErrNotFound, key, revision), &NotFoundError{Key: key})
+	absent := kverr.New(fmt.Sprintf("%v: key %q was absent at revision %d, or had a TTL; keys with a TTL have no history",
+		ErrNotFound, key, revision), &NotFoundError{Key: key})
 	t := s.history.trails.Get(key)
 	for _, v := range slices.Backward(t.versions) {
 		switch {

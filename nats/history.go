@@ -63,7 +63,7 @@ func (c *Client) History(ctx context.Context, key string, opts ...ReadOption) ([
 
 // GetAt returns the value that key had at a revision of the store, with the revision of the put that wrote it.
 // It needs the same permission as [Client.Get]. The error is [ErrNotFound] if the key did not exist then, and
-// [ErrGone] if the history no longer reaches back that far, is off, or the key had a TTL.
+// [ErrGone] if the history no longer reaches back that far or is off. Keys with a TTL have no history, and get either error.
 func (c *Client) GetAt(ctx context.Context, key string, revision uint64, opts ...ReadOption) (Entry, error) {
 	reply, err := c.getWith(ctx, key, protocol.HeaderAtRev, strconv.FormatUint(revision, 10), opts)
 	if err != nil {

@@ -51,7 +51,7 @@ func TestFindAndUndoAMistake(t *testing.T) {
 		{"history none.>", cli.NotFound, `no changes`},
 		{"history app.> --diff", cli.OK, `(?s)^revision .*\n  delete  app.gone\n@@ -1 \+0,0 @@\n-kept\n.*  put  app.conf\n@@.*\n-return 200;\n\+retrun 200;\n`},
 		{"get app.conf --rev GOOD", cli.OK, `^listen 80;\nreturn 200;\n$`},
-		{"get app.new --rev GOOD", cli.NotFound, `did not exist at revision GOOD`},
+		{"get app.new --rev GOOD", cli.NotFound, `was absent at revision GOOD`},
 		{"get app.new --rev 9999", cli.Usage, `in the future`},
 		{"get app.new --rev GOOD --backup file", cli.Usage, `--backup`},
 		{"revert app.>", cli.Usage, `needs --to`},

@@ -31,7 +31,7 @@ paths:
     get:
       summary: Read a key
       parameters:
-        - {name: rev, in: query, schema: {type: integer}, description: "Return the value that the key had at this revision. The response is 404 if it did not exist then, and 410 if the history no longer reaches back that far"}
+        - {name: rev, in: query, schema: {type: integer}, description: "Return the value that the key had at this revision. The response is 404 if it did not exist then, and 410 if the history no longer reaches back that far. Keys with a TTL have no history, and get either response"}
         - {$ref: "#/components/parameters/stale"}
         - {name: If-None-Match, in: header, schema: {type: string}, description: "ETag of the client's cached value; if it is still current, the response is 304"}
       responses:
