@@ -69,7 +69,7 @@ func (w *Watch) switchCluster(cluster string) {
 // restart forgets all revisions, because a store with different ones has replaced the known store. The caller must
 // hold w.mu.
 func (w *Watch) restart() {
-	w.origin.newest = 0
+	w.origin.newest, w.progress = 0, 0
 	w.quiet.forget()
 	if w.phase == settled {
 		w.phase = unsettled

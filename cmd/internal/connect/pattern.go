@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/slashhint"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -49,9 +50,20 @@ func CheckPattern(pattern string) error {
 // IsKey reports whether a valid pattern is a single key.
 func IsKey(pattern string) bool { return !strings.ContainsAny(pattern, "*>") }
 
-// DescribeChildren returns a hint about the keys under a key that does not exist, or "" if there are none.
-func DescribeChildren(ctx context.Context, c *nats.Client, key string, o []nats.ReadOption) string {
-	pattern := key + ".>"
+// NoMatch says that a pattern matches no key.
+func NoMatch(pattern string) string {
+	if IsKey(pattern) {
+		return fmt.Sprintf("there is no key %q", pattern)
+	}
+	return fmt.Sprintf("no key matches %q", pattern)
+}
+
+// PatternHint returns advice to append to [NoMatch] if the user probably meant a directory, and otherwise "".
+func PatternHint(ctx context.Context, c *nats.Client, pattern string, o []nats.ReadOption) string {
+	if hint := slashhint.For(pattern); hint != "" || !IsKey(pattern) {
+		return hint
+	}
+	pattern += ".>"
 	list, err := c.List(ctx, pattern, o...)
 	if err != nil {
 		return "" // this is only advice

@@ -10,6 +10,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/jsonline"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -81,11 +82,7 @@ func (f *deleteFlags) all(ctx context.Context, name string, stdout, stderr io.Wr
 		if err != nil || matched > 0 {
 			return err
 		}
-		none := fmt.Sprintf("no key matches %q", f.Key)
-		if connect.IsKey(f.Key) {
-			none = fmt.Sprintf("there is no key %q%s", f.Key, connect.DescribeChildren(ctx, c, f.Key, nil))
-		}
-		return &nats.Error{Code: nats.CodeNotFound, Description: none}
+		return &nats.Error{Code: nats.CodeNotFound, Description: connect.NoMatch(f.Key) + connect.PatternHint(ctx, c, f.Key, nil)}
 	})
 }
 
@@ -136,8 +133,7 @@ func (f *deleteFlags) printMatches(
 ) (matched int, err error) {
 	op, out := "delete", bufio.NewWriter(stdout) // keeps the first error for Flush
 	defer out.Flush()
-	encoder := json.NewEncoder(out)
-	encoder.SetEscapeHTML(false)
+	encoder := jsonline.NewEncoder(out)
 	show := func(key string) {
 		matched++
 		if f.JSON {

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +15,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/linediff"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/jsonline"
+	"github.com/watchcast/watchcast/internal/slashhint"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -76,7 +77,7 @@ func History(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
 		versions, err := c.History(ctx, key, readOptions(f.Stale)...)
 		if absent, ok := errors.AsType[*nats.Error](err); ok && absent.Code == nats.CodeNotFound {
-			absent.Description += "; for the keys under it, pass " + cli.ShellQuote(f.Key+".>")
+			absent.Description += cmp.Or(slashhint.For(f.Key), "; for the keys under it, pass "+cli.ShellQuote(f.Key+".>"))
 		}
 		if err != nil {
 			return err
@@ -153,8 +154,7 @@ func jsonValueOf(value []byte) jsonValue {
 }
 
 func printVersionsJSON(out io.Writer, key string, versions []nats.Version, withDiff bool) {
-	encoder := json.NewEncoder(out)
-	encoder.SetEscapeHTML(false)
+	encoder := jsonline.NewEncoder(out)
 	for i, v := range versions {
 		line := struct {
 			Key      string           `json:"key"`

@@ -2,7 +2,6 @@ package keys
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"time"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/jsonline"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -62,8 +62,11 @@ func List(ctx context.Context, args []string, read ReadBackup, stdout, stderr io
 			}
 			empty = false
 		}
-		if empty && connect.IsKey(f.Pattern) {
-			fmt.Fprintf(stderr, "%s: there is no key %q%s\n", name, f.Pattern, connect.DescribeChildren(ctx, c, f.Pattern, readOptions(f.Stale)))
+		if !empty {
+			return nil
+		}
+		if hint := connect.PatternHint(ctx, c, f.Pattern, readOptions(f.Stale)); hint != "" || connect.IsKey(f.Pattern) {
+			fmt.Fprintf(stderr, "%s: %s%s\n", name, connect.NoMatch(f.Pattern), hint)
 		}
 		return nil
 	})
@@ -99,7 +102,5 @@ func printEntry(w io.Writer, key string, value []byte, revision uint64, ttl time
 	if ttl != 0 {
 		o.TTL = ttl.String()
 	}
-	encoder := json.NewEncoder(w)
-	encoder.SetEscapeHTML(false)
-	return encoder.Encode(o)
+	return jsonline.NewEncoder(w).Encode(o)
 }

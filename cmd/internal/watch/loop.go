@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/watchprogress"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -96,6 +97,9 @@ func (w *watchLoop) watch(ctx context.Context, stdout, stderr io.Writer) error {
 	if err != nil {
 		return client.Explain(ctx, err)
 	}
+	if w.json { // otherwise a quiet pattern would hold back the position of every line
+		ctx = watchprogress.Request(ctx)
+	}
 	s, err := startWatches(ctx, client.Client, w.patterns, since, nats.WatchOptions{Raw: w.raw, MaxKeys: w.maxKeys, KeepKeys: true})
 	if err != nil {
 		return w.advise(client.Explain(ctx, err))
@@ -116,6 +120,7 @@ func (w *watchLoop) watch(ctx context.Context, stdout, stderr io.Writer) error {
 			err = out.change(u)
 		case u.Kind == 0: // tick
 			err = out.printStats()
+		case u.Kind == watchprogress.Kind: // it only moves the position
 		case u.Kind == nats.Synced && w.raw: // a raw watch has no current values, so there is nothing to report
 		case all.record(u):
 			out.note(u.Update)
@@ -130,10 +135,10 @@ func (w *watchLoop) watch(ctx context.Context, stdout, stderr io.Writer) error {
 			return connect.PrintError(err)
 		}
 		pattern := w.patterns[u.watch]
-		if u.Kind == nats.Synced && !w.raw && connect.IsKey(pattern) && s.watches[u.watch].Stats().Keys == 0 {
+		if u.Kind == nats.Synced && !w.raw && s.watches[u.watch].Stats().Keys == 0 {
 			// Watching a key that does not exist yet is fine, but the user may have meant it as a directory.
-			if text := connect.DescribeChildren(ctx, client.Client, pattern, nil); text != "" {
-				reporter.Printf("there is no key %q%s", pattern, text)
+			if hint := connect.PatternHint(ctx, client.Client, pattern, nil); hint != "" {
+				reporter.Printf("%s%s", connect.NoMatch(pattern), hint)
 			}
 		}
 	}

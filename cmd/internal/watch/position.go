@@ -2,6 +2,7 @@ package watch
 
 import (
 	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/watchprogress"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -22,7 +23,10 @@ func (p *progress) record(u nats.Update, cluster string) {
 		p.at, p.ordered = clusterid.At(u.Revision, cluster), true
 	case u.Kind == nats.Stale:
 		p.ordered = false
-	case u.Kind == nats.Changed && p.ordered && !u.Asked && !p.at.IsForeign(cluster):
+	case !p.ordered || p.at.IsForeign(cluster):
+	case u.Kind == watchprogress.Kind:
+		p.at.Revision = max(p.at.Revision, u.Revision)
+	case u.Kind == nats.Changed && !u.Asked:
 		revision := u.Event.Revision
 		if u.Event.Batch+1 < u.Event.BatchSize { // more changes of this revision may follow
 			revision--

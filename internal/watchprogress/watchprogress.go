@@ -1,0 +1,16 @@
+// Package watchprogress lets a command learn how far a self-healing watch has got while its keys do not change, without
+// adding to the client's public API.
+package watchprogress
+
+import "context"
+
+// Kind is the nats.UpdateKind of a progress update: the watch has returned all changes up to the update's Revision.
+const Kind = 255
+
+type key struct{}
+
+// Request returns a context with which Client.Watch starts a watch that also returns progress updates.
+func Request(ctx context.Context) context.Context { return context.WithValue(ctx, key{}, true) }
+
+// Requested reports whether ctx comes from [Request].
+func Requested(ctx context.Context) bool { return ctx.Value(key{}) != nil }
