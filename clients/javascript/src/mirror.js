@@ -390,6 +390,11 @@ export class Mirror {
   }
 
   async #warnIfPrefix() {
+    if (this.#values.size === 0 && this.#match.endsWith("/")) {
+      const hint = "only dots separate tokens, so name keys like app.color, and match them with 'app.>'";
+      console.warn(`no key matches "${this.#match}"; ${hint}`);
+      return;
+    }
     if (this.#values.size > 0 || this.#match.split(".").some(token => ["*", ">"].includes(token))) return;
     const below = `${this.#match}.>`, path = `/v1/tree?${new URLSearchParams({ match: below, limit: "1" })}`;
     const limits = { timeout: nodePatience, maxSilence: nodePatience };

@@ -11,9 +11,10 @@ import copy
 import functools
 import inspect
 import ssl
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
@@ -93,13 +94,9 @@ class AsyncClient:
         self, match: str = ">", *, initial: bool = False, after: int | str | None = None, stale_events: bool = False,
     ) -> OpeningWatch:
         """Use the result with async for, async with or await."""
-        async def start() -> AsyncWatch:
-            return AsyncWatch(await _run(
-                lambda s: self._until(s).watch(match, initial=initial, after=after, stale_events=stale_events),
-                Watch.close,
-            ))
-
-        return OpeningWatch(start())
+        return OpeningWatch(
+            lambda s: self._until(s).watch(match, initial=initial, after=after, stale_events=stale_events),
+        )
 
     def mirror(
         self, match: str = ">", *, wait: bool = True, apply: Apply | None = None, report: str | None = None,
@@ -203,10 +200,17 @@ class AsyncMirror(BaseMirror):
     async def wait(self, revision: int = 0, timeout: float | None = None) -> None:
         await _run(lambda signal: self._wait(revision, timeout, signal))
 
-    async def changes(self) -> AsyncIterator[set[str]]:
-        with self._subscribe() as changes:
-            while (keys := await _run(changes.next)) is not None:
-                yield keys
+    def changes(self) -> AsyncIterator[set[str]]:
+        """Is Mirror.changes for async for. Cancelling the wait for keys loses none."""
+        subscription = ExitStack()
+        changes = subscription.enter_context(self._subscribe())
+
+        async def next_keys() -> set[str]:
+            if not await _run(changes.wait):
+                raise StopAsyncIteration
+            return changes.take()  # not in the thread, whose result a cancellation discards
+
+        return _Iterator(next_keys, subscription.close)
 
     async def close(self) -> None:
         await _run(lambda _: self._close(), lambda _: None)
@@ -298,10 +302,53 @@ class Opening(Coroutine[Any, Any, Resource]):
 class OpeningWatch(Opening[AsyncWatch]):
     """Can also be used with async for."""
 
-    async def __aiter__(self) -> AsyncIterator[Event]:
-        async with self as watch:
-            async for event in watch:
-                yield event
+    def __init__(self, connect: Callable[[Signal], Watch]) -> None:
+        async def start() -> AsyncWatch:
+            return AsyncWatch(await _run(connect, Watch.close))
+
+        super().__init__(start())
+        self._connect = connect
+
+    def __aiter__(self) -> AsyncIterator[Event]:
+        self.close()  # that coroutine would abandon the watch if the first wait is cancelled
+        connect, stop = self._connect, Signal()
+        opening = _start(lambda: connect(stop))
+
+        async def next_event() -> Event:
+            if not opening.done():
+                await asyncio.wrap_future(opening)
+            return await AsyncWatch(opening.result()).__anext__()
+
+        def release() -> None:
+            stop.fire()
+            opening.add_done_callback(lambda _: None if opening.exception() else opening.result().close())
+
+        return _Iterator(next_event, release)
+
+
+class _Iterator(AsyncIterator[T]):
+    """Stands in for an async generator, which would end when a wait is cancelled.
+
+    Like one, it releases its source after an error, in aclose, or once it is unreferenced, as when a loop is left.
+    """
+
+    def __init__(self, next_item: Callable[[], Awaitable[T]], release: Callable[[], object]) -> None:
+        self._next_item, self._release = next_item, weakref.finalize(self, release)
+        self._release.atexit = False
+
+    async def __anext__(self) -> T:
+        if not self._release.alive:
+            raise StopAsyncIteration
+        try:
+            return await self._next_item()
+        except Exception:
+            self._release()
+            raise
+        finally:
+            del self  # or the traceback of a cancelled task would keep the iterator alive
+
+    async def aclose(self) -> None:
+        self._release()
 
 
 def _wake(waiter: asyncio.Future[None]) -> None:

@@ -219,6 +219,10 @@ class BaseMirror(Mapping[str, Any]):
                 changed.notify_all()
 
     def _warn_if_prefix(self, stop: Signal) -> None:
+        if not self._values and self._match.endswith("/"):
+            hint = "only dots separate tokens, so name keys like app.color, and match them with 'app.>'"
+            log.warning('no key matches "%s"; %s', self._match, hint)
+            return
         if self._values or {"*", ">"} & set(self._match.split(".")):
             return
         below = self._match + ".>"
@@ -483,11 +487,13 @@ class _Changes:
         self.keys: set[str] = set()
         self._mirror, self._first = mirror, True
 
-    def next(self, signal: Signal | None = None) -> set[str] | None:
-        """Waits for changed keys. Returns None if the mirror is closed."""
+    def wait(self, signal: Signal | None = None) -> bool:
+        """Waits for changed keys. Returns False if the mirror is closed."""
         mirror = self._mirror
-        if not mirror._await(lambda: mirror._visible_revision() if self._first else self.keys, signal=signal):
-            return None
+        return mirror._await(lambda: mirror._visible_revision() if self._first else self.keys, signal=signal)
+
+    def take(self) -> set[str]:
+        mirror = self._mirror
         with mirror._guard():
             keys = set(mirror._visible() if self._first else self.keys)
             self.keys.clear()
@@ -541,8 +547,8 @@ class Mirror(BaseMirror):
         A slow loop receives the changes of several revisions together.
         """
         with self._subscribe() as changes:
-            while (keys := changes.next()) is not None:
-                yield keys
+            while changes.wait():
+                yield changes.take()
 
     def close(self) -> None:
         """Disconnects, saves the cache file, and deletes the report. The values remain readable."""
