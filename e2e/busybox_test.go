@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 // busyBoxTools returns a directory with a link for each of BusyBox's commands, as Alpine has.
@@ -20,7 +22,7 @@ func busyBoxTools(t *testing.T) string {
 		t.Fatalf("%v; install Debian's package busybox", err)
 	}
 	dir := t.TempDir()
-	if out, err := exec.Command(busybox, "--install", "-s", dir).CombinedOutput(); err != nil {
+	if out, err := proctest.CombinedOutput(exec.Command(busybox, "--install", "-s", dir)); err != nil {
 		t.Fatalf("busybox --install: %v: %s", err, out)
 	}
 	return dir
@@ -54,7 +56,7 @@ func TestScriptsUnderBusyBox(t *testing.T) {
 		for args, want := range cases[name] {
 			cmd := exec.Command(filepath.Join(tools, "sh"), append([]string{"-c", existing.Replace(string(script)), name}, strings.Fields(args)...)...)
 			cmd.Env = []string{"PATH=" + stubs + ":" + tools}
-			if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), want) || want == "" && len(out) > 0 {
+			if out, err := proctest.CombinedOutput(cmd); err != nil || !strings.Contains(string(out), want) || want == "" && len(out) > 0 {
 				t.Errorf("%s %s: %v; output = %q, want %q", name, args, err, out, want)
 			}
 		}

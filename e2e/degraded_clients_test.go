@@ -19,6 +19,7 @@ import (
 
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -95,7 +96,7 @@ func scriptWriter(command []string) func(*degradedCluster, int) putFunc {
 		return func() error {
 			put := exec.CommandContext(c.t.Context(), command[0], args...)
 			put.Stderr = c.t.Output()
-			return put.Run()
+			return proctest.Run(put)
 		}
 	}
 }

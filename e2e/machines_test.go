@@ -32,7 +32,7 @@ func (m *machines) start(program string, i int, flags ...string) node {
 func (m *machines) awaitReady(i int) {
 	m.t.Helper()
 	eventually(m.t, fmt.Sprintf("n%d is ready", i+1), func() bool {
-		return exec.Command(filepath.Join(bin, "node"), "health", "--http", m.HTTP[i]).Run() == nil
+		return proctest.Run(exec.Command(filepath.Join(bin, "node"), "health", "--http", m.HTTP[i])) == nil
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 // nginxProgram is where Debian installs nginx.
@@ -78,7 +79,7 @@ func TestNginx(t *testing.T) {
 				syncer.waitFor("no key matches")
 			case strings.HasPrefix(command, "curl"):
 				eventually(t, command+" prints "+printed, func() bool { // a person types more slowly than nginx reloads
-					out, err := exec.Command("bash", "-c", command).Output()
+					out, err := proctest.StandardOutput(exec.Command("bash", "-c", command))
 					return err == nil && string(out) == printed
 				})
 			default:
@@ -124,7 +125,7 @@ func testReloadScript(t *testing.T, server *process) {
 	}
 	wantServed := func(want string) {
 		t.Helper()
-		if got, err := exec.Command("curl", "-s", site).Output(); string(got) != want {
+		if got, err := proctest.StandardOutput(exec.Command("curl", "-s", site)); string(got) != want {
 			t.Fatalf("response = %q, %v; want %q", got, err, want)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 // webHost is an nginx with its own directory and address, and the sync that configures it.
@@ -38,7 +39,7 @@ func startWebHost(t *testing.T, name, sync string) webHost {
 // wantServes does not wait, because the host is current only once nginx serves the change.
 func (h webHost) wantServes(t *testing.T, want string) {
 	t.Helper()
-	if got, err := exec.Command("curl", "-s", h.address).Output(); string(got) != want {
+	if got, err := proctest.StandardOutput(exec.Command("curl", "-s", h.address)); string(got) != want {
 		t.Fatalf("response of %s = %q, %v; want %q", h.address, got, err, want)
 	}
 }

@@ -117,7 +117,7 @@ func run(t *testing.T, dir string, command []string, args ...string) string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), command[0], slices.Concat(command[1:], args)...)
 	cmd.Dir = dir
-	out, err := cmd.CombinedOutput()
+	out, err := proctest.CombinedOutput(cmd)
 	if err != nil {
 		t.Fatalf("%v: %v\n%s", cmd.Args, err, out)
 	}

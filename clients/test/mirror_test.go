@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -330,7 +331,7 @@ func TestMirrorSaysHowCurrentItIs(t *testing.T) {
 		}
 		g.Close() // returns when the mirror has disconnected
 		p.stdin.Close()
-		if err := p.cmd.Wait(); err != nil {
+		if err := proctest.Wait(t, p.cmd); err != nil {
 			t.Error(err)
 		}
 		for _, want := range []string{"app.> is perhaps out of date: " + g.URL + ": 503 the gate is closed", "app.> is current again"} {
@@ -348,7 +349,7 @@ func TestMirrorWithoutNode(t *testing.T) {
 		g.cut()
 		p := start(t, nil, l.script("ask"), g.URL, "1000")
 		want := "app.> is not complete after "
-		if err := p.cmd.Wait(); err == nil || !strings.Contains(p.stderr.String(), want) || !strings.Contains(p.stderr.String(), "s: "+g.URL+": 503 the gate is closed") {
+		if err := proctest.Wait(t, p.cmd); err == nil || !strings.Contains(p.stderr.String(), want) || !strings.Contains(p.stderr.String(), "s: "+g.URL+": 503 the gate is closed") {
 			t.Errorf("%v; on standard error:\n%s", err, &p.stderr)
 		}
 	})
@@ -376,7 +377,7 @@ func TestMirrorWithToken(t *testing.T) {
 		trust := []string{"SSL_CERT_FILE=" + ca, "NODE_EXTRA_CA_CERTS=" + ca}
 		start(t, append(trust, "WATCHCAST_HTTP_TOKEN_FILE="+token), l.mirror(), n.HTTPURL(), "app.>").expect(state{})
 		p := start(t, trust, l.mirror(), n.HTTPURL(), "app.>")
-		if err := p.cmd.Wait(); err == nil || !strings.Contains(p.stderr.String(), ": 401 ") {
+		if err := proctest.Wait(t, p.cmd); err == nil || !strings.Contains(p.stderr.String(), ": 401 ") {
 			t.Errorf("without a token: %v; on standard error:\n%s", err, &p.stderr)
 		}
 	})

@@ -148,6 +148,7 @@ func start(t *testing.T, env []string, command []string, args ...string) *progra
 	if p.stdin, err = p.cmd.StdinPipe(); err != nil {
 		t.Fatal(err)
 	}
+	p.cmd.WaitDelay = wait.Timeout // for children that have left the group, but keep the output open
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -173,7 +174,7 @@ func TestReportAtExit(t *testing.T) {
 			t.Parallel()
 			n := nodetest.Start(t)
 			p := start(t, nil, python.script("exit"), n.HTTPURL(), ending)
-			if err := p.cmd.Wait(); (err != nil) != (ending == "crash") {
+			if err := proctest.Wait(t, p.cmd); (err != nil) != (ending == "crash") {
 				t.Errorf("Wait = %v", err)
 			}
 			got := result[values](startDriver(t, python, nil, n.HTTPURL()), "entries", "status.>")

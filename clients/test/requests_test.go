@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -148,7 +149,7 @@ func TestFailedRequests(t *testing.T) {
 func TestLanguageFeatures(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		p := start(t, nil, l.script("api"), nodetest.Start(t).HTTPURL(), "http://"+freeport.Address(t))
-		if err := p.cmd.Wait(); err != nil {
+		if err := proctest.Wait(t, p.cmd); err != nil {
 			t.Error(err)
 		}
 	})

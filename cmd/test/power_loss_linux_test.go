@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
@@ -29,7 +30,7 @@ var (
 
 func system(t *testing.T, command ...string) {
 	t.Helper()
-	if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
+	if out, err := proctest.CombinedOutput(exec.Command(command[0], command[1:]...)); err != nil {
 		t.Fatalf("%q: %v: %s", command, err, out)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
@@ -65,7 +66,7 @@ func TestNodeSurvivesClosedLogPipe(t *testing.T) {
 	}
 	read.Close()
 	cmd.Process.Signal(syscall.SIGTERM) // the node writes a log line for it
-	if err := cmd.Wait(); err != nil {
+	if err := proctest.Wait(t, cmd); err != nil {
 		t.Errorf("the node exited with %v; want exit code %d", err, cli.OK)
 	}
 }

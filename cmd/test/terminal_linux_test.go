@@ -3,7 +3,6 @@ package test
 import (
 	"os"
 	"os/exec"
-	"os/signal"
 	"syscall"
 	"testing"
 
@@ -15,11 +14,6 @@ import (
 // alone does not stop it.
 func TestTerminalCloses(t *testing.T) {
 	t.Parallel()
-	// Under nohup, and in some CI systems, the tests ignore SIGHUP, and child processes inherit
-	// that. After Notify, child processes start with the default again.
-	hangups := make(chan os.Signal, 1)
-	signal.Notify(hangups, syscall.SIGHUP)
-	defer signal.Stop(hangups)
 	window, inside := clitest.OpenTerminal(t)
 	cmd := exec.Command(os.Args[0], clitest.NodeArgs(t.TempDir())...)
 	cmd.Stdin = inside

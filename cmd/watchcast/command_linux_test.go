@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -18,7 +17,7 @@ import (
 
 // watchRuns starts a watch of the key k, in its own process, that runs a shell command in dir at each
 // change. The command runs for the first time.
-func watchRuns(t *testing.T, url, dir, command string, how func(*exec.Cmd)) *exec.Cmd {
+func watchRuns(t *testing.T, url, dir, command string, how func(*exec.Cmd)) *clitest.Spawned {
 	t.Helper()
 	set(t, url, "first")
 	return startSelf(t, dir, how, "watch", "k", "--server", url, "--", "sh", "-c", command)
@@ -69,11 +68,6 @@ const parent, group, session = 1, 2, 3 // fields of /proc/PID/stat
 // TestCommandEndsWithItsWatch: none of the command's processes outlives a stopped watch, even if the command
 // ignores the signal. A second signal, which this command sends itself, kills it immediately.
 func TestCommandEndsWithItsWatch(t *testing.T) {
-	// Under nohup, the watch would inherit an ignored SIGHUP. A signal that is caught here has its default
-	// effect in the child.
-	hangUps := make(chan os.Signal, 1)
-	signal.Notify(hangUps, syscall.SIGHUP)
-	defer signal.Stop(hangUps)
 	url, dir := startNode(t), t.TempDir()
 	for name, stop := range map[string]syscall.Signal{"stopped": syscall.SIGTERM, "hung up": syscall.SIGHUP} {
 		t.Run(name, func(t *testing.T) {

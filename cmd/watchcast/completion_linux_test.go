@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 // TestCompletionInBash runs the script in bash, and completes lines as bash does when Tab is pressed.
@@ -53,7 +54,7 @@ func TestCompletionInBash(t *testing.T) {
 		bash.Args = append(bash.Args, words...)
 		bash.Dir = dir
 		bash.Env = append(os.Environ(), clitest.AsProgram, "PATH="+dir+":"+os.Getenv("PATH"))
-		out, err := bash.CombinedOutput()
+		out, err := proctest.CombinedOutput(bash)
 		if got := strings.TrimSuffix(string(out), "\n"); err != nil || got != c.want {
 			t.Errorf("%q is completed with %q, %v; want %q", c.line, got, err, c.want)
 		}

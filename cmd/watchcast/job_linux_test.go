@@ -146,7 +146,7 @@ func TestJobIncludesOtherProcessGroups(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
 	set(t, url, "first")
-	start := func(t *testing.T, script string) (*exec.Cmd, string) {
+	start := func(t *testing.T, script string) (*clitest.Spawned, string) {
 		dir := t.TempDir()
 		return startSelf(t, dir, withWorker, "run", "k", "--kill-after", "3s", "--server", url, "--", "sh", "-c", script), dir
 	}
@@ -410,16 +410,13 @@ func atShell(t *testing.T, url, dir, line string) (press func(string)) {
 	}
 	shell := exec.Command("bash", "--norc", "--noediting", "-i")
 	shell.Dir, shell.Stdin, shell.Stdout, shell.Stderr = dir, terminal, terminal, terminal
-	shell.Env = slices.Concat(os.Environ(), []string{clitest.AsProgram, "W=" + self, "WATCHCAST_SERVER=" + url, "XDG_CONFIG_HOME=" + dir, "HISTFILE="})
+	shell.Env = append(os.Environ(), "W="+self, "WATCHCAST_SERVER="+url, "XDG_CONFIG_HOME="+dir, "HISTFILE=")
 	shell.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
-	if err := shell.Start(); err != nil {
-		t.Fatal(err)
-	}
+	clitest.Spawn(t, shell)
 	t.Cleanup(func() {
 		for _, pid := range running(t, session, shell.Process.Pid, false) {
 			syscall.Kill(pid, syscall.SIGKILL)
 		}
-		shell.Wait()
 	})
 	press = func(keys string) {
 		if _, err := keyboard.WriteString(keys); err != nil {

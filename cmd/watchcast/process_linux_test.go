@@ -20,7 +20,7 @@ func TestMain(m *testing.M) {
 
 // startSelf starts this binary in dir, in its own process, which is stopped when the test ends. how may adjust
 // the command first.
-func startSelf(t *testing.T, dir string, how func(*exec.Cmd), args ...string) *exec.Cmd {
+func startSelf(t *testing.T, dir string, how func(*exec.Cmd), args ...string) *clitest.Spawned {
 	t.Helper()
 	cmd := exec.Command("/proc/self/exe", args...)
 	cmd.Dir = dir
@@ -28,8 +28,7 @@ func startSelf(t *testing.T, dir string, how func(*exec.Cmd), args ...string) *e
 	if how != nil {
 		how(cmd)
 	}
-	clitest.Spawn(t, cmd)
-	return cmd
+	return clitest.Spawn(t, cmd)
 }
 
 // saying sends the process's standard error to the test's output.

@@ -19,7 +19,7 @@ import (
 
 // runner is a running watchcast run of the key k, with a shell command in dir.
 type runner struct {
-	*exec.Cmd
+	*clitest.Spawned
 	t   *testing.T
 	dir string
 }
@@ -127,9 +127,6 @@ func TestRunKillsWhenStopped(t *testing.T) {
 
 // TestRunForwardsSignals: each signal reaches the program once, and a change can also be delivered as a signal.
 func TestRunForwardsSignals(t *testing.T) {
-	handled := make(chan os.Signal, 1)
-	signal.Notify(handled, syscall.SIGHUP) // otherwise the program would inherit an ignored signal from nohup
-	defer signal.Stop(handled)
 	url := startNode(t)
 	p := startRun(t, url, `
 		for s in HUP USR1 USR2 QUIT; do trap "echo $s >> out" $s; done

@@ -11,7 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 // TestWatchEndsWithItsReader: watch | head -1 ends when head does, without another change and without
@@ -39,7 +39,7 @@ func TestWatchEndsWithItsReader(t *testing.T) {
 				t.Errorf("printed %q, %v; want the value v", line, err)
 			}
 			r.Close()
-			wait.Within(t, "the watch", cmd.Wait) // ProcessState has the result
+			proctest.Wait(t, cmd) // ProcessState has the result
 			if status := cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != syscall.SIGPIPE || strings.Contains(stderr.String(), "print") {
 				t.Errorf("watch exited with %v and stderr %q; want a silent SIGPIPE", cmd.ProcessState, &stderr)
 			}

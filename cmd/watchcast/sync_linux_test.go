@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -30,7 +30,7 @@ func TestSyncThroughFaults(t *testing.T) {
 	}
 	n, proxy := start(), faultnet.NewLink(t, address)
 	dir, seen := filepath.Join(home, "conf"), filepath.Join(home, "seen")
-	begin := func() *exec.Cmd {
+	begin := func() *clitest.Spawned {
 		return startSelf(t, home, saying(t, nil), "sync", "app.>", dir+"/", "--server", proxy.URL(), "--settle", "0s", "--", "sh", "-c", `cat "$0"/* > "$1.new"; mv "$1.new" "$1"`, dir, seen)
 	}
 	keys := make(map[string]string)

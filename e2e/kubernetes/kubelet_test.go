@@ -5,12 +5,14 @@ package kubernetes
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	"fmt"
 	"net/netip"
 	"os/exec"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 )
@@ -42,7 +44,7 @@ func newKubelet(t *testing.T, files map[string]string) *kubelet {
 	t.Cleanup(func() {
 		if t.Failed() {
 			for name := range strings.FieldsSeq(k.docker("ps", "--all", "--format={{.Names}}", "--filter=label="+prefix)) {
-				log, _ := exec.Command("docker", "logs", "--tail=40", name).CombinedOutput()
+				log, _ := dockerCommand(k.t, "logs", "--tail=40", name).CombinedOutput()
 				t.Logf("%s:\n%s", name, log)
 			}
 		}
@@ -74,13 +76,26 @@ func (k *kubelet) docker(args ...string) string {
 func (k *kubelet) pipe(stdin []byte, args ...string) []byte {
 	k.t.Helper()
 	var stderr bytes.Buffer
-	cmd := exec.Command("docker", args...)
+	cmd := dockerCommand(k.t, args...)
 	cmd.Stdin, cmd.Stderr = bytes.NewReader(stdin), &stderr
 	out, err := cmd.Output()
 	if err != nil {
 		k.t.Fatalf("docker %s: %v\n%s%s", strings.Join(args, " "), err, out, &stderr)
 	}
 	return out
+}
+
+// dockerCommand returns a docker command that is killed if it hangs, which fails the test.
+func dockerCommand(t *testing.T, args ...string) *exec.Cmd {
+	const timeout = 5 * time.Minute
+	ctx, cancel := context.WithTimeout(context.Background(), timeout) // not t.Context, which ends before the cleanups
+	t.Cleanup(cancel)
+	cmd := exec.CommandContext(ctx, "docker", args...)
+	cmd.Cancel = func() error {
+		t.Errorf("%q did not exit within %v", cmd.Args, timeout)
+		return cmd.Process.Kill()
+	}
+	return cmd
 }
 
 // objectName returns Docker's name for a container or volume of the pod.

@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
@@ -89,7 +88,7 @@ func TestLifecycle(t *testing.T) {
 	s.create(1, 2, 0)
 	intact("hello", 0, 1, 2)
 	s.eventually(func() error { // as in docs/kubernetes.md
-		return exec.Command("docker", "exec", s.container(0), "/watchcast", "put", "app.greeting", "bonjour", "--user", "app", "--password", secretFiles["password"]).Run()
+		return dockerCommand(t, "exec", s.container(0), "/watchcast", "put", "app.greeting", "bonjour", "--user", "app", "--password", secretFiles["password"]).Run()
 	})
 	s.eventually(func() error { return s.checkGreeting(app, sidecar, "bonjour") })
 
@@ -100,7 +99,7 @@ func TestLifecycle(t *testing.T) {
 		t.Fatalf("docs/kubernetes.md has no backup command: %v", err)
 	}
 	s.eventually(func() error {
-		if out, err := exec.Command("docker", append([]string{"exec", s.container(0)}, strings.Fields(string(documented[1]))...)...).CombinedOutput(); err != nil {
+		if out, err := dockerCommand(t, append([]string{"exec", s.container(0)}, strings.Fields(string(documented[1]))...)...).CombinedOutput(); err != nil {
 			return fmt.Errorf("%s: %w: %s", documented[1], err, out)
 		}
 		return nil

@@ -37,7 +37,7 @@ var (
 func cluster(t *testing.T) (urls []string) {
 	t.Helper()
 	program := filepath.Join(t.TempDir(), "watchcast")
-	if out, err := exec.Command("go", "build", "-C", "../..", "-buildvcs=false", "-o", program, "./cmd/watchcast").CombinedOutput(); err != nil {
+	if out, err := proctest.CombinedOutput(exec.Command("go", "build", "-C", "../..", "-buildvcs=false", "-o", program, "./cmd/watchcast")); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	l := proctest.NewLayout(t, 2)

@@ -6,6 +6,8 @@ import (
 	"os/exec"
 	"regexp"
 	"testing"
+
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 // TestMain makes the test binary behave like the example if RUN_EXAMPLE is set.
@@ -28,7 +30,7 @@ func TestEmbedded(t *testing.T) {
 	if l, err := net.Listen("tcp", node4222); err == nil {
 		defer l.Close() // after an error another program uses the port already
 	}
-	out, err := example().CombinedOutput()
+	out, err := proctest.CombinedOutput(example())
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -50,7 +52,7 @@ func TestEmbeddedFails(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if out, err := example("-nats", l.Addr().String()).CombinedOutput(); err == nil {
+	if out, err := proctest.CombinedOutput(example("-nats", l.Addr().String())); err == nil {
 		t.Errorf("listened on an address that is taken:\n%s", out)
 	}
 }

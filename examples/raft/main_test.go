@@ -5,6 +5,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 // TestMain makes the test binary behave like the example if RUN_EXAMPLE is set.
@@ -19,7 +21,7 @@ func TestMain(m *testing.M) {
 func TestRaft(t *testing.T) {
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), "RUN_EXAMPLE=1")
-	out, err := cmd.CombinedOutput()
+	out, err := proctest.CombinedOutput(cmd)
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}

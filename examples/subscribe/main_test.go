@@ -15,6 +15,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
@@ -79,7 +80,7 @@ func TestSubscribe(t *testing.T) {
 	if lines.Scan() {
 		t.Errorf("printed %q too", lines.Text())
 	}
-	if err := cmd.Wait(); err != nil {
+	if err := proctest.Wait(t, cmd); err != nil {
 		t.Errorf("%v; on standard error:\n%s", err, stderr)
 	}
 }
@@ -102,7 +103,7 @@ func TestSubscribeRefused(t *testing.T) {
 	if err := open.ReloadOptions(&server.Options{Host: "127.0.0.1", Port: open.Addr().(*net.TCPAddr).Port, NoSigs: true, Authorization: "secret"}); err != nil {
 		t.Fatal(err)
 	}
-	err = cmd.Wait()
+	err = proctest.Wait(t, cmd)
 	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != 1 || !strings.Contains(stderr.String(), "closed") {
 		t.Errorf("%v; on standard error:\n%s", err, stderr)
 	}
@@ -110,7 +111,7 @@ func TestSubscribeRefused(t *testing.T) {
 
 // TestSubscribeUsage checks that the program prints its usage if it gets no arguments.
 func TestSubscribeUsage(t *testing.T) {
-	out, err := example(t.Context()).CombinedOutput()
+	out, err := proctest.CombinedOutput(example(t.Context()))
 	exit, ok := err.(*exec.ExitError)
 	if !ok || exit.ExitCode() != 2 || string(out) != "usage: subscribe URL\n" {
 		t.Errorf("%v: %s", err, out)

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 const module = "github.com/watchcast/watchcast/"
@@ -113,7 +115,7 @@ func TestClientTestsNeedNoRaft(t *testing.T) {
 	t.Chdir(root)
 	linked := slices.Concat(deps(t, "nats/lock"), deps(t, "fanout/fanouttest"))
 	linked = slices.DeleteFunc(linked, func(pkg string) bool { return !strings.HasPrefix(pkg, module) })
-	out, err := exec.Command("go", append([]string{"list", "-test", "-f", `{{.ImportPath}} {{join .Deps " "}}`}, linked...)...).Output()
+	out, err := proctest.StandardOutput(exec.Command("go", append([]string{"list", "-test", "-f", `{{.ImportPath}} {{join .Deps " "}}`}, linked...)...))
 	if err != nil {
 		t.Fatalf("go list: %v", err)
 	}
@@ -126,7 +128,7 @@ func TestClientTestsNeedNoRaft(t *testing.T) {
 
 // imports returns the packages that each package imports. One call of go list reads all of them.
 var imports = sync.OnceValues(func() (map[string][]string, error) {
-	out, err := exec.Command("go", "list", "-deps", "-f", `{{.ImportPath}} {{join .Imports " "}}`, "./...").Output()
+	out, err := proctest.StandardOutput(exec.Command("go", "list", "-deps", "-f", `{{.ImportPath}} {{join .Imports " "}}`, "./..."))
 	if err != nil {
 		return nil, fmt.Errorf("go list: %w", err)
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 
 	// Imported so that go test compiles them before TestSnippets does, instead of both at the same time.
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	_ "github.com/watchcast/watchcast/nats/lock"
 	_ "github.com/watchcast/watchcast/raftwatch"
 )
@@ -60,7 +61,7 @@ func TestSnippets(t *testing.T) {
 			}
 			got, err := io.ReadAll(io.LimitReader(stdout, int64(len(s.output))))
 			cancel() // most of the programs watch until they are killed
-			cmd.Wait()
+			proctest.Wait(t, cmd)
 			if err != nil || string(got) != s.output {
 				t.Errorf("the program prints %q (%v); the page shows %q", got, err, s.output)
 			}
@@ -102,7 +103,7 @@ func buildSnippets(t *testing.T, snippets []snippet) string {
 	}
 	binary := filepath.Join(dir, "snippets.exe")
 	build := exec.CommandContext(t.Context(), "go", "build", "-overlay", write("overlay.json", overlay), "-ldflags=-s -w", "-o", binary, "./snippets")
-	if out, err := build.CombinedOutput(); err != nil {
+	if out, err := proctest.CombinedOutput(build); err != nil {
 		for i, s := range snippets {
 			t.Logf("s%d is in %s", i, s.page)
 		}

@@ -20,7 +20,7 @@ func TestUnreadInputDoesNotDelay(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	<-job.Done()
+	wait.Within(t, "the job", func() struct{} { return <-job.Done() })
 	if err := os.WriteFile(filepath.Join(dir, "go"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -5,6 +5,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
@@ -21,7 +22,7 @@ func TestZombiesAreNotAlive(t *testing.T) {
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { c.Wait() })
+	t.Cleanup(func() { proctest.Wait(t, c) })
 	tree.setCommand(c.Process.Pid)
 	if !tree.alive() {
 		t.Error("a running process counts as a zombie")
@@ -47,7 +48,7 @@ func TestReusedGroupIDIsNotSignaled(t *testing.T) {
 			}
 			tree.signal(syscall.SIGKILL)
 			unrelated.Process.Signal(syscall.SIGTERM)
-			if err := unrelated.Wait(); err == nil || err.Error() != "signal: terminated" {
+			if err := proctest.Wait(t, unrelated); err == nil || err.Error() != "signal: terminated" {
 				t.Errorf("a process in %s (has the command's ID: %v) exited with %v, want the test's SIGTERM", where, wasCommand, err)
 			}
 		}

@@ -24,18 +24,37 @@ func RunAsProgram(main func()) {
 	}
 }
 
+// Spawned is a process that [Spawn] has started.
+type Spawned struct {
+	*exec.Cmd
+	t      *testing.T
+	waited bool
+}
+
 // Spawn starts cmd with [AsProgram] and env added to its environment, and kills it when the test ends. Unlike
-// [StartCommand], it leaves the output and cmd.Wait to the test, so children that outlive cmd hold up neither.
-func Spawn(t *testing.T, cmd *exec.Cmd, env ...string) {
+// [StartCommand], it leaves the output and Wait to the test, so children that outlive cmd hold up neither.
+func Spawn(t *testing.T, cmd *exec.Cmd, env ...string) *Spawned {
 	t.Helper()
 	cmd.Env = slices.Concat(cmd.Environ(), []string{AsProgram}, env)
+	proctest.ResetSignals()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+	s := &Spawned{Cmd: cmd, t: t}
 	t.Cleanup(func() {
-		cmd.Process.Kill()
-		cmd.Wait()
+		if !s.waited {
+			cmd.Process.Kill()
+			s.Wait()
+		}
 	})
+	return s
+}
+
+// Wait is [proctest.Wait].
+func (s *Spawned) Wait() error {
+	s.t.Helper()
+	s.waited = true
+	return proctest.Wait(s.t, s.Cmd)
 }
 
 // Process is a node or another command in its own process.

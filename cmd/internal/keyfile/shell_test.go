@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 // A shell that sources a .env file gets the exact values, and executes no part of them.
@@ -35,7 +37,7 @@ func TestShellReadsEnvFiles(t *testing.T) {
 	}
 	shell := exec.Command("sh", "-c", script.String())
 	shell.Dir = dir
-	out, err := shell.CombinedOutput()
+	out, err := proctest.CombinedOutput(shell)
 	if err != nil || string(out) != want.String() {
 		t.Errorf("the shell read different values (%v):\n%q\nwant\n%q", err, out, want.String())
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -60,7 +61,7 @@ func (t terminal) undo(output string) string {
 	if match == nil {
 		t.Fatalf("no command is suggested:\n%s", output)
 	}
-	words, err := exec.Command("sh", "-c", `printf '%s\n' `+match[1]).Output()
+	words, err := proctest.StandardOutput(exec.Command("sh", "-c", `printf '%s\n' `+match[1]))
 	if err != nil {
 		t.Fatal(err)
 	}

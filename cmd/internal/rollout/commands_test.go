@@ -20,6 +20,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/watch"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/reportcases"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
@@ -107,7 +108,7 @@ func TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted(t *testing.T) {
 		},
 		"mirror": func(t *testing.T, n *node.Node, g gate) {
 			m, err := nats.OpenMirror(t.Context(), dial(t, n.NATSURL()), "cfg.>", func(*fanout.State) error {
-				return exec.CommandContext(t.Context(), "sh", "-c", g.String()).Run()
+				return proctest.Run(exec.CommandContext(t.Context(), "sh", "-c", g.String()))
 			}, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: prefix}})
 			if err != nil {
 				t.Fatal(err)

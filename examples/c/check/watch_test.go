@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
@@ -25,7 +26,7 @@ import (
 func build(t *testing.T) string {
 	t.Helper()
 	binary := filepath.Join(t.TempDir(), "watch")
-	out, err := exec.CommandContext(t.Context(), "cc", "-std=c11", "-D_GNU_SOURCE", "-Wall", "-Wextra", "-Werror", "-o", binary, "../watch.c", "-lnats").CombinedOutput()
+	out, err := proctest.CombinedOutput(exec.CommandContext(t.Context(), "cc", "-std=c11", "-D_GNU_SOURCE", "-Wall", "-Wextra", "-Werror", "-o", binary, "../watch.c", "-lnats"))
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -48,6 +49,7 @@ func start(t *testing.T, ctx context.Context, args ...string) *program {
 	if err != nil {
 		t.Fatal(err)
 	}
+	proctest.ResetSignals()
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +73,7 @@ func (p *program) interrupt() {
 	if p.lines.Scan() {
 		p.t.Errorf("printed %q too", p.lines.Text())
 	}
-	if err := p.cmd.Wait(); err != nil {
+	if err := proctest.Wait(p.t, p.cmd); err != nil {
 		p.t.Errorf("%v; on standard error:\n%s", err, &p.stderr)
 	}
 }
@@ -179,7 +181,7 @@ func TestRefused(t *testing.T) {
 	if err := broker.ReloadOptions(users); err != nil {
 		t.Fatal(err)
 	}
-	err = p.cmd.Wait()
+	err = proctest.Wait(t, p.cmd)
 	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != 1 || !strings.Contains(p.stderr.String(), "connection is closed") {
 		t.Errorf("%v; on standard error:\n%s", err, &p.stderr)
 	}
@@ -187,7 +189,7 @@ func TestRefused(t *testing.T) {
 
 // TestUsage checks that the program prints its usage if it gets no arguments.
 func TestUsage(t *testing.T) {
-	out, err := exec.CommandContext(t.Context(), build(t)).CombinedOutput()
+	out, err := proctest.CombinedOutput(exec.CommandContext(t.Context(), build(t)))
 	exit, ok := err.(*exec.ExitError)
 	if !ok || exit.ExitCode() != 2 || string(out) != "usage: watch URL PATTERN\n" {
 		t.Errorf("%v: %s", err, out)

@@ -18,6 +18,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 // insideVariable holds the ID of the process that has entered a namespace. Its children inherit the variable, but
@@ -127,7 +129,7 @@ func DelaySyncs(pid int, delay time.Duration) (Repair, error) {
 func run(stdin, program string, args ...string) error {
 	cmd := exec.Command(program, args...)
 	cmd.Stdin = strings.NewReader(stdin)
-	if out, err := cmd.CombinedOutput(); err != nil {
+	if out, err := proctest.CombinedOutput(cmd); err != nil {
 		return fmt.Errorf("%s: %w: %s", program, err, out)
 	}
 	return nil

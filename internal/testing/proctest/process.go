@@ -12,6 +12,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
@@ -54,6 +55,7 @@ func start(t testing.TB, cmd *exec.Cmd, stdout, stderr *Output) *Process {
 		readers.Go(func() { o.collect(r) })
 	}
 	cmd.Stdout, cmd.Stderr = pipes[stdout], pipes[stderr]
+	ResetSignals()
 	if err := cmd.Start(); err != nil {
 		t.Fatalf("start %s: %v", cmd, err)
 	}
@@ -120,7 +122,7 @@ func (p *Process) Exited() bool {
 // Wait waits until the process exits, and returns its exit code, or -1 if a signal has terminated it.
 func (p *Process) Wait() int {
 	p.t.Helper()
-	wait.Eventually(p.t, p.Cmd.Path+" exits", p.Exited)
+	wait.Eventually(p.t, p.Cmd.String()+" exits", p.Exited)
 	return p.Cmd.ProcessState.ExitCode()
 }
 
@@ -141,8 +143,13 @@ func (p *Process) Stop() int {
 
 // Kill kills the process unless it has exited, and waits until it is gone.
 func (p *Process) Kill() {
+	p.t.Helper()
 	p.Cmd.Process.Kill()
-	<-p.done
+	select {
+	case <-p.done:
+	case <-time.After(wait.Timeout):
+		p.t.Errorf("%s was killed, but it or a child still has its output open after %v", p.Cmd, wait.Timeout)
+	}
 }
 
 // Output is what a process has printed so far. It grows by whole lines, so that no pattern matches half of one.
