@@ -57,18 +57,21 @@ func TestDialRetriesWhileAServerIsDown(t *testing.T) {
 	down, stop := natstest.StartBroker(t)
 	refusing := down.ClientURL()
 	stop()
-	wait.Retry(t, func() error {
+	const timeout = 300 * time.Millisecond // Dial starts no round that would end after ten of these
+	wait.InTime(t, "Dial", 9*timeout, func() (time.Duration, error) {
 		busy, rounds := faultnet.NewLink(t, broker.Addr().String()), 0
 		busy.Stall(faultnet.ToClient)
-		c, err := Dial(natstest.Context(t), busy.URL()+","+refusing, nats.DontRandomize(), nats.Timeout(300*time.Millisecond), func(*nats.Options) error {
+		began := time.Now()
+		c, err := Dial(natstest.Context(t), busy.URL()+","+refusing, nats.DontRandomize(), nats.Timeout(timeout), func(*nats.Options) error {
 			rounds++
 			if rounds == 2 {
 				busy.Resume(faultnet.ToClient)
 			}
 			return nil
 		})
+		took := time.Since(began)
 		c.Close() // accepts nil
-		return err
+		return took, err
 	})
 }
 

@@ -106,7 +106,7 @@ func TestSlowWriteIsSentOnce(t *testing.T) {
 		}
 	}
 	natstest.Flush(t, ctx, leader)
-	wait.Eventually(t, "two slow writes are sent once each", func() bool { // if the host pauses, a retry is correct
+	wait.InTime(t, "a write", firstAttemptTimeout, func() (time.Duration, error) {
 		c := clientOn(t, natstest.Dial(t, broker.ClientURL(), ClientConn()...))
 		for range 2 {
 			for range 50 {
@@ -115,15 +115,15 @@ func TestSlowWriteIsSentOnce(t *testing.T) {
 			if _, err := c.Get(ctx, "a"); err != nil {
 				t.Fatal(err)
 			}
-			before := c.o.Conn.Stats().OutMsgs
+			before, began := c.o.Conn.Stats().OutMsgs, time.Now()
 			if _, err := c.Put(ctx, "a", nil); err != nil {
 				t.Fatal(err)
 			}
-			if c.o.Conn.Stats().OutMsgs != before+1 {
-				return false
+			if sent := c.o.Conn.Stats().OutMsgs - before; sent != 1 {
+				return time.Since(began), fmt.Errorf("a slow write sent %d messages, want 1", sent)
 			}
 		}
-		return true
+		return 0, nil
 	})
 }
 
@@ -159,7 +159,7 @@ func TestTimeoutKeepsNodeError(t *testing.T) {
 	}
 	natstest.Flush(t, natstest.Context(t), node)
 	c := clientOn(t, natstest.Dial(t, broker.ClientURL(), ClientConn()...))
-	wait.Retry(t, func() error { // the deadline may pass before the first reply
+	wait.Unpaused(t, firstAttemptTimeout, func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := c.Get(ctx, "a", StaleRead(9))
@@ -323,7 +323,7 @@ func TestCancelKeepsNodeError(t *testing.T) {
 // for the new leader and does not resend the write.
 func TestLateRejectionByFormerLeader(t *testing.T) {
 	t.Parallel()
-	wait.Retry(t, func() error { // if the host pauses for both attempts, the client is right to retry
+	wait.InTime(t, "Put", 3*firstAttemptTimeout, func() (time.Duration, error) {
 		ctx := natstest.Context(t)
 		c, leaders := forUser(t, []string{">"}, []string{">"})
 		var requests []*nats.Msg
@@ -337,15 +337,17 @@ func TestLateRejectionByFormerLeader(t *testing.T) {
 			t.Fatal(err)
 		}
 		natstest.Flush(t, ctx, leaders)
+		began := time.Now()
 		if revision, err := c.Put(ctx, "a", nil); err != nil || revision != 7 {
 			t.Errorf("Put() = %d, %v; want 7", revision, err)
 		}
+		took := time.Since(began) // includes the first attempt's timeout; the second has twice as long
 		natstest.Flush(t, ctx, c.o.Conn)
 		natstest.Flush(t, ctx, leaders)
 		if len(requests) != 2 {
-			return fmt.Errorf("the write was sent %d times, want 2", len(requests))
+			return took, fmt.Errorf("the write was sent %d times, want 2", len(requests))
 		}
-		return nil
+		return took, nil
 	})
 }
 

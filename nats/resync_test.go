@@ -153,7 +153,7 @@ func (l *fakeLeader) untilTooLarge() error {
 func TestFailingResyncIsReported(t *testing.T) {
 	t.Parallel()
 	var l *fakeLeader
-	wait.Retry(t, func() error {
+	wait.Unpaused(t, maxSilence-protocol.BeaconPeriod, func() error {
 		l = startFakeLeader(t, 0)
 		l.write(Operation{Key: "big", Value: make([]byte, 5000)})
 		l.beacon()
@@ -172,7 +172,7 @@ func TestFailingResyncIsReported(t *testing.T) {
 func TestFailingVerificationIsReported(t *testing.T) {
 	t.Parallel()
 	var l *fakeLeader
-	wait.Retry(t, func() error {
+	wait.Unpaused(t, maxSilence-protocol.BeaconPeriod, func() error {
 		l = startFakeLeader(t, time.Second)
 		l.write(Operation{Key: "small", Value: []byte("small")})
 		l.beacon()

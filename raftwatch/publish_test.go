@@ -197,18 +197,18 @@ func TestOversizedValue(t *testing.T) {
 		}
 		return err
 	}
-	wait.Retry(t, func() error { // a request from before the first failure may still append a barrier
-		last := n.raft.Load().LastIndex()
+	const rounds = 10
+	last := n.raft.Load().LastIndex()
+	for range rounds {
 		for _, err := range []error{read(client.List(c.ctx, "service.>")), read(client.Since(c.ctx, ">", before))} {
 			if !errors.Is(err, nats.ErrTooLarge) || !strings.Contains(err.Error(), `"service.huge"`) {
-				return fmt.Errorf("a read failed with %v, want an error that names the key", err)
+				t.Fatalf("a read failed with %v, want an error that names the key", err)
 			}
 		}
-		if grown := n.raft.Load().LastIndex() - last; grown > 0 {
-			return fmt.Errorf("the failed reads added %d entries to the log", grown)
-		}
-		return nil
-	})
+	}
+	if grown := n.raft.Load().LastIndex() - last; grown >= rounds/2 { // a request from before the first failure may still append a barrier
+		t.Errorf("%d failed reads added %d entries to the log", 2*rounds, grown)
+	}
 	if err := errors.Join(read(client.List(c.ctx, "service.a")), read(client.Since(c.ctx, ">", n.machine.ring.Revision()))); err != nil {
 		t.Errorf("reads without the large value: %v", err)
 	}

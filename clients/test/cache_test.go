@@ -249,19 +249,23 @@ func cacheRejectedFile(t *testing.T, s service) {
 	s.start(newScriptedNode(t, noQuorum, 5, "older").URL).runsWith(values{"app.a": "older"})
 }
 
-// startsFromCluster checks that a new mirror does not use the file. A stalled host can make it do so, and on a busy one
-// a process needs seconds for its first request, so the attempts share a process.
+// startsFromCluster checks that a new mirror does not use the file.
 func (s service) startsFromCluster(urls ...string) {
 	s.t.Helper()
 	d := startDriver(s.t, s.language, nil, urls...)
-	wait.Retry(s.t, func() error {
+	start := func(urls ...string) values {
 		s.path = filepath.Join(s.t.TempDir(), "keys")
 		s.save("5f0c2a91", 1, values{"app.a": "saved"})
 		before := len(result[[]values](d, "accepted"))
 		d.do("connect", urls, options{})
 		d.do("report", s.pattern, "status", "service", options{"cache": s.path})
 		defer d.do("close")
-		if first := result[[]values](d, "accepted")[before]; first["app.a"] != "current" {
+		return result[[]values](d, "accepted")[before]
+	}
+	start(newScriptedNode(s.t, "", 2, "current").URL) // on a busy host, a process needs seconds for its first request
+	const nodePatience = time.Second                  // after which a mirror leaves a silent node
+	wait.Unpaused(s.t, nodePatience, func() error {
+		if first := start(urls...); first["app.a"] != "current" {
 			return fmt.Errorf("the service started with %v", first)
 		}
 		return nil
@@ -526,19 +530,22 @@ func cacheLinksAndLeftovers(t *testing.T, s service) {
 
 // cacheSavedOnClose: the last state of a burst is in the file when close returns, unless the disk is slow.
 func cacheSavedOnClose(t *testing.T, s service) {
+	const saveTimeout = 2 * time.Second // the shortest of the clients
 	n := nodetest.Start(t)
-	wait.Retry(t, func() error {
+	wait.InTime(t, "close", saveTimeout, func() (time.Duration, error) {
 		d := s.start(n.HTTPURL())
 		want := values{}
 		for range 20 {
 			want["app.a"] = fmt.Sprint(n.Revision())
 			d.do("wait", write(t, n, "app.a", want["app.a"]).Revision)
 		}
+		began := time.Now()
 		d.do("close")
+		took := time.Since(began)
 		if got := s.saved(); !maps.Equal(got, want) {
-			return fmt.Errorf("the file holds %v, want %v", got, want)
+			return took, fmt.Errorf("the file holds %v, want %v", got, want)
 		}
-		return nil
+		return took, nil
 	})
 }
 

@@ -7,9 +7,14 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // driver is a process that uses one client as the test commands. A command is a line such as ["put", "key", "value"],
@@ -141,6 +146,18 @@ func (d *driver) awaitState(want values) {
 	d.t.Helper()
 	for !maps.Equal(result[values](d, "next"), want) {
 	}
+}
+
+// awaitIdle waits until no thread of the program is running or waiting for a core.
+func (p *program) awaitIdle() {
+	p.t.Helper()
+	wait.Eventually(p.t, "the program is idle", func() bool {
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.cmd.Process.Pid))
+		return !slices.ContainsFunc(threads, func(file string) bool {
+			stat, _ := os.ReadFile(file) // the thread may have exited
+			return strings.Contains(string(stat), ") R ")
+		})
+	})
 }
 
 func (p *program) signal(s syscall.Signal) {

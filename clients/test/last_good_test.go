@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -120,14 +121,16 @@ func clusterComesFirst(t *testing.T, s service) {
 	at := s.newPrimedSite()
 	primed := readFile(t, s.path)
 	at.put("app.a", "new")
-	wait.Retry(t, func() error { // on a busy host, the node may take longer than the client waits
+	wait.InTime(t, "the start", lastgood.StartTimeout, func() (time.Duration, error) {
 		writeFile(t, s.path, primed)
+		began := time.Now()
 		a := s.open(at.url, conditions{})
+		took := time.Since(began)
 		defer a.stop()
 		if first := a.accepted()[0]; !maps.Equal(first, changed) {
-			return fmt.Errorf("the application started with %v, want %v", first, changed)
+			return took, fmt.Errorf("the application started with %v, want %v", first, changed)
 		}
-		return nil
+		return took, nil
 	})
 }
 
@@ -217,13 +220,16 @@ func rejectedLogin(t *testing.T, s service) {
 	at := s.newSite(nil, func(c *node.Config) { c.NATSConfig = users })
 	s.save("5f0c2a91", 1, old)
 	for password, reason := range map[string]string{"wrong": wrongPassword, "right": noPermission} {
-		wait.Retry(t, func() error { // a rejection that takes more than 3 s looks like an outage
+		wait.InTime(t, "the start", lastgood.StartTimeout, func() (time.Duration, error) {
+			began := time.Now()
 			a := s.launch(at.url, conditions{password: password})
-			if a.opened() {
-				return fmt.Errorf("the application starts with the %s password and no permission", password)
+			opened := a.opened()
+			took := time.Since(began)
+			if opened {
+				return took, fmt.Errorf("the application starts with the %s password and no permission", password)
 			}
 			a.awaitMatch(reason)
-			return nil
+			return took, nil
 		})
 	}
 }

@@ -192,16 +192,19 @@ func TestClosedIdleConnections(t *testing.T) {
 		moved.Store(true)
 		node.ServeHTTP(w, r)
 	})
-	wait.Retry(t, func() error { // a client also leaves a node that a busy host has made slow
+	const maxSilence = 2 * time.Second // after which the client leaves a node
+	wait.InTime(t, "the put and the get", maxSilence, func() (time.Duration, error) {
 		moved.Store(false)
 		d := startDriver(t, python, nil, first.URL, second)
+		began := time.Now()
 		d.do("put", "a", "")
 		first.CloseClientConnections()
 		d.do("get", "a")
+		took := time.Since(began)
 		if moved.Load() {
-			return errors.New("the client left the node")
+			return took, errors.New("the client left the node")
 		}
-		return nil
+		return took, nil
 	})
 }
 

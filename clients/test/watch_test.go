@@ -299,7 +299,7 @@ func TestBusyEventLoopIsShared(t *testing.T) {
 			puts = append(puts, node.OpPut(fmt.Sprint("app.", i), []byte("x")))
 		}
 		batch(t, n, puts...)
-		wait.Retry(t, func() error {
+		wait.Retry(t, func() error { // the counts measure time slices
 			var turns, most int
 			if _, err := fmt.Sscan(start(t, nil, l.script("share"), n.HTTPURL()).line(), &turns, &most); err != nil {
 				t.Fatal(err)
@@ -397,30 +397,34 @@ func TestFrozenWatch(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		const pause = 1500 * time.Millisecond
 		n := nodetest.Start(t)
-		wait.Retry(t, func() error { // on a busy host, the short silence may end a healthy connection
+		wait.InTime(t, "the work between the sleeps", pause/5, func() (time.Duration, error) {
 			g := newGate(t, n)
 			g.silence = "1"
 			d := startDriver(t, l, nil, g.URL)
+			d.do("put", "warm", "up") // a process needs longer for its first request
+			began := time.Now()
 			d.do("watch", "app.>", options{"staleEvents": true})
 			want := write(t, n, "app.a", "1")
 			time.Sleep(pause)
 			if got := result[event](d, "event"); got != want {
-				return fmt.Errorf("a busy consumer receives %v, want %v", got, want)
+				return time.Since(began) - pause, fmt.Errorf("a busy consumer receives %v, want %v", got, want)
 			}
 			d.send("event")
 			time.Sleep(pause / 5)
+			d.awaitIdle()
 			d.signal(syscall.SIGSTOP)
+			took := time.Since(began) - pause - pause/5
 			time.Sleep(pause / 5)
 			want = write(t, n, "app.a", "2")
 			time.Sleep(pause)
 			d.signal(syscall.SIGCONT)
 			if got := d.succeeded(); !strings.Contains(string(got), "frozen") {
-				return fmt.Errorf("after the thaw, the watch yields %s, want stale", got)
+				return took, fmt.Errorf("after the thaw, the watch yields %s, want stale", got)
 			}
 			if got := result[event](d, "event"); got != want {
-				return fmt.Errorf("the watch resumes with %v, want %v", got, want)
+				return took, fmt.Errorf("the watch resumes with %v, want %v", got, want)
 			}
-			return nil
+			return took, nil
 		})
 	})
 }
@@ -429,32 +433,36 @@ func TestFrozenWatch(t *testing.T) {
 // reconnect. They are stale until they can.
 func TestFreezeCostsNoChange(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
-		wait.Retry(t, func() error { // on a busy host, the short silence may end a healthy connection
+		const silence = 2 * time.Second // after which the client ends a connection
+		wait.InTime(t, "the time before the freeze", silence, func() (time.Duration, error) {
 			n := nodetest.Start(t)
 			g := newGate(t, n)
-			g.silence = "2"
+			g.silence = fmt.Sprint(silence.Seconds())
 			d := startDriver(t, l, nil, g.URL)
+			began := time.Now()
 			d.do("mirror", "app.n")
 			d.do("watch", "app.>", options{"staleEvents": true})
 			d.send("event")
 			time.Sleep(300 * time.Millisecond) // nothing shows when the watch has started to read
+			d.awaitIdle()
 			d.signal(syscall.SIGSTOP)
+			took := time.Since(began)
 			g.to.Store(nil)
 			time.Sleep(300 * time.Millisecond)
 			var want []event
 			for i := range 100 {
 				want = append(want, write(t, n, "app.n", fmt.Sprintf("%2000d", i)))
 			}
-			time.Sleep(2 * time.Second) // the freeze itself
+			time.Sleep(silence) // the freeze itself
 			d.signal(syscall.SIGCONT)
 			if got := d.succeeded(); !strings.Contains(string(got), "frozen") {
-				return fmt.Errorf("after the thaw, the watch yields %.100s, want stale", got)
+				return took, fmt.Errorf("after the thaw, the watch yields %.100s, want stale", got)
 			}
-			reopen := time.AfterFunc(5*time.Second, func() { g.open(t, n) })
+			reopen := time.AfterFunc(wait.Timeout/2, func() { g.open(t, n) })
 			defer reopen.Stop()
 			for _, e := range want {
 				if got := result[event](d, "event"); got != e {
-					return fmt.Errorf("the watch yields %s at revision %d, want the put at %d", got.Op, got.Revision, e.Revision)
+					return took, fmt.Errorf("the watch yields %s at revision %d, want the put at %d", got.Op, got.Revision, e.Revision)
 				}
 			}
 			var got mirrored
@@ -463,14 +471,14 @@ func TestFreezeCostsNoChange(t *testing.T) {
 				return got.Values["app.n"] == want[len(want)-1].Value
 			})
 			if !reopen.Stop() {
-				return errors.New("the changes arrived only after a reconnect")
+				return took, errors.New("the changes arrived only after a reconnect")
 			}
 			if got.Stale == "" {
 				t.Error("changes that have waited made the mirror current")
 			}
 			g.open(t, n)
 			wait.Eventually(t, "the mirror is current", func() bool { return result[mirrored](d, "peek").Stale == "" })
-			return nil
+			return took, nil
 		})
 	})
 }

@@ -1,12 +1,14 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
@@ -309,9 +311,13 @@ func TestStartWithoutQuorum(t *testing.T) {
 		}
 	}
 
-	wait.Eventually(t, "the node's keys replace older cached ones", func() bool { // on a busy host, run may not wait for them
+	wait.InTime(t, "run", lastgood.StartTimeout, func() (time.Duration, error) {
+		began := time.Now()
 		p := h.start("run", "--stale", "--cache", h.cache, "--once")
-		return p.Wait() == cli.OK && strings.HasSuffix(p.Stdout.String(), "COLOR=green\n")
+		if code := p.Wait(); code != cli.OK || !strings.HasSuffix(p.Stdout.String(), "COLOR=green\n") {
+			return time.Since(began), fmt.Errorf("exit code %d and output %q; want the node's keys instead of older cached ones", code, p.Stdout)
+		}
+		return 0, nil
 	})
 	h.awaitCached("green")
 	file, saved := lastgood.Open(h.cache, "app.>", wait.Logger(t))

@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/batches"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -171,17 +172,19 @@ func TestHistoryUndoesAWholeImport(t *testing.T) {
 		{"only full batches", 192, "20"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			wait.Retry(t, func() error { // a busy host may pause too long between two batches
+			wait.InTime(t, "the imports", batches.MaxPause, func() (time.Duration, error) {
 				n := clitest.StartNode(t)
 				term := terminal{t, []string{"-s", n.NATSURL()}}
+				began := time.Now()
 				for _, value := range []string{"good", "bad"} {
 					term.run(cli.OK, "import", yamlSections(t, c.count, "flags", value, "routes", value+"-route"), "--prefix", "gw")
 				}
+				took := time.Since(began)
 				term.undo(term.run(cli.OK, "history", "gw.routes.>", "--limit", c.limit))
 				if good := strings.Count(values(t, n), "good-route"); good != c.count {
-					return fmt.Errorf("%d of %d routes are good again", good, c.count)
+					return took, fmt.Errorf("%d of %d routes are good again", good, c.count)
 				}
-				return nil
+				return took, nil
 			})
 		})
 	}
@@ -223,15 +226,17 @@ func TestHistoryDoesNotJoinLargePuts(t *testing.T) {
 // TestHistoryWarnsOfAnImportThatLooksLikePuts: it also suggests an undo for all of them, which spares the import before.
 func TestHistoryWarnsOfAnImportThatLooksLikePuts(t *testing.T) {
 	t.Parallel()
-	wait.Retry(t, func() error { // a busy host may pause too long between two batches
+	wait.InTime(t, "the imports", batches.MaxPause, func() (time.Duration, error) {
 		n := clitest.StartNode(t)
 		term := terminal{t, []string{"-s", n.NATSURL()}}
+		began := time.Now()
 		for _, value := range []string{"good", "evil"} {
 			term.run(cli.OK, "import", yamlSections(t, 3, "routes", strings.Repeat("v", 200<<10)+value), "--prefix", "gw")
 		}
+		took := time.Since(began)
 		out := term.run(cli.OK, "history", "gw.>")
 		if strings.Count(out, "may start earlier") != 4 {
-			return fmt.Errorf("history printed:\n%s", out)
+			return took, fmt.Errorf("history printed:\n%s", out)
 		}
 		_, all, _ := strings.Cut(out, "may be one import")
 		short := term.run(cli.OK, "history", "gw.>", "--limit", "2")
@@ -242,24 +247,26 @@ func TestHistoryWarnsOfAnImportThatLooksLikePuts(t *testing.T) {
 		if good := strings.Count(values(t, n), "good"); good != 3 {
 			t.Errorf("%d of 3 routes are good again", good)
 		}
-		return nil
+		return took, nil
 	})
 }
 
 // If the first import ends with a full batch and the second writes other keys, they look exactly like one import.
 func TestHistoryWarnsThatAnUndoMayCoverTwoImports(t *testing.T) {
 	t.Parallel()
-	wait.Retry(t, func() error { // a busy host may pause too long between the imports
+	wait.InTime(t, "the imports", batches.MaxPause, func() (time.Duration, error) {
 		term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+		began := time.Now()
 		for _, section := range []string{"flags", "routes"} {
 			term.run(cli.OK, "import", yamlSections(t, 128, section, "v"), "--prefix", "gw")
 		}
+		took := time.Since(began)
 		for pattern, want := range map[string]bool{"gw.>": true, "gw.routes.>": false} {
 			if out := term.run(cli.OK, "history", pattern); strings.Contains(out, "may also cover an earlier import") != want {
-				return fmt.Errorf("want a warning: %v; history %s printed:\n%s", want, pattern, out)
+				return took, fmt.Errorf("want a warning: %v; history %s printed:\n%s", want, pattern, out)
 			}
 		}
-		return nil
+		return took, nil
 	})
 }
 
@@ -267,23 +274,25 @@ func TestHistoryWarnsThatAnUndoMayCoverTwoImports(t *testing.T) {
 func TestHistorySuggestsAnUndoForAllLargeBatches(t *testing.T) {
 	t.Parallel()
 	for count, size := range map[int]int{20: 10_000, 3: 33_000} {
-		wait.Retry(t, func() error { // a busy host may pause too long between two batches
+		wait.InTime(t, "the imports", batches.MaxPause, func() (time.Duration, error) {
 			n := clitest.StartNode(t)
 			term := terminal{t, []string{"-s", n.NATSURL()}}
+			began := time.Now()
 			for _, value := range []string{"good", "bad"} {
 				value = strings.Repeat(value, size)
 				term.run(cli.OK, "import", yamlSections(t, count, "flags", value, "routes", value+"-route"), "--prefix", "gw")
 			}
+			took := time.Since(began)
 			out := term.run(cli.OK, "history", "gw.routes.>")
 			_, all, found := strings.Cut(out, "may be one import")
 			if !found {
-				return fmt.Errorf("history printed:\n%s", out)
+				return took, fmt.Errorf("history printed:\n%s", out)
 			}
 			term.undo(all)
 			if good := strings.Count(values(t, n), "good-route"); good != count {
-				return fmt.Errorf("%d of %d routes are good again", good, count)
+				return took, fmt.Errorf("%d of %d routes are good again", good, count)
 			}
-			return nil
+			return took, nil
 		})
 	}
 }

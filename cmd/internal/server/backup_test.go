@@ -128,19 +128,23 @@ func TestBackupWarnsOfAFormerMember(t *testing.T) {
 			_, err := former.Get(wait.Bounded(t), "a")
 			return errors.Is(err, node.ErrRemoved)
 		})
-		var failures error
+		if slices.ContainsFunc(former.Members(), func(m node.Member) bool { return m.ID == former.ID() }) {
+			return errors.New("the node's log lacks its removal")
+		}
 		for _, n := range nodes {
-			check := func(flags ...string) error {
+			check := func(flags ...string) {
 				var stderr strings.Builder
 				code := Node(t.Context(), append([]string{"backup", filepath.Join(t.TempDir(), "backup")}, flags...), io.Discard, &stderr)
 				if want := n == former; code != cli.OK || strings.Contains(stderr.String(), "not a member") != want {
-					return fmt.Errorf("%q: exit code %d, stderr %q; want success, and a warning: %v", flags, code, &stderr, want)
+					t.Errorf("%q: exit code %d, stderr %q; want success, and a warning: %v", flags, code, &stderr, want)
 				}
-				return nil
 			}
-			data := filepath.Join(dir, n.Status().ID)
-			failures = errors.Join(failures, check("--stale", "--http", n.HTTPURL()), n.Close(), check("--data", data))
+			check("--stale", "--http", n.HTTPURL())
+			if err := n.Close(); err != nil {
+				t.Fatal(err)
+			}
+			check("--data", filepath.Join(dir, n.ID()))
 		}
-		return failures
+		return nil
 	})
 }

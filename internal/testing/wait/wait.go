@@ -55,10 +55,8 @@ func Eventually(t testing.TB, what string, condition func() bool) {
 	}
 }
 
-// Retry is for checks that a busy host can fail by chance, because they depend on a real timer: a lease that has
-// to be renewed, or a fast path that has to beat a timeout. It fails the test if attempt returns an error five
-// times in a row. Broken code must make every attempt fail. Prefer testing/synctest or an injected clock where
-// possible.
+// Retry repeats a set-up that a busy host can spoil, and fails the test if attempt returns an error five times in a row.
+// attempt must report a wrong outcome to t instead of returning it, or a fault that strikes only sometimes would pass.
 func Retry(t testing.TB, attempt func() error) {
 	t.Helper()
 	const attempts = 5
@@ -80,5 +78,47 @@ func Faster(t testing.TB, what string, limit time.Duration, attempt func() time.
 			return fmt.Errorf("%s took %v, want less than %v", what, took, limit)
 		}
 		return nil
+	})
+}
+
+// InTime checks an outcome that is guaranteed only if something takes less than limit, such as a reply that must beat a
+// documented timeout. attempt returns how long that took, and an error for a wrong outcome, which fails the test. Only an
+// attempt that reached the limit proves nothing, and is repeated.
+func InTime(t testing.TB, what string, limit time.Duration, attempt func() (time.Duration, error)) {
+	t.Helper()
+	Retry(t, func() error {
+		t.Helper()
+		took, err := attempt()
+		if err == nil {
+			return nil
+		}
+		if took < limit {
+			t.Fatalf("%v (%s took only %v)", err, what, took)
+		}
+		return fmt.Errorf("%s took %v, want less than %v (%w)", what, took, limit, err)
+	})
+}
+
+// Unpaused is [InTime] for a timeout within this process whose delay the test cannot measure. It repeats an attempt only if
+// the host paused the process for a quarter of timeout, because several pauses can add up.
+func Unpaused(t testing.TB, timeout time.Duration, attempt func() error) {
+	t.Helper()
+	InTime(t, "the longest pause of this process", timeout/4, func() (time.Duration, error) {
+		const period = 5 * time.Millisecond
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		began, paused := time.Now(), make(chan time.Duration, 1)
+		go func() {
+			var longest time.Duration
+			for last, running := began, true; running; running = ctx.Err() == nil {
+				time.Sleep(period)
+				now := time.Now()
+				longest, last = max(longest, now.Sub(last)-period), now
+			}
+			paused <- longest
+		}()
+		err := attempt()
+		stop()
+		return <-paused, err
 	})
 }

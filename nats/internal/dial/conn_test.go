@@ -106,12 +106,12 @@ func TestHandshakeTimeout(t *testing.T) {
 // skips a frozen one on the way.
 func TestBusyServerCompletesHandshake(t *testing.T) {
 	t.Parallel()
-	const timeout = 300 * time.Millisecond
+	const timeout = time.Second
 	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.AuthTimeout = natstest.Timeout.Seconds() })
 	frozen, busy := faultnet.NewLink(t, broker.Addr().String()), faultnet.NewLink(t, broker.Addr().String())
 	frozen.Stall(faultnet.ToClient)
 	busy.Delay(2*timeout, 0)
-	wait.Retry(t, func() error {
+	wait.Unpaused(t, timeout, func() error {
 		conn, err := nats.Connect(frozen.URL()+","+busy.URL(), append(Options(), nats.DontRandomize(), nats.Timeout(timeout))...)
 		conn.Close() // accepts nil
 		return err

@@ -147,7 +147,7 @@ func TestLostLock(t *testing.T) {
 }
 
 // TestLeaseEndsBeforeTTL checks that if no node replies, the context ends a quarter of the TTL before another process gets
-// the lock. The host may stall, so one successful attempt is enough.
+// the lock. A busy host can shorten that margin, so it is measured again, but the order must always hold.
 func TestLeaseEndsBeforeTTL(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -168,6 +168,9 @@ func TestLeaseEndsBeforeTTL(t *testing.T) {
 			t.Fatal(err)
 		}
 		has := time.Now()
+		if l.Context().Err() == nil {
+			t.Fatal("the next holder acquired the lock before the context ended")
+		}
 		next.Release()
 		if left := has.Sub(natstest.Receive(t, ctx, "the context ends", ended)); left <= ttl/8 {
 			return fmt.Errorf("the next holder acquired the lock %v after the context ended, want about %v", left, ttl/4)
@@ -459,7 +462,7 @@ func TestLockAfterAnOutage(t *testing.T) {
 	proxy := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 	cut, observer := clientOf(t, proxy.URL()), clientOf(t, n.NATSURL())
 	const ttl = 2 * time.Second
-	wait.Retry(t, func() error { // a busy host may miss a renewal
+	wait.Unpaused(t, ttl/2, func() error {
 		proxy.Refuse()
 		time.AfterFunc(ttl, proxy.Allow)
 		l, err := lock.Acquire(ctx, cut, "jobs", ttl)
@@ -537,11 +540,14 @@ func TestFreeLockNeedsNoRenewal(t *testing.T) {
 		defer l.Release()
 		return n.Revision() - l.Revision()
 	}
-	acquire()                    // may upgrade the log format
-	wait.Retry(t, func() error { // the leader also writes its time to the log
-		if entries := acquire(); entries > 0 {
-			return fmt.Errorf("%d log entries followed the lock's put, want none", entries)
-		}
-		return nil
-	})
+	acquire() // may upgrade the log format
+	const locks = 10
+	var entries uint64
+	began := time.Now()
+	for range locks {
+		entries += acquire()
+	}
+	if ticks := 1 + uint64(time.Since(began)/time.Second); entries > ticks { // the leader also writes its time to the log
+		t.Errorf("%d log entries followed the puts of %d locks, want at most %d", entries, locks, ticks)
+	}
 }

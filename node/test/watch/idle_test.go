@@ -28,6 +28,7 @@ const (
 	ordinaryBeacons = "_watch.beacon"
 	slowBeacons     = "_watch.slow"
 	slowPeriod      = 2 * time.Second
+	beaconSlack     = 800 * time.Millisecond // how late a beacon may be before a client counts it as lost
 )
 
 func withSlowBeacons(c *node.Config) { c.BeaconPeriod = slowPeriod }
@@ -74,7 +75,7 @@ func TestIdleMirrorSendsNoRequests(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Cleanup(m.Close)
-			wait.Retry(t, func() error {
+			wait.Unpaused(t, beaconSlack, func() error {
 				before, revision := replies.Load(), clustertest.Put(t, n, "other", "v")
 				wait.Eventually(t, "the mirror reaches the revision", func() bool { return m.State().Revision() >= revision })
 				if got := replies.Load() - before; got > 0 {
@@ -82,7 +83,7 @@ func TestIdleMirrorSendsNoRequests(t *testing.T) {
 				}
 				return nil
 			})
-			wait.Retry(t, func() error {
+			wait.Unpaused(t, beaconSlack, func() error {
 				revision := clustertest.Put(t, n, "app.k", fmt.Sprint(n.Revision()))
 				wait.Eventually(t, "the mirror finds the lost change", func() bool {
 					e := m.State().Entry("app.k")
@@ -183,7 +184,7 @@ func TestSlowBeacons(t *testing.T) {
 // the loss that they would report after a silence.
 func TestLeaderWithoutBeaconPeriod(t *testing.T) {
 	t.Parallel()
-	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) {
+	nodes := clustertest.StartCluster(t, 3, clustertest.InMemory, func(c *node.Config) {
 		if c.ID == "n1" {
 			withSlowBeacons(c)
 		}
@@ -196,7 +197,7 @@ func TestLeaderWithoutBeaconPeriod(t *testing.T) {
 	}
 	conn := clustertest.Connect(t, nodes[2].NATSURL(), nats.ClientConn()...)
 	m := clustertest.MirrorOf(t, clustertest.ClientOn(t, conn), ">", nats.WatchOptions{})
-	wait.Retry(t, func() error {
+	wait.Unpaused(t, beaconSlack, func() error {
 		lead(nodes[0])
 		awaitBeacons(t, nodes, conn, slowBeacons)
 		before := m.Watch.Stats().Losses
@@ -278,7 +279,7 @@ func TestSlowBeaconsStop(t *testing.T) {
 	})
 	conn := clustertest.Connect(t, link.URL(), nats.ClientConn()...)
 	m := clustertest.MirrorOf(t, clustertest.ClientOn(t, conn), ">", nats.WatchOptions{})
-	wait.Retry(t, func() error {
+	wait.Unpaused(t, beaconSlack, func() error {
 		lose.Store(false)
 		awaitBeacons(t, []*node.Node{n}, conn, slowBeacons)
 		stale, losses := m.Told(nats.Stale), m.Watch.Stats().Losses

@@ -14,6 +14,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -309,16 +310,18 @@ func TestRejectedClientDoesNotStartFromTheCache(t *testing.T) {
 		{"unknown CA", n.NATSURL(), "certificate", []natsgo.Option{offline, natsgo.UserInfo("app", "p")}},
 		{"missing right", n.NATSURL(), "may not", []natsgo.Option{offline, ca, natsgo.UserInfo("other", "p")}},
 	} {
-		wait.Retry(t, func() error { // a rejection that takes more than 3 s looks like an outage
+		wait.InTime(t, "the start", lastgood.StartTimeout, func() (time.Duration, error) {
+			began := time.Now()
 			client, err := nats.Dial(wait.Bounded(t), c.url, c.options...)
 			if err == nil {
 				defer client.Close()
 				_, err = a.open(wait.Bounded(t), client)
 			}
+			took := time.Since(began)
 			if err == nil || !strings.Contains(err.Error(), c.want) {
-				return fmt.Errorf("%s: the start returned %v, want an error with %q", c.name, err, c.want)
+				return took, fmt.Errorf("%s: the start returned %v, want an error with %q", c.name, err, c.want)
 			}
-			return nil
+			return took, nil
 		})
 	}
 }
