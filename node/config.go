@@ -258,7 +258,8 @@ type Config struct {
 	// names, and backups of other clusters, are left alone. Default 72.
 	BackupKeep int
 
-	// Logger receives the log of the node. Default: no log.
+	// Logger receives the log of the node. Default: no log. It must not block, because Raft and the NATS server wait for
+	// it: a leader would stop accepting writes without stepping down. Queue the lines if their destination can hang.
 	Logger *slog.Logger
 	// Version is a semantic version that the NATS service and HTTP report. Default "0.0.0".
 	Version string

@@ -44,7 +44,13 @@ func startCluster(t *testing.T, adjust ...func(*node.Config)) *cluster {
 	return layout{size: 3}.start(t, adjust...)
 }
 
+// starting limits how many clusters start at a time. On a busy host, the handshakes of twenty clusters delay each other
+// beyond their timeouts, and none gets a leader. The slower the starts are, the fewer clusters also run side by side.
+var starting = make(chan struct{}, 2)
+
 func (l layout) start(t *testing.T, adjust ...func(*node.Config)) *cluster {
+	starting <- struct{}{}
+	defer func() { <-starting }()
 	c := &cluster{layout: l, t: t, logs: make(map[string]*clustertest.Log), natsLinks: make(map[string][]*faultnet.Link)}
 	var natsAddress string
 	if l.external {

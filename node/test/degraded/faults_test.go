@@ -1,6 +1,7 @@
 package degraded_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -22,6 +23,7 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/health"
 )
 
 // fault is a row of the table. inject breaks one node, and returns it with the function that repairs it.
@@ -140,13 +142,13 @@ func TestSlowDisksCauseNoElection(t *testing.T) {
 	}
 }
 
-// TestLogOnTheHungDisk: the leader also steps down if its log blocks along with its disk.
+// TestLogOnTheHungDisk: the leader also steps down if its own log lines block along with its disk.
 func TestLogOnTheHungDisk(t *testing.T) {
 	t.Parallel()
-	files := make(map[string]*blockingFile)
+	files := make(map[string]*sync.RWMutex)
 	c := startCluster(t, func(config *node.Config) {
-		files[config.ID] = new(blockingFile)
-		config.Logger = slog.New(slog.NewTextHandler(files[config.ID], nil))
+		files[config.ID] = new(sync.RWMutex)
+		config.Logger = slog.New(blockingLog{config.Logger.Handler(), files[config.ID]})
 	})
 	files[c.leader.ID()].Lock()
 	defer files[c.leader.ID()].Unlock()
@@ -155,13 +157,25 @@ func TestLogOnTheHungDisk(t *testing.T) {
 	wait.Eventually(t, "the former leader is stale", func() bool { return clustertest.Inside(c.leader).Verdict().Stale })
 }
 
-// blockingFile discards what is written, and blocks while it is locked.
-type blockingFile struct{ sync.RWMutex }
+// blockingLog blocks while file is locked, except for the lines of Raft and the NATS server. Those warn of every pause of
+// the host, and stop working until the logger returns; see [node.Config.Logger].
+type blockingLog struct {
+	slog.Handler
+	file *sync.RWMutex
+}
 
-func (f *blockingFile) Write(b []byte) (int, error) {
-	f.RLock()
-	defer f.RUnlock()
-	return len(b), nil
+func (l blockingLog) Handle(ctx context.Context, r slog.Record) error {
+	l.file.RLock()
+	defer l.file.RUnlock()
+	return l.Handler.Handle(ctx, r)
+}
+
+func (l blockingLog) WithAttrs(attrs []slog.Attr) slog.Handler {
+	next := l.Handler.WithAttrs(attrs)
+	if slices.ContainsFunc(attrs, func(a slog.Attr) bool { return a.Key == "part" }) {
+		return next
+	}
+	return blockingLog{next, l.file}
 }
 
 // TestLeaderLosesExternalNATS: the leader's links to external NATS go silent, and another node takes over.
@@ -182,7 +196,7 @@ func TestLeaderCannotSendToNATS(t *testing.T) {
 	for i, name := range []string{"service", "publisher"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			wait.Retry(t, func() error {
+			wait.Unpaused(t, health.Tolerance(*electionTimeout), func() error {
 				links := make(map[string][2]*faultnet.Link)
 				server := clustertest.ExternalBroker(t)
 				c := layout{size: 3, external: true}.start(t, func(config *node.Config) {
@@ -193,15 +207,19 @@ func TestLeaderCannotSendToNATS(t *testing.T) {
 				epoch := service.Epoch()
 				link.Stall(faultnet.ToServer)
 				defer link.Heal()
-				wait.Eventually(t, "another node is the leader", func() bool {
+				replaced := func() bool { return !slices.Contains([]string{"", c.leader.ID()}, c.other.Leader()) }
+				wait.Eventually(t, "the leader steps aside", func() bool {
 					_, _ = server.Request("kv.get."+key, nil, 50*time.Millisecond) // it only has to reach the leader
-					return !slices.Contains([]string{"", c.leader.ID()}, c.other.Leader())
+					return replaced() || len(c.logs[c.leader.ID()].Lines("transferring leadership")) > 0
 				})
 				if service.Epoch() != epoch {
 					return errors.New("the leader stepped aside only after it had lost its connection")
 				}
-				_, err := clustertest.ClientOn(t, server).Put(wait.Bounded(t), key, nil)
-				return err
+				wait.Eventually(t, "another node is the leader", replaced)
+				if _, err := clustertest.ClientOn(t, server).Put(wait.Bounded(t), key, nil); err != nil {
+					t.Fatalf("Put after the transfer: %v", err)
+				}
+				return nil
 			})
 		})
 	}
@@ -242,13 +260,20 @@ func TestSlowLinkToNATSKeepsTheLeader(t *testing.T) {
 				for i := 0; i < c.requests && err == nil; i++ {
 					_, err = arrivals.NextMsg(20 * time.Second)
 				}
-				if now := cluster.leader.Status().Term; now != term {
-					return fmt.Errorf("the term changed from %d to %d", term, now)
+				for _, line := range cluster.logs[cluster.leader.ID()].Lines("transferring leadership") {
+					if strings.Contains(line, "the NATS server at") {
+						t.Fatalf("the leader stepped aside: %s", line)
+					}
 				}
-				if err == nil && time.Since(began) < 5*time.Second {
+				switch now := cluster.leader.Status().Term; {
+				case now != term: // Raft does not use the slow link
+					return fmt.Errorf("the host caused an election, from term %d to %d", term, now)
+				case err != nil:
+					t.Fatal(err)
+				case time.Since(began) < 5*time.Second:
 					return errors.New("the load did not use the slow link, so the leader had changed before")
 				}
-				return err
+				return nil
 			})
 		})
 	}

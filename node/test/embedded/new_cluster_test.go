@@ -1,10 +1,10 @@
 package embedded_test
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 	"github.com/watchcast/watchcast/node/internal/inside"
+	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
 // asInGuide undoes the harness's timings, which skip most of a bootstrap, and follows "Embed a cluster" in docs/in-process.md.
@@ -25,32 +26,46 @@ func asInGuide(c *node.Config) {
 	off(c)
 }
 
-// TestWatchInNewCluster: with every timing at its default, each node can watch and read immediately after Start.
+// TestWatchInNewCluster: with every timing at its default, each node can watch and read immediately after Start, if the cluster
+// forms within the time for which the calls wait.
 func TestWatchInNewCluster(t *testing.T) {
 	t.Parallel()
 	var nodes []*node.Node
-	wait.Eventually(t, "the cluster's ports are free", func() bool {
-		nodes = clustertest.TryStartCluster(t, 3, asInGuide)
-		return nodes != nil
-	})
-	ctx, watchers := wait.Bounded(t), make([]*fanout.Watcher, len(nodes))
-	var calls sync.WaitGroup
-	for i, n := range nodes {
-		for name, call := range map[string]func() error{
-			"Watch":    func() (err error) { watchers[i], err = n.Watch(ctx, "app.>", fanout.WithInitial()); return err },
-			"List":     func() error { _, err := n.List(ctx, "app.>", node.Stale(0)); return err },
-			"WatchKey": func() error { _, err := n.WatchKey(ctx, "app.color", fanout.WithInitial()); return err },
-		} {
-			calls.Go(func() {
-				if err := call(); err != nil {
-					t.Errorf("%s on %s: %v", name, n.ID(), err)
-				}
-			})
+	var watchers [3]*fanout.Watcher
+	wait.InTime(t, "forming the cluster", membership.ChangeTimeout, func() (time.Duration, error) {
+		for _, n := range nodes {
+			clustertest.Stop(t, n)
 		}
-	}
-	if calls.Wait(); t.Failed() {
-		return
-	}
+		began := time.Now()
+		wait.Eventually(t, "the cluster's ports are free", func() bool {
+			nodes = clustertest.TryStartCluster(t, len(watchers), asInGuide)
+			return nodes != nil
+		})
+		ctx, results := t.Context(), make(chan error, 3*len(nodes))
+		for i, n := range nodes {
+			for name, call := range map[string]func() error{
+				"Watch":    func() (err error) { watchers[i], err = n.Watch(ctx, "app.>", fanout.WithInitial()); return err },
+				"List":     func() error { _, err := n.List(ctx, "app.>", node.Stale(0)); return err },
+				"WatchKey": func() error { _, err := n.WatchKey(ctx, "app.color", fanout.WithInitial()); return err },
+			} {
+				go func() {
+					err := call()
+					if err != nil {
+						err = fmt.Errorf("%s on %s: %w", name, n.ID(), err)
+					}
+					results <- err
+				}()
+			}
+		}
+		var failed error
+		var took time.Duration
+		for range cap(results) {
+			if err := wait.Within(t, "a read", func() error { return <-results }); err != nil && failed == nil {
+				took, failed = time.Since(began), err
+			}
+		}
+		return took, failed
+	})
 	client, err := nodes[0].Client()
 	if err != nil {
 		t.Fatal(err)
