@@ -55,6 +55,14 @@ func (f *FSM) RestoreTime() time.Time {
 	return time.Time{}
 }
 
+// Restores returns how many restores have led to the state, including those that its backups record. The count
+// starts with [PrefixHistoryFormat], and stops at 64.
+func (f *FSM) Restores() int {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return len(f.read().gaps)
+}
+
 // Fields of a gap in a snapshot; see snapshot.go.
 const (
 	gapBackup   protowire.Number = 1

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"time"
@@ -110,11 +111,8 @@ func (c publishingCluster) GivenUp(cluster string) bool {
 	if leader := c.n.Leader(); leader != "" && leader != c.n.config.ID && !c.n.publishing.HearsLeader() {
 		return false // the first beacon from this node's leader will show which cluster came first
 	}
-	err := c.n.consensus.Auth.LeftFor(cluster)
-	if err != nil {
-		c.n.life.Fail(err)
-	}
-	return err != nil
+	c.n.consensus.Auth.MeetEarlierLeader(cluster)
+	return errors.Is(c.n.Err(), ErrOtherCluster)
 }
 
 // membersNode implements [membership.Host].

@@ -381,6 +381,20 @@ func (c *Config) listenTime() time.Duration {
 	return cmp.Or(c.tuning.Listen, protocol.BeaconPeriod*5/2)
 }
 
+// callerTime returns how long a cluster may take to dial a member that has started. Candidates are the slowest, with up to
+// two election timeouts. With a long timeout, the queries of nodes without a leader come first.
+func (c *Config) callerTime() time.Duration {
+	return cmp.Or(c.tuning.Listen, min(max(c.ElectionTimeout, DefaultElectionTimeout), time.Second)*5/2)
+}
+
+// bootstrapDelay returns how long an empty node waits for a sign of another cluster. With several Peers, it queries those.
+func (c *Config) bootstrapDelay() time.Duration {
+	if c.Raft == "" || len(c.Peers) > 1 {
+		return c.listenTime()
+	}
+	return max(c.listenTime(), c.callerTime())
+}
+
 // clusterDefaults sets the defaults for Raft, Routes and JoinRoutes.
 //
 // Version 0.1 rejects Peers without Raft, and ClusterSecret without Routes. Defaults apply only in those cases,

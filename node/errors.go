@@ -93,8 +93,9 @@ var (
 	// there.
 	ErrUnreachable = errs.ErrUnreachable
 	// ErrOtherCluster means that a node holds another cluster's data, so it cannot be added. A running node
-	// shuts down with this error if so many of its peers belong to another cluster that no quorum is left. No
-	// data was exchanged with them.
+	// shuts down with this error if it meets a cluster that outnumbers or has replaced its own, or if so many of
+	// its peers belong to another cluster that no quorum is left. No data was exchanged with them. In the first
+	// two cases, [Start] also fails with it until an operator deletes the file that the message names.
 	ErrOtherCluster = errs.ErrOtherCluster
 	// ErrSmallPayload means that the node's NATS server does not accept messages large enough for the
 	// cluster's largest value.

@@ -136,6 +136,11 @@ func (t *leaderTerm) run(ctx context.Context) error {
 		<-ctx.Done() // followLeadership is about to end this term
 		return nil
 	}
+	for n.consensus.Unchecked.Load() { // a sole voter needs no votes
+		if !timing.Sleep(ctx, consensus.LeaderPoll) {
+			return nil
+		}
+	}
 	if !n.publishing.HearsLeader() && n.consensus.Auth.MissesMember() {
 		if !timing.Sleep(ctx, n.config.listenTime()) { // see publishingCluster.GivenUp
 			return nil

@@ -122,9 +122,6 @@ func (n *Node) Leave(ctx context.Context) error { return n.members.Leave(ctx) }
 // servers returns the members; see [consensus.Participant.Servers].
 func (n *Node) servers() []raft.Server { return n.consensus.Servers() }
 
-// configuration returns the members with the addresses in Raft's configuration.
-func (n *Node) configuration() []raft.Server { return n.consensus.Configuration() }
-
 func (n *Node) self() raft.ServerID { return raft.ServerID(n.config.ID) }
 
 // peerServer serves HTTP requests from other nodes on the Raft port.
@@ -145,6 +142,7 @@ func (n *Node) startPeers() {
 		}
 		httpapi.WriteJSON(w, http.StatusOK, n.members.Introduce())
 	})
+	mux.HandleFunc("POST "+membership.MeetPath, n.members.ServeMeet)
 	mux.HandleFunc("GET "+health.Path, func(w http.ResponseWriter, r *http.Request) {
 		transport.LeaveLimit(r.Context())
 		httpapi.WriteJSON(w, http.StatusOK, n.report())

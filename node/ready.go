@@ -27,7 +27,7 @@ func (n *Node) unready() string {
 	applied := n.machine.Revision()
 	// Read these once, because they may change.
 	waiting, misplaced := n.members.Waiting.Load(), n.members.Misplaced.Load()
-	recovering := n.recovering()
+	recovering, expected := n.recovering(), n.members.Expected()
 	switch {
 	case n.life.Closing():
 		return "the node is stopping"
@@ -43,6 +43,8 @@ func (n *Node) unready() string {
 		return "joining a cluster; not a member yet"
 	case leader == "" && misplaced != nil:
 		return "no leader: " + *misplaced
+	case leader == "" && expected != "" && n.members.ClusterID() != "":
+		return "no leader: " + expected
 	case leader == "" && n.config.raftElsewhere() != "":
 		return fmt.Sprintf("%s This node listens on %s, but --peers lists %s for it", health.NoLeader, n.config.Raft, n.config.Peers[n.config.ID])
 	case leader == "" && verdict.Leaderless:

@@ -65,6 +65,9 @@ func (n *Node) hasRecovered() bool {
 	if _, bootstrapped := n.machine.Cluster(); !bootstrapped {
 		return false // no state yet: the cluster is about to be bootstrapped, or the disk may not be mounted
 	}
+	if n.consensus.Unchecked.Load() {
+		return false // a snapshot may hold the whole state of a cluster that has been replaced
+	}
 	target := min(n.consensus.Store.Last, n.consensus.Raft.LastIndex())
 	if n.consensus.Joining || n.members.Accepted() { // a joining node also needs what was committed when the leader first contacted it
 		commit := n.consensus.FirstCommit()

@@ -54,7 +54,7 @@ func TestOtherClustersDirectory(t *testing.T) {
 		if code := p.Wait(); code != exitFailed {
 			t.Errorf("exit code %d, want %d", code, exitFailed)
 		}
-		p.WantErrorLine(`^node: data from another cluster: this node belongs to cluster [0-9a-f-]{36}, but its member n[12] to cluster [0-9a-f-]{36}; keep this directory, and start n3 with its directory for that cluster, or with a new one\n$`)
+		p.WantErrorLine(`^node: data from another cluster: this node belongs to cluster [0-9a-f-]{36}, but its member n[12] to cluster [0-9a-f-]{36}; keep this directory; if that cluster is the right one, start n3 with its directory for that cluster, or with a new one; otherwise .* recover from quorum loss\n$`)
 	}
 
 	c.Nodes[wrong].Signal(os.Interrupt)

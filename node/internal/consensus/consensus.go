@@ -70,6 +70,9 @@ type Participant struct {
 
 	Joining       bool // started to join a cluster, and not yet known to be a member
 	Bootstrapping bool // started to bootstrap with other nodes, and has not done so yet
+	// Unchecked is set from a restart until package membership has checked that no other cluster has taken the place of this
+	// one. In the meantime the node asks for no votes, and must not serve.
+	Unchecked atomic.Bool
 
 	Auth           *transport.PeerAuth
 	Names          *resolver.Resolver // for all connections to Raft addresses
@@ -137,6 +140,11 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 		metrics:        p.Metrics,
 	}
 	c, logger := p.options, RaftLogger(p.options.Logger)
+	cluster := transport.Cluster{
+		Members:   p.Configuration,
+		HasLeader: func() bool { return p.Leader() != "" },
+		Restores:  func() int { return int(machine.restores.Load()) },
+	}
 	transport, err := p.Listen(logger)
 	if err != nil {
 		return err
@@ -177,6 +185,7 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	if hasState && p.Store.Last == 0 && !p.Joining {
 		return dir.Unreadable("the Raft log", errors.New("it is empty, although this node has been a member of a cluster"))
 	}
+	p.Unchecked.Store(hasState && p.Port != nil)
 	p.Store.Lead(leading, func(took time.Duration) { p.Metrics.stored.Observe(took.Seconds()) })
 	err = p.Store.Start(ctx, func(log raft.LogStore, stable raft.StableStore, snapshots raft.SnapshotStore) (err error) {
 		p.Raft, err = raft.NewRaft(conf, machine, log, pacedVotes{stable, &p.pace}, snapshots, transport)
@@ -191,6 +200,7 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	leading.raft.Store(p.Raft)
 	p.pace.start(p.Raft, conf.LocalID)
 	p.adoptKnownAddress()
+	p.Auth.SetCluster(cluster)
 	if p.filter != nil {
 		p.filter.raft.Store(p.Raft)
 	}
@@ -207,7 +217,7 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 		_, transport := raft.NewInmemTransport(raft.ServerAddress(c.ID))
 		return transport, nil
 	}
-	port, err := transport.Listen(c.Listen, c.TLS, transport.NewConnLimit("Raft", c.Strangers, p.log))
+	port, err := transport.Listen(c.Listen, c.TLS, p.Auth, transport.NewConnLimit("Raft", c.Strangers, p.log))
 	if err != nil {
 		return nil, errs.Listen("Raft", c.Listen, err)
 	}
@@ -231,7 +241,7 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 	p.filter = newRPCFilter(p.Layer, p.Store.Log, transport.Consumer())
 	p.filter.stand, p.filter.justVotedIn = p.standForElection, p.pace.justVotedIn
 	p.closers = append(p.closers, transport, p.notices, p.filter, port)
-	t := Transport{transport, p.Heartbeats, p.notices, p.filter, p.Store, p.logRejected, &p.resigned, p.LeadsIn, p.standsIn, p.Configuration, p.Address}
+	t := Transport{transport, p.Heartbeats, p.notices, p.filter, p.Store, p.logRejected, &p.resigned, p.LeadsIn, p.standsIn, p.awaitChecked, p.Configuration, p.Address}
 	p.notices.leads = p.LeadsIn
 	p.notices.send = func(id raft.ServerID, address raft.ServerAddress, notice *raft.AppendEntriesRequest) {
 		// If this fails, Raft sends the commit index itself after its CommitTimeout.
@@ -402,6 +412,17 @@ func (p *Participant) LeadsIn(term uint64) bool {
 // standsIn reports whether this node is currently a candidate in term.
 func (p *Participant) standsIn(term uint64) bool {
 	return p.Raft.State() == raft.Candidate && p.Raft.CurrentTerm() == term
+}
+
+// awaitChecked waits while Unchecked is set. It returns false if this node stops being a candidate first.
+func (p *Participant) awaitChecked() bool {
+	for p.Unchecked.Load() {
+		if r := p.filter.raft.Load(); r == nil || r.State() != raft.Candidate {
+			return false
+		}
+		time.Sleep(LeaderPoll)
+	}
+	return true
 }
 
 // Servers returns the members, with plain host:port addresses. A change takes effect as soon as it is in the log, even

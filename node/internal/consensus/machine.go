@@ -3,6 +3,7 @@ package consensus
 import (
 	"fmt"
 	"io"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -38,6 +39,7 @@ type machine struct {
 	membersChanged chan struct{} // one slot
 	notices        *commitNotices
 	metrics        Metrics
+	restores       atomic.Int64 // a copy of [fsm.FSM.Restores], so that handshakes do not wait for the state's lock
 
 	learned    bool  // the host has learned the ID of the cluster
 	incomplete error // why the state is missing a command; nil if it is complete
@@ -102,6 +104,7 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 // Restore implements [raft.FSM].
 func (m *machine) Restore(snapshot io.ReadCloser) error {
 	err := m.compaction.Restore(snapshot)
+	m.restores.Store(int64(m.fsm.Restores()))
 	m.learn()
 	return err
 }

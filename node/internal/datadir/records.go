@@ -1,12 +1,14 @@
 package datadir
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/errs"
@@ -124,6 +126,36 @@ func (d *Dir) EndJoin() error {
 		return fmt.Errorf("%w %s: %w", errs.ErrDataDir, d.Path, err)
 	}
 	return nil
+}
+
+func (d *Dir) stopped() string { return filepath.Join(d.Path, "stopped") }
+
+// RecordStop records that another cluster has the better claim to this node, and returns the error that stops it. Without
+// the record, a supervisor would restart the node, and it would serve until it met that cluster again. The file is not
+// synced, because the node is still serving. d may be nil.
+func (d *Dir) RecordStop(why string) error {
+	if d != nil {
+		err := replaceFile(d.stopped(), []byte(why+"\n"), false)
+		if err == nil {
+			return d.stoppedError(why)
+		}
+		why += fmt.Sprintf("; do not restart it on this directory, in which the reason cannot be recorded: %v", err)
+	}
+	return fmt.Errorf("%w: %s", errs.ErrOtherCluster, why)
+}
+
+// CheckStopped returns the error of [Dir.RecordStop] again, until an operator deletes the record.
+func (d *Dir) CheckStopped() error {
+	if _, err := os.Stat(d.stopped()); err != nil {
+		return nil
+	}
+	text, _ := os.ReadFile(d.stopped()) // the file counts even without its reason
+	why, _, _ := strings.Cut(string(text), "\n")
+	return d.stoppedError(cmp.Or(why, "this node has stopped in favor of another cluster"))
+}
+
+func (d *Dir) stoppedError(why string) error {
+	return fmt.Errorf("%w: %s; to use this directory anyway, stop the other cluster's nodes and delete %s", errs.ErrOtherCluster, why, d.stopped())
 }
 
 func (d *Dir) routes() string { return filepath.Join(d.Path, "routes") }

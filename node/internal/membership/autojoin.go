@@ -86,6 +86,13 @@ func (m *Members) tryJoin(ctx context.Context, s survey) error {
 			return fmt.Errorf("waiting to join: %s and %s belong to different clusters; stop the node with the wrong data directory, or correct --auto-join", first.ID, peer.ID)
 		}
 	}
+	if !slices.ContainsFunc(members, func(at string) bool { return s.nodes[at].Standing == nil || s.nodes[at].Standing.HasLeader }) {
+		why := fmt.Sprintf("waiting to join the cluster of %s: it has no leader", first.ID)
+		if slices.Contains(first.Members, m.options.ID) {
+			why += fmt.Sprintf("; this data directory is empty, but %s is still a member; if its disk is not mounted, mount it and restart; if most disks are lost, recover from quorum loss", m.options.ID)
+		}
+		return errors.New(why)
+	}
 	client, err := m.options.JoinClient()
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
 const (
@@ -50,6 +51,9 @@ func (m *Members) bootstrap(ctx context.Context) {
 				d = decision{Why: why}
 			}
 		}
+		if d.ignores(m.Consensus.Auth.Caller.Load()) {
+			d = decision{NeedsOperator: true, Why: m.Expected() + "; to bootstrap a new cluster, stop all nodes of that one, and restart this node"}
+		}
 		if d.InitialMembers != nil {
 			m.createCluster(d.InitialMembers)
 			return
@@ -72,13 +76,14 @@ func (m *Members) bootstrap(ctx context.Context) {
 	}
 }
 
-// listenFirst waits for Options.ListenFirst, to detect the leader of another cluster on the same NATS servers. Once
-// there is a route to that leader's server, its beacon arrives within three fifths of that time, so a late route
-// extends the wait.
+// listenFirst waits for Options.ListenFirst, unless another cluster dials this node or its leader is heard on the same NATS
+// servers. Once there is a route to that leader's server, its beacon arrives within three fifths of that time, so a late
+// route extends the wait.
 func (m *Members) listenFirst(ctx context.Context) {
-	timing.Sleep(ctx, m.options.ListenFirst)
+	heard := func() bool { return m.OtherLeader.Load() != nil || m.Consensus.Auth.Caller.Load() != nil }
+	listen(ctx, m.options.ListenFirst, heard)
 	if newest := m.host.NewestRoute(); !newest.IsZero() {
-		timing.Sleep(ctx, time.Until(newest.Add(m.options.ListenFirst*3/5)))
+		listen(ctx, time.Until(newest.Add(m.options.ListenFirst*3/5)), heard)
 	}
 }
 
@@ -137,6 +142,15 @@ type decision struct {
 	NeedsOperator  bool              // only an operator can end the wait
 }
 
+// ignores reports whether d would bootstrap a cluster other than that of caller, which has dialed this node and may be nil.
+func (d decision) ignores(caller *transport.Process) bool {
+	forming := d.InitialMembers
+	if forming == nil {
+		forming = d.Propose
+	}
+	return caller != nil && forming != nil && caller.Cluster != datadir.DeriveClusterID(forming)
+}
+
 // Decide returns the next step after a round of queries. The initial members agree once they all propose the same data
 // directories. The queries must have been sent after this node published its own proposal, b; otherwise two nodes could
 // each proceed with a different proposal. failed holds the errors of the nodes that did not respond.
@@ -181,7 +195,7 @@ func (b Bootstrap) Decide(self datadir.Identity, answers map[string]Introduction
 			if peer.Members != nil && !slices.Contains(peer.Members, self.Node) {
 				return wait("this data directory is empty, and %[1]s belongs to a cluster that does not have %[2]s as a member; to add %[2]s to that cluster, start it with --raft and --join instead of --peers", id, self.Node)
 			}
-			return wait("this data directory is empty, and %s already belongs to a cluster; if %s has its data elsewhere, such as on a disk that is not mounted, start it with that data; if the data is lost, run watchcast remove %s on %s, then start this node with --raft and --join instead of --peers", id, self.Node, self.Node, id)
+			return wait("this data directory is empty, and %s already belongs to a cluster; %s", id, peer.remedy(self.Node))
 		case peer.Bootstrap == nil:
 			return wait("%s was started with --join, and this node with --peers; start both with the same flag", id)
 		case !slices.Equal(peer.Bootstrap.Peers, b.Peers):

@@ -80,6 +80,9 @@ func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 		defer cancel()
 		before := m.Consensus.Leader()
 		if err := m.AwaitCluster(ctx); err != nil {
+			if c.verb == verbAdd && m.Joining.Load() { // its reason may quote the caller, which would quote this one
+				err = fmt.Errorf("%w: %s is itself waiting to join a cluster; pass a member's address as --join", errs.ErrNoLeader, m.options.ID)
+			}
 			refuse(w, err)
 			return
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
@@ -54,6 +55,13 @@ type Introduction struct {
 	// ChecksSecret reports whether the node rejects peers with a different cluster secret; see [transport.Secrets].
 	// Releases up to 0.3 do not send it.
 	ChecksSecret *bool `json:"checks_secret,omitempty"`
+	// Standing is not sent by releases up to 0.10.
+	Standing *transport.Standing `json:"standing,omitempty"`
+}
+
+// remedy is [transport.Process.Remedy] for the member id of this node's cluster.
+func (i Introduction) remedy(id string) string {
+	return transport.Process{Identity: datadir.Identity{Node: i.ID}, Standing: i.Standing}.Remedy(id)
 }
 
 // Introduce returns the introduction of this node.
@@ -84,6 +92,7 @@ func (m *Members) Introduce() Introduction {
 		Serves:         m.host.Serves(),
 
 		ChecksSecret: new(m.Consensus.Auth.Secrets.Any()),
+		Standing:     m.Consensus.Auth.Describe().Standing,
 	}
 }
 

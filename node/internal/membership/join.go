@@ -76,6 +76,9 @@ func (m *Members) Join(ctx context.Context) error {
 			return fmt.Errorf("%w %s: rejected: %w", errs.ErrJoin, redactURL(join), err)
 		}
 		m.log.Debug("not admitted to the cluster yet", "error", err)
+		if expected := m.Expected(); expected != "" {
+			err = fmt.Errorf("%w; %s", err, expected)
+		}
 		why := joining + ": " + errs.Text(err)
 		m.Waiting.Store(&why)
 		if !timing.Sleep(ctx, joinRetry) {
@@ -95,7 +98,8 @@ var errNoResponse = errors.New("no response; is a node of the cluster running th
 
 // requestMembership sends one request to become a member.
 func (m *Members) requestMembership(ctx context.Context, client *http.Client, join string) error {
-	ctx, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout) // the connection may have failed silently
+	// The connection may have failed silently. A node without a leader responds only after ChangeTimeout.
+	ctx, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout+transport.Timeout)
 	defer cancel()
 	self := newMember{ID: m.options.ID, Raft: string(m.Consensus.Address())}
 	err := transport.Call(ctx, client, http.MethodPost, join+membersPath, self, nil)
@@ -199,13 +203,25 @@ func (m *Members) checkCluster(ctx context.Context, client *http.Client, join st
 	if own == "" {
 		return m.checkMembership(ctx, client, join)
 	}
-	var there struct {
-		Cluster string `json:"cluster"`
+	type status struct{ ID, Cluster, Leader string }
+	query := func() (there status) {
+		if transport.Call(ctx, client, http.MethodGet, join+"/v1/status", nil, &there) != nil {
+			return status{}
+		}
+		return there
 	}
-	if err := transport.Call(ctx, client, http.MethodGet, join+"/v1/status", nil, &there); err != nil || there.Cluster == "" || there.Cluster == own {
+	there := query()
+	if there.Cluster == "" || there.Cluster == own {
 		return nil
 	}
-	return fmt.Errorf("%w %s: %w: %s has data from cluster %s, and the cluster to join is %s; use a new --data directory to join it, or omit --join",
+	// A member may itself have the wrong directory. It may also have stopped for that reason since the first query.
+	if s, member := m.Member(there.ID); member && s.ID != m.self() {
+		peer := m.describePeer(ctx, string(s.Address))
+		if peer.Cluster == there.Cluster && m.Consensus.Auth.Describe().Standing.Outnumbers(peer.Standing) || query().Leader == "" {
+			return nil
+		}
+	}
+	return fmt.Errorf("%w %s: %w: %s has data from cluster %s, and the cluster to join is %s; if this node's disk is not mounted, mount it; otherwise use a new --data directory to join it, or omit --join",
 		errs.ErrJoin, redactURL(join), errs.ErrOtherCluster, m.options.DataDir, own, there.Cluster)
 }
 

@@ -151,8 +151,12 @@ func (m *Members) followMembers(ctx context.Context) {
 	})
 	m.Consensus.Raft.RegisterObserver(observer)
 	defer m.Consensus.Raft.DeregisterObserver(observer)
-	warned := false
+	warned, exposed := false, m.options.Join == "" && len(m.options.AutoJoin) == 0 && len(m.options.Peers) <= 1
 	for {
+		if exposed && len(m.servers()) > 1 {
+			exposed = false
+			m.log.Warn("with these flags, this node would bootstrap a second cluster if it lost its data; for its next start, add --join with another member's address, and omit --peers and --from-backup")
+		}
 		if !warned && m.host.Unrouted() {
 			warned = true
 			m.warnUnrouted()

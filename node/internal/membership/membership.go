@@ -33,7 +33,8 @@ type Options struct {
 	JoinClient      func() (*http.Client, error)
 	Nonvoter        bool // stay a non-voter after the join
 	ElectionTimeout time.Duration
-	ListenFirst     time.Duration // how long to listen for another cluster on the same NATS servers before bootstrapping
+	ListenFirst     time.Duration // how long to listen for another cluster before bootstrapping
+	AwaitCallers    time.Duration // how long a cluster takes to dial a member that has started
 	Headroom        int           // bytes that a message needs in addition to its value
 	ChangeTimeout   time.Duration // for a membership change over HTTP
 }
@@ -110,6 +111,9 @@ func (m *Members) Start() {
 		m.Waiting.Store(&listening)
 		m.life.Spawn("bootstrap", m.bootstrap)
 	}
+	if len(m.servers()) <= 1 && !m.mayBeOnWrongHost() { // there is nothing to check
+		m.Consensus.Unchecked.Store(false)
+	}
 	m.Roster.Set(m.membership())
 }
 
@@ -118,6 +122,7 @@ func (m *Members) Run() {
 	m.life.Spawn("removal", m.watchRemoval)
 	m.life.Spawn("members", m.followMembers)
 	if m.Consensus.Port != nil {
+		m.life.Spawn("meet", m.meetMembers)
 		m.life.Spawn("addresses", m.maintainAddresses)
 		m.life.Spawn("names", m.resolveMembers)
 		m.life.Spawn("routes", m.followRoutes)

@@ -12,20 +12,21 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/internal/jsonerr"
-	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
 // handshake is the first message in each direction on a Raft connection. The dialing node sends first.
 type handshake struct {
-	datadir.Identity
+	Process // in a refusal, At is the address of the other process with the dialing node's ID
+
 	Refused refusal `json:"refused,omitempty"` // only in the response
+	Proof   string  `json:"proof,omitempty"`   // of the dialing node's cluster secrets; see [Secrets]
+}
 
-	// Releases 0.1 and 0.2 do not send the fields below.
-	Run string `json:"run,omitempty"` // see [Process]
-	At  string `json:"at,omitempty"`  // the sender's listen address; in a refusal, the other process's address
-
-	Proof string `json:"proof,omitempty"` // of the dialing node's cluster secrets; see [Secrets]
+// process returns the node that has sent the handshake from an address.
+func (h handshake) process(from net.Addr) Process {
+	h.At = peerAddress(h.At, from)
+	return h.Process
 }
 
 // refusal is why a node refuses a Raft connection from another one.
@@ -49,6 +50,10 @@ func (h handshake) send(w io.Writer) error {
 	data, err := json.Marshal(h)
 	if err != nil {
 		return err
+	}
+	if len(data) > maxHandshake && h.Standing != nil { // with dozens of voters; the limit is fixed in released nodes
+		h.Standing = nil
+		return h.send(w)
 	}
 	frame := binary.BigEndian.AppendUint16([]byte(HandshakeMagic), uint16(len(data)))
 	_, err = w.Write(append(frame, data...))
@@ -75,7 +80,8 @@ func (h *handshake) receive(r io.Reader) error {
 // greetDialed exchanges handshakes with a node that this one dialed. at is its address in Raft's configuration.
 func (a *PeerAuth) greetDialed(conn *streamConn, at raft.ServerAddress, timeout time.Duration) error {
 	return withTimeout(conn.Conn, timeout, func() error {
-		self := handshake{Identity: a.Self.Get(), Run: a.Run, At: conn.layer.listener.Addr().String(), Proof: a.Secrets.proof()}
+		self := handshake{Process: a.Describe(), Proof: a.Secrets.proof()}
+		self.At = conn.layer.listener.Addr().String()
 		if err := self.send(conn.Conn); err != nil {
 			return err
 		}
@@ -103,8 +109,8 @@ func (a *PeerAuth) greetAccepted(conn *streamConn, timeout time.Duration) error 
 		if err := a.Secrets.check(peer.Proof, conn.RemoteAddr().String()); err != nil {
 			return errors.Join(err, handshake{Refused: otherSecret}.send(conn.Conn))
 		}
-		answer := handshake{Identity: a.Self.Get(), Run: a.Run}
-		answer.At = a.otherProcess(Process{peer.Identity, peer.Run, peerAddress(peer.At, conn.RemoteAddr())})
+		answer := handshake{Process: a.Describe()}
+		answer.At = a.otherProcess(peer.process(conn.RemoteAddr()))
 		var err error
 		if answer.At != "" {
 			err = a.rejectCopy(peer, peerAddress(peer.At, conn.RemoteAddr()), answer.At)
@@ -119,6 +125,14 @@ func (a *PeerAuth) greetAccepted(conn *streamConn, timeout time.Duration) error 
 		}
 		return errors.Join(err, answer.send(conn.Conn))
 	})
+}
+
+// previewHandshake meets a node that has dialed this one before Raft accepts connections. It does not respond.
+func (a *PeerAuth) previewHandshake(r io.Reader, from net.Addr) {
+	var peer handshake
+	if peer.receive(r) == nil && a.Self.Get().Cluster == "" && a.Secrets.check(peer.Proof, from.String()) == nil {
+		a.Meet(peer.process(from), dialedByPeer)
+	}
 }
 
 // withTimeout calls f with a deadline on the connection, and removes the deadline after it.

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
@@ -25,17 +26,21 @@ type PeerAuth struct {
 	Run  string // see [Process]
 	// Secrets is nil if TLS authenticates the peers. Set it before the first connection.
 	Secrets *Secrets
+	// Dir records why the node has stopped. It is nil for an in-memory node. Set it before the first connection.
+	Dir *datadir.Dir
+	// Caller is the last node of another cluster that has dialed this one and may have the better claim to its address.
+	Caller atomic.Pointer[Process]
 
 	log    *slog.Logger
 	fail   func(error)
 	closed func(id string, last bool) // see [NewPeerAuth]
 	// recent is how long after its last message a connected process counts as running.
-	recent time.Duration
+	recent   time.Duration
+	cluster  atomic.Pointer[Cluster] // nil before Raft runs
+	stopOnce sync.Once
 
-	mu        sync.Mutex
-	members   func() []raft.Server // as far as this node knows them; nil before Raft runs
-	hasLeader func() bool
-	peers     map[string]knownPeer // running processes by node ID
+	mu    sync.Mutex
+	peers map[string]knownPeer // running processes by node ID
 	// foreign maps a member's ID to the other cluster whose node was seen using that ID.
 	foreign   map[string]string
 	findOther FindOther
@@ -65,13 +70,15 @@ func NewPeerAuth(
 	}
 }
 
-// SetMembers sets the functions that return the members of the cluster, and whether it has a
-// leader.
-func (a *PeerAuth) SetMembers(members func() []raft.Server, hasLeader func() bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.members, a.hasLeader = members, hasLeader
+// Cluster is how a [PeerAuth] learns the state of this node's cluster.
+type Cluster struct {
+	Members   func() []raft.Server
+	HasLeader func() bool
+	Restores  func() int
 }
+
+// SetCluster must be called once Raft runs, and before it accepts connections.
+func (a *PeerAuth) SetCluster(c Cluster) { a.cluster.Store(&c) }
 
 // check returns an error if this node must not exchange Raft messages with a peer. at is the dialed address from Raft's
 // configuration, or empty for an incoming connection.
@@ -84,10 +91,14 @@ func (a *PeerAuth) SetMembers(members func() []raft.Server, hasLeader func() boo
 func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddress) error {
 	peer := shown.Identity
 	self := a.Self.Get()
-	if self.Cluster != "" && peer.Cluster != "" && self.Cluster != peer.Cluster {
-		return a.rejectOtherCluster(conn, peer, self)
-	}
 	dialed := at != ""
+	if self.Cluster != "" && peer.Cluster != "" && self.Cluster != peer.Cluster {
+		process, contact := shown.process(conn.RemoteAddr()), dialedByPeer
+		if dialed {
+			process.At, contact = conn.RemoteAddr().String(), dialedPeer
+		}
+		return a.rejectOtherCluster(conn, process, contact)
+	}
 	if member, ok := a.memberAt(at); dialed && ok && string(member) != peer.Node {
 		return a.rejectOtherNode(member, at, peer)
 	}
@@ -119,56 +130,6 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 		conn.layer.closeWhere(func(c *streamConn) bool {
 			return c.peer.Node == peer.Node && (c.peer.Directory != peer.Directory || c.run != shown.Run)
 		})
-	}
-	return nil
-}
-
-// rejectOtherCluster rejects a node from another cluster. One of the two nodes has the wrong data directory.
-//
-// This node concludes that its own is wrong, and stops, only if there is no leader and other clusters use so many
-// voters' IDs that the rest cannot form a quorum. A voter that was heard from recently counts as part of this cluster,
-// even if another node also uses its ID.
-func (a *PeerAuth) rejectOtherCluster(conn *streamConn, peer, self datadir.Identity) error {
-	servers, hasLeader := a.cluster()
-	members, foreign, counts := Voters(servers), 0, false
-	a.mu.Lock()
-	for _, s := range servers {
-		id := string(s.ID)
-		if id == peer.Node {
-			a.foreign[id] = peer.Cluster
-		}
-		known, ok := a.peers[id]
-		if s.Suffrage != raft.Voter || id == self.Node || a.foreign[id] == "" || ok && time.Since(known.heard) < a.recent {
-			continue
-		}
-		foreign++
-		counts = counts || id == peer.Node
-	}
-	a.mu.Unlock()
-	a.log.With("peer", peer.Node).Warn("rejected a node from another cluster; start it with its data directory for this cluster, or with a new one",
-		"address", conn.RemoteAddr().String(), "cluster", peer.Cluster, "own_cluster", self.Cluster)
-	if !counts || hasLeader || members-foreign >= members/2+1 {
-		return fmt.Errorf("%w: %s belongs to cluster %s", errs.ErrOtherCluster, peer.Node, peer.Cluster)
-	}
-	err := wrongDirectory(self, peer.Node, peer.Cluster)
-	a.fail(err)
-	return err
-}
-
-func wrongDirectory(self datadir.Identity, member, cluster string) error {
-	return fmt.Errorf("%w: this node belongs to cluster %s, but its member %s to cluster %s; keep this directory, and start %s with its directory for that cluster, or with a new one",
-		errs.ErrOtherCluster, self.Cluster, member, cluster, self.Node)
-}
-
-// LeftFor returns an error if a member of this node's cluster now belongs to the given cluster.
-func (a *PeerAuth) LeftFor(cluster string) error {
-	servers, _ := a.cluster()
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, s := range servers {
-		if other, ok := a.foreign[string(s.ID)]; ok && other == cluster {
-			return wrongDirectory(a.Self.Get(), string(s.ID), cluster)
-		}
 	}
 	return nil
 }
@@ -211,13 +172,6 @@ func (a *PeerAuth) failSameID(by string, at net.Addr, other string) error {
 	return err
 }
 
-// MissesMember reports whether nodes of other clusters use the IDs of members.
-func (a *PeerAuth) MissesMember() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return len(a.foreign) > 0
-}
-
 // noteAlive records that a message from a peer has arrived.
 func (a *PeerAuth) noteAlive(peer datadir.Identity) {
 	now := time.Now()
@@ -250,22 +204,17 @@ func (a *PeerAuth) forget(peer datadir.Identity) bool {
 	return true
 }
 
-// cluster returns the members, as far as this node knows them, and whether they have a leader.
-// Before Raft runs it returns no members.
-func (a *PeerAuth) cluster() (members []raft.Server, hasLeader bool) {
-	a.mu.Lock()
-	membersNow, hasLeaderNow := a.members, a.hasLeader
-	a.mu.Unlock()
-	if membersNow == nil {
-		return nil, false
+// members returns the members, as far as this node knows them. Before Raft runs there are none.
+func (a *PeerAuth) members() []raft.Server {
+	if c := a.cluster.Load(); c != nil {
+		return c.Members()
 	}
-	return membersNow(), hasLeaderNow()
+	return nil
 }
 
 // memberAt returns the member with this address in Raft's configuration.
 func (a *PeerAuth) memberAt(at raft.ServerAddress) (raft.ServerID, bool) {
-	servers, _ := a.cluster()
-	for _, s := range servers {
+	for _, s := range a.members() {
 		if s.Address == at {
 			return s.ID, true
 		}
@@ -273,18 +222,14 @@ func (a *PeerAuth) memberAt(at raft.ServerAddress) (raft.ServerID, bool) {
 	return "", false
 }
 
-// DropOtherClusters closes the connections to nodes of other clusters. It is called once this node learns its own
-// cluster ID, without which it could not reject them.
-func (a *PeerAuth) DropOtherClusters(layer *Layer, cluster string) {
-	layer.closeWhere(func(c *streamConn) bool { return c.peer.Cluster != "" && c.peer.Cluster != cluster })
-}
-
 // Process identifies one run of a node. A copy of a data directory, for example on a cloned host, has the original's
 // node and directory IDs, so only Run tells the two processes apart.
 type Process struct {
 	datadir.Identity
-	Run string // random, chosen at startup; empty for releases that do not send it
-	At  string // address at which it listens for other nodes
+	Run string `json:"run,omitempty"` // random, chosen at startup; releases 0.1 and 0.2 do not send it
+	At  string `json:"at,omitempty"`  // address at which it listens for other nodes; likewise
+	// Standing is nil if it is unknown: before Raft runs, and for releases up to 0.10.
+	Standing *Standing `json:"standing,omitempty"`
 }
 
 // FindOther checks whether a process other than p runs at the member's address, on a copy of the same data directory.

@@ -23,7 +23,11 @@ func newLayer(t *testing.T, self datadir.Identity, failed *error) *Layer {
 	t.Helper()
 	log := wait.Logger(t)
 	a := NewPeerAuth(datadir.NewIdentityFile(self), MinRecent, log, func(err error) { *failed = err }, func(string, bool) {})
-	a.SetMembers(func() []raft.Server { return []raft.Server{{ID: "n1"}, {ID: "n2"}, {ID: "n3"}} }, func() bool { return false })
+	a.SetCluster(Cluster{
+		Members:   func() []raft.Server { return []raft.Server{{ID: "n1"}, {ID: "n2"}, {ID: "n3"}} },
+		HasLeader: func() bool { return false },
+		Restores:  func() int { return 0 },
+	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -238,7 +242,7 @@ func TestDropOtherClusters(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		if err := (handshake{Identity: other}).send(conn); err != nil {
+		if err := (handshake{Process: Process{Identity: other}}).send(conn); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := conn.Write([]byte("xy")); err != nil {

@@ -2,8 +2,10 @@ package transport
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"sync"
@@ -20,6 +22,7 @@ import (
 type Port struct {
 	listener  net.Listener
 	tls       *TLS
+	auth      *PeerAuth
 	Strangers *ConnLimit
 	Raft      *Half
 	HTTP      *Half
@@ -41,13 +44,14 @@ const (
 const acceptPause = 100 * time.Millisecond
 
 // Listen listens on addr. Raft connections wait until [Port.Raft] is opened. All connections are encrypted if secure is
-// not nil. strangers limits HTTP connections and those that have not authenticated as a node.
-func Listen(addr string, secure *TLS, strangers *ConnLimit) (*Port, error) {
+// not nil. strangers limits HTTP connections and those that have not authenticated as a node. auth, unless it is nil, sees
+// the handshakes of the waiting connections.
+func Listen(addr string, secure *TLS, auth *PeerAuth, strangers *ConnLimit) (*Port, error) {
 	l, err := listen.TCP(addr)
 	if err != nil {
 		return nil, err
 	}
-	p := &Port{listener: l, tls: secure, Strangers: strangers, done: make(chan struct{}), unsorted: make(map[net.Conn]struct{})}
+	p := &Port{listener: l, tls: secure, auth: auth, Strangers: strangers, done: make(chan struct{}), unsorted: make(map[net.Conn]struct{})}
 	p.Raft, p.HTTP = newHalf(l.Addr()), newHalf(l.Addr())
 	p.HTTP.Open()
 	p.wg.Go(p.accept)
@@ -135,6 +139,12 @@ func (p *Port) route(conn *peekedConn) {
 	conn.SetReadDeadline(deadline)
 	r := bufio.NewReaderSize(conn.Conn, 16) // the smallest size: Raft and net/http have buffers
 	first, err := r.Peek(1)
+	isHTTP := err == nil && first[0] > lastControl
+	if err == nil && !isHTTP && p.auth != nil && !p.Raft.isOpen() {
+		var seen bytes.Buffer
+		p.auth.previewHandshake(io.TeeReader(r, &seen), conn.RemoteAddr())
+		r = bufio.NewReaderSize(io.MultiReader(&seen, r), 16)
+	}
 	p.mu.Lock()
 	delete(p.unsorted, conn)
 	p.mu.Unlock()
@@ -147,7 +157,7 @@ func (p *Port) route(conn *peekedConn) {
 		return
 	}
 	to := p.Raft
-	if first[0] > lastControl {
+	if isHTTP {
 		to = p.HTTP
 	}
 	timeout := time.NewTimer(time.Until(deadline))
@@ -179,6 +189,15 @@ func newHalf(addr net.Addr) *Half {
 
 // Open lets Accept return connections. Until then, Accept blocks.
 func (h *Half) Open() { h.first.Do(func() { close(h.Opened) }) }
+
+func (h *Half) isOpen() bool {
+	select {
+	case <-h.Opened:
+		return true
+	default:
+		return false
+	}
+}
 
 // Accept implements [net.Listener].
 func (h *Half) Accept() (net.Conn, error) {

@@ -37,7 +37,7 @@ func raftNode(t *testing.T, files node.RaftTLS, log *clustertest.Log) *node.Node
 // secureTransport returns a Raft transport on its own port, without encryption if secure is nil.
 func secureTransport(t *testing.T, secure *transport.TLS) *raft.NetworkTransport {
 	t.Helper()
-	port, err := transport.Listen("127.0.0.1:0", secure, transport.NewConnLimit("Raft", 256, wait.Logger(t)))
+	port, err := transport.Listen("127.0.0.1:0", secure, nil, transport.NewConnLimit("Raft", 256, wait.Logger(t)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,7 +3,6 @@ package members_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"os"
@@ -293,21 +292,11 @@ func TestFormerInitialMembersDoNotBootstrapAgain(t *testing.T) {
 	clustertest.WaitReady(t, successor)
 
 	again := clustertest.ConfigOf(first)
-	clustertest.Tuning(&again).Listen = 0
-	for name, peers := range map[string]map[string]string{"with its peers": again.Peers, "alone": nil} {
-		wait.Retry(t, func() error { // the leader's beacon must arrive while the node listens for one
-			again.DataDir, again.Peers = t.TempDir(), peers
-			n := clustertest.Start(t, again)
-			defer clustertest.Stop(t, n)
-			wait.Eventually(t, name+", the node reports the running cluster or bootstraps", func() bool {
-				why := clustertest.Inside(n).Unready()
-				return strings.Contains(why, "led by n2") && strings.Contains(why, "--join") || len(n.Members()) > 0
-			})
-			if len(n.Members()) > 0 {
-				return fmt.Errorf("%s, the node bootstrapped a cluster", name)
-			}
-			return nil
-		})
+	for _, again.Peers = range []map[string]string{again.Peers, nil} {
+		n := startListening(t, again)
+		awaitOutside(t, n, "led by n2")
+		awaitOutside(t, n, "--join")
+		clustertest.Stop(t, n)
 	}
 	clustertest.WantValue(t, successor, "k", "v", revision)
 }

@@ -429,20 +429,21 @@ func TestReplacedNodeIgnoresOldConfigurations(t *testing.T) {
 	}
 }
 
-// TestNodesOfAbandonedClusterStop: the quorum is permanently lost, and the remaining node bootstraps a new cluster.
-// When the lost nodes return with their old data, they shut down without accepting a write.
+// TestNodesOfAbandonedClusterStop: the quorum is permanently lost, and the remaining node is restored as a new cluster.
+// When the lost nodes return with their old data and hear its beacon, they shut down without accepting a write.
 func TestNodesOfAbandonedClusterStop(t *testing.T) {
 	t.Parallel()
 	old := clustertest.StartCluster(t, 3)
 	leader, _ := clustertest.Split(t, old)
 	clustertest.Put(t, leader, "k", "v")
+	backup := backupFile(t, leader)
 	for _, n := range old {
 		clustertest.Stop(t, n)
 	}
 	hasty := func(c *node.Config) { c.ElectionTimeout = 500 * time.Millisecond }
 	c := clustertest.ConfigOf(old[0])
 	hasty(&c)
-	c.DataDir, c.Peers = t.TempDir(), map[string]string{c.ID: c.Raft}
+	c.DataDir, c.Peers, c.FromBackup = t.TempDir(), map[string]string{c.ID: c.Raft}, backup
 	replacement := clustertest.StartReady(t, c)
 	beacons, err := clustertest.Connect(t, replacement.NATSURL()).SubscribeSync(c.Subjects.Beacon())
 	if err != nil {
@@ -467,10 +468,6 @@ func TestNodesOfAbandonedClusterStop(t *testing.T) {
 		for _, n := range nodes {
 			clustertest.Stop(t, n)
 		}
-	}
-	// Anyone can publish to a NATS server without users, so a beacon without a cluster ID must not stop a node.
-	if err := clustertest.Inside(replacement).Consensus.Auth.LeftFor(""); err != nil {
-		t.Error(err)
 	}
 	clustertest.Put(t, replacement, "k", "v")
 	for waiting := true; waiting; {
