@@ -102,6 +102,9 @@ func (n *Node) recovering() error {
 	if n.members.Removed.Load() {
 		return errRemovedBehind
 	}
+	if n.consensus.Unchecked.Load() && n.Err() == nil {
+		return fmt.Errorf("%w: it has just started, and is checking that its cluster has not been replaced", errs.ErrBehind)
+	}
 	if _, bootstrapped := n.machine.Cluster(); !bootstrapped && n.consensus.Store.Last == 0 {
 		return fmt.Errorf("%w: it has not applied anything yet, so there is nothing to back up or to read", errs.ErrBehind)
 	}
