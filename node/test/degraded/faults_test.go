@@ -296,12 +296,20 @@ func TestLaggingFollowerRejectsVerifications(t *testing.T) {
 			}
 			defer inject(c)()
 			missing, conn := c.write(), clustertest.Connect(t, c.follower.NATSURL())
+			paths := func() string { // any node may get the request
+				return fmt.Sprint(conn.Stats().Reconnects, clustertest.Inside(c.follower).Publishing.Routes())
+			}
 			rejection := func(subject string, minRevision any) string {
 				m := &natsgo.Msg{Subject: subject, Data: []byte(key), Header: natsgo.Header{protocol.HeaderMinRev: {fmt.Sprint(minRevision)}}}
-				reply, err := conn.RequestMsgWithContext(wait.Bounded(t), m)
-				if err != nil {
-					t.Fatal(err)
-				}
+				var reply *natsgo.Msg
+				wait.Retry(t, func() (err error) { // a busy host can break a route, and NATS does not resend what was on it
+					before := paths()
+					reply, err = conn.RequestMsgWithContext(wait.Bounded(t), m)
+					if err != nil && paths() == before {
+						t.Fatalf("%s for revision %v: %v", subject, minRevision, err)
+					}
+					return err
+				})
 				return reply.Header.Get(micro.ErrorHeader)
 			}
 			for _, revision := range []any{missing, protocol.Current} {
