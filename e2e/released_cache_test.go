@@ -3,12 +3,12 @@
 package e2e
 
 import (
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // TestReleasedCacheOpens: while no node responds, this version starts from a file of format 1, and from the file of each
@@ -16,43 +16,39 @@ import (
 func TestReleasedCacheOpens(t *testing.T) {
 	t.Parallel()
 	programs := []string{filepath.Join(bin, "watchcast")}
-	old := released(t, "watchcast")
-	help, _ := exec.Command(old, "run", "--help").Output() // the first releases have no such command
-	if strings.Contains(string(help), "--cache") {
-		programs = append(programs, old)
+	if release(t) >= v06 { // 0.6 added --cache
+		programs = append(programs, released(t, "watchcast"))
 	}
 	n := startNode(t, t.TempDir())
-	if _, err := n.client().Put(t.Context(), "app.color", []byte("blue")); err != nil {
-		t.Fatal(err)
-	}
-	wantBlue := func(program, file, wait string) {
-		t.Helper()
-		cmd := exec.Command(program, "run", "app.>", "-s", n.url, "--cache", file, "--wait", wait, "--once", "--", "printenv", "COLOR")
-		cmd.Stderr = t.Output()
-		out, err := cmd.Output()
-		if err != nil || string(out) != "blue\n" {
-			t.Errorf("%s with %s printed %q, %v; want blue", program, file, out, err)
-		}
-	}
+	n.mustPut("app.color", "blue")
 
-	format1, err := os.ReadFile("../internal/lastgood/testdata/format1.json")
-	if err != nil {
-		t.Fatal(err)
-	}
 	files := []string{filepath.Join(t.TempDir(), "format1")}
-	if err := os.WriteFile(files[0], format1, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, files[0], readFile(t, "../internal/lastgood/testdata/format1.json"))
 	for _, program := range programs {
 		file := filepath.Join(t.TempDir(), "keys")
-		wantBlue(program, file, waitTimeout.String())
+		wantCached(t, program, n, file, waitTimeout, "blue")
 		files = append(files, file)
 	}
-	n.Signal(syscall.SIGSTOP)
-	defer n.Signal(syscall.SIGCONT)
+	defer n.pause()()
 	for _, program := range programs {
 		for _, file := range files {
-			wantBlue(program, file, "10ms")
+			wantCached(t, program, n, file, 10*time.Millisecond, "blue")
 		}
 	}
+}
+
+// wantCached checks the value of app.color that run gets from the node, or after wait from the cache file.
+func wantCached(t *testing.T, program string, n node, file string, wait time.Duration, want string) {
+	t.Helper()
+	cmd := exec.Command(program, "run", "app.>", "-s", n.url, "--cache", file, "--wait", wait.String(), "--once", "--", "printenv", "COLOR")
+	cmd.Stderr = t.Output()
+	if out, err := cmd.Output(); err != nil || strings.TrimSuffix(string(out), "\n") != want {
+		t.Errorf("%s with %s printed %q, %v; want %s", program, file, out, err, want)
+	}
+}
+
+// pause keeps the node from responding until resume is called.
+func (n node) pause() (resume func()) {
+	n.Signal(syscall.SIGSTOP)
+	return func() { n.Signal(syscall.SIGCONT) }
 }

@@ -45,7 +45,7 @@ func TestMigrationToHistory(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	old := startProgram(t, released(t, "node"), dir)
-	fill(old)
+	fill(old, "")
 	if _, err := old.client().History(t.Context(), "app.color"); !errors.Is(err, &nats.Error{Code: nats.CodeOldMember}) {
 		t.Errorf("the history at a released node: %v", err)
 	}
@@ -96,7 +96,7 @@ func TestReleasedHistorySurvives(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	old := startProgram(t, released(t, "node"), dir)
-	fill(old)
+	fill(old, "")
 	backup := filepath.Join(t.TempDir(), "backup")
 	run(t, released(t, "node"), "backup", backup, "--http", strings.TrimPrefix(httpURL(old), "http://"))
 	old.stop()

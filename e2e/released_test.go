@@ -3,13 +3,8 @@
 package e2e
 
 import (
-	"bytes"
-	"crypto/sha256"
-	"encoding/json"
+	"flag"
 	"fmt"
-	"io"
-	"maps"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -23,10 +18,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// These tests check that this version is compatible with the released one. Its data opens without a
-// loss. Its nodes and new ones form a cluster during a rolling upgrade. Every flag, route, field and
-// metric still exists. make released builds the released programs, and sets RELEASED to their
-// directory.
+// These tests check that this version is compatible with a release. The ones named TestRecorded need only the files
+// in testdata/released. The others run the release's binaries, which make builds in the directory RELEASED.
 
 func released(t *testing.T, program string) string {
 	t.Helper()
@@ -37,7 +30,7 @@ func released(t *testing.T, program string) string {
 	return filepath.Join(dir, program)
 }
 
-// The releases, in order.
+// The positions in releases that the tests distinguish, counted from 1.
 const (
 	v01 = iota + 1
 	v02
@@ -46,31 +39,42 @@ const (
 	v05
 	v06
 	v07
-	v08
-	v09
-	v010
 )
 
-// releases maps the commit of each release to its number.
-var releases = map[string]int{
-	"704ce69": v01, "979dd27": v02, "31491a2": v03, "f38ae014": v04, "4ea64c6c": v05,
-	"3acfe4d3": v06, "cf4bc221": v07, "e1dcd3fc": v08, "069d4868": v09, "507b86b5": v010,
-}
+type releaseRow struct{ version, commit string }
 
-// release returns the release under test.
+// releases lists the rows of tools/released.txt that name a commit, oldest first.
+var releases = func() (rows []releaseRow) {
+	table, err := os.ReadFile("../tools/released.txt")
+	if err != nil {
+		panic(err)
+	}
+	for _, row := range regexp.MustCompile(`(?m)^(\d\S*) +commit +(\w+)`).FindAllStringSubmatch(string(table), -1) {
+		rows = append(rows, releaseRow{row[1], row[2]})
+	}
+	return rows
+}()
+
+// underTest is the position of the release in RELEASED, or 0.
+var underTest = 1 + slices.IndexFunc(releases, func(r releaseRow) bool { return r.commit == filepath.Base(os.Getenv("RELEASED")) })
+
+// release returns the position of the release under test.
 func release(t *testing.T) int {
 	t.Helper()
-	commit := filepath.Base(released(t, ""))
-	version, ok := releases[commit]
-	if !ok {
-		t.Fatalf("%s is not a known release; add it to releases", commit)
+	if underTest == 0 {
+		t.Fatalf("%s is not the build of a release in tools/released.txt", released(t, ""))
 	}
-	return version
+	return underTest
 }
+
+// recordings holds the data and the names of every release.
+const recordings = "testdata/released"
+
+var record = flag.Bool("record", false, "add the release under test to "+recordings)
 
 // The tests that do not apply to the release under test are deselected, so that they count as neither passed nor skipped.
 func init() {
-	version := releases[filepath.Base(os.Getenv("RELEASED"))]
+	version := underTest
 	for name, applies := range map[string]bool{
 		"TestBootstrapWithAReleasedNode":    version > v01,  // 0.1 does not take part in the agreement on the initial members
 		"TestSimultaneousUpgradesTakeTurns": version > v01,  // 0.1 had no package, and does not serve keys over HTTP
@@ -86,25 +90,6 @@ func init() {
 	}
 }
 
-// fill writes keys of every kind, and 9 MB of long values.
-func fill(n node) {
-	n.t.Helper()
-	mustMatch(n.t, "put", n.nats("req", "kv.put.app.color", "blue"), `Watch-Rev`)
-	mustMatch(n.t, "put", n.nats("req", "kv.put.app.color", "green"), `Watch-Rev`)
-	mustMatch(n.t, "escaped key", n.nats("req", "kv.put.a%20bé", "x"), `Watch-Rev`)
-	mustMatch(n.t, "time to live", n.nats("req", "kv.put.lease", "x", "-H", "Kv-TTL:10h"), `Watch-Rev`)
-	mustMatch(n.t, "request id", n.nats("req", "kv.put.once", "x", "-H", "Kv-If-Rev:0", "-H", "Kv-Request-Id:17"), `Watch-Rev`)
-	mustMatch(n.t, "put", n.nats("req", "kv.put.gone", "x"), `Watch-Rev`)
-	mustMatch(n.t, "delete", n.nats("req", "kv.delete.gone", ""), `Watch-Rev`)
-	mustMatch(n.t, "batch", n.nats("req", "kv.batch", `[{"op":"put","key":"b.1","value":"1"},{"op":"put","key":"b.2","value":"2"}]`), `Watch-Rev`)
-	client := n.client()
-	for i := range 10 {
-		if _, err := client.Put(n.t.Context(), fmt.Sprintf("large.%d", i), bytes.Repeat([]byte{byte(i)}, 900_000)); err != nil {
-			n.t.Fatal(err)
-		}
-	}
-}
-
 func (n node) client() *nats.Client {
 	n.t.Helper()
 	client, err := nats.NewClient(nats.ClientOptions{Conn: natstest.Connect(n.t, n.url, nats.ClientConn()...), Timeout: waitTimeout})
@@ -115,76 +100,7 @@ func (n node) client() *nats.Client {
 	return client
 }
 
-// holds returns every key of a node, with its revision, time and value.
-func (n node) holds() (all []string) {
-	n.t.Helper()
-	list, err := n.client().List(n.t.Context(), ">")
-	if err != nil {
-		n.t.Fatal(err)
-	}
-	for e, err := range list.All() {
-		if err != nil {
-			n.t.Fatal(err)
-		}
-		all = append(all, fmt.Sprintf("%q revision %d at %s: %x", e.Key, e.Revision, e.Time.UTC().Format(time.RFC3339Nano), sha256.Sum256(e.Value)))
-	}
-	return all
-}
-
 func httpURL(n node) string { return n.waitFor(`HTTP\s+(http://\S+)`)[1] }
-
-func TestReleasedDataOpens(t *testing.T) {
-	t.Parallel()
-	for _, c := range []struct {
-		name string
-		end  func(node)
-	}{
-		{"stopped", func(n node) { n.stop() }},
-		{"killed", func(n node) { n.Kill() }},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			dir := t.TempDir()
-			old := startProgram(t, released(t, "node"), dir)
-			fill(old)
-			want := old.holds()
-			if len(want) != 16 {
-				t.Fatalf("the released node has %d keys", len(want))
-			}
-			c.end(old)
-			now := startNode(t, dir)
-			if got := now.holds(); !slices.Equal(got, want) {
-				t.Errorf("the directory of the released version has\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
-			}
-			mustMatch(t, "a request id of before", now.nats("req", "kv.put.once", "x", "-H", "Kv-If-Rev:0", "-H", "Kv-Request-Id:17"), `Watch-Rev: \d+`)
-			mustMatch(t, "a write", now.nats("req", "kv.put.app.color", "red"), `Watch-Rev`)
-			if code := now.stop(); code != 0 {
-				t.Errorf("exit code %d", code)
-			}
-		})
-	}
-}
-
-func TestReleasedBackupRestores(t *testing.T) {
-	t.Parallel()
-	old := startProgram(t, released(t, "node"), t.TempDir())
-	fill(old)
-	file := filepath.Join(t.TempDir(), "backup")
-	run(t, released(t, "node"), "backup", file, "--http", strings.TrimPrefix(httpURL(old), "http://"))
-	now := startNode(t, t.TempDir())
-	run(t, filepath.Join(bin, "node"), "restore", file, "--http", strings.TrimPrefix(httpURL(now), "http://"))
-	values := func(n node) (all []string) { // without revisions, because a restore changes them
-		for _, line := range n.holds() {
-			all = append(all, revisionOf.ReplaceAllString(line, ""))
-		}
-		return all
-	}
-	if got, want := values(now), values(old); !slices.Equal(got, want) {
-		t.Errorf("the backup of the released version has\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
-	}
-}
-
-var revisionOf = regexp.MustCompile(` revision \d+`)
 
 // TestWatchesOfReleasedNode: this version's client starts many watches on a released node, which receive
 // changes and verify even though that node does not support requests for several watches.
@@ -327,122 +243,6 @@ func TestRollingUpgrade(t *testing.T) {
 	for key, value := range want {
 		if got[key] != value {
 			t.Errorf("%s is %q after the upgrade, but %q was acknowledged", key, got[key], value)
-		}
-	}
-}
-
-func TestReleasedFlagsRemain(t *testing.T) {
-	flag := regexp.MustCompile(`--[a-z][a-z-]+`)
-	commands := [][]string{
-		{"node"}, {"node", "health"}, {"node", "demo"}, {"node", "members"}, {"node", "promote"}, {"node", "demote"},
-		{"node", "remove"}, {"node", "leave"}, {"node", "backup"}, {"node", "restore"}, {"subscriber"},
-	}
-	if release(t) >= v04 {
-		commands = append(commands, documentedCommands(t)...)
-	}
-	for _, args := range commands {
-		help := func(program string) []string {
-			out, err := exec.Command(program, append(args[1:], "--help")...).CombinedOutput()
-			if err != nil {
-				t.Fatalf("%s --help: %v\n%s", strings.Join(args, " "), err, out)
-			}
-			return flag.FindAllString(string(out), -1)
-		}
-		old, now := help(released(t, args[0])), help(filepath.Join(bin, args[0]))
-		if len(old) < 2 {
-			t.Fatalf("%s --help of the released version names %v", strings.Join(args, " "), old)
-		}
-		for _, name := range old {
-			if !slices.Contains(now, name) {
-				t.Errorf("%s no longer has %s", strings.Join(args, " "), name)
-			}
-		}
-	}
-}
-
-// documentedCommands returns the watchcast commands in the release's reference, except completion, which has no flags.
-func documentedCommands(t *testing.T) (commands [][]string) {
-	reference, err := os.ReadFile(released(t, "source/docs/cli.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, heading := range regexp.MustCompile(`(?m)^## (watchcast) (\w+)$`).FindAllStringSubmatch(string(reference), -1) {
-		if heading[2] != "completion" {
-			commands = append(commands, heading[1:])
-		}
-	}
-	if len(commands) == 0 {
-		t.Fatal("the release's reference lists no commands")
-	}
-	return commands
-}
-
-func TestReleasedHTTPRemains(t *testing.T) {
-	t.Parallel()
-	old := startProgram(t, released(t, "node"), t.TempDir(), "--detailed-metrics")
-	now := startNode(t, t.TempDir(), "--detailed-metrics")
-	get := func(n node, path string) []byte {
-		client := http.Client{Timeout: waitTimeout}
-		resp, err := client.Get(httpURL(n) + path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer resp.Body.Close()
-		body, err := io.ReadAll(resp.Body)
-		if err != nil || resp.StatusCode != http.StatusOK {
-			t.Fatalf("GET %s: %s, %v\n%s", path, resp.Status, err, body)
-		}
-		return body
-	}
-	for _, n := range []node{old, now} {
-		mustMatch(t, "put", n.nats("req", "kv.put.a", "x"), `Watch-Rev`)
-		get(n, "/healthz")
-		get(n, "/readyz")
-	}
-	metric := regexp.MustCompile(`(?m)^# TYPE (\S+ \S+)$`)
-	names := func(n node) map[string]bool {
-		all := make(map[string]bool)
-		for _, m := range metric.FindAllStringSubmatch(string(get(n, "/metrics")), -1) {
-			all[m[1]] = true
-		}
-		return all
-	}
-	fields := func(n node, path string) map[string]bool {
-		var v any
-		if err := json.Unmarshal(get(n, path), &v); err != nil {
-			t.Fatal(err)
-		}
-		all := make(map[string]bool)
-		collect(all, path, v)
-		return all
-	}
-	for what, each := range map[string][2]map[string]bool{
-		"metric":           {names(old), names(now)},
-		"field of status":  {fields(old, "/v1/status"), fields(now, "/v1/status")},
-		"field of members": {fields(old, "/v1/members"), fields(now, "/v1/members")},
-	} {
-		if len(each[0]) == 0 {
-			t.Fatalf("no %s in the released version", what)
-		}
-		for _, name := range slices.Sorted(maps.Keys(each[0])) {
-			if !each[1][name] {
-				t.Errorf("%s %s is missing", what, name)
-			}
-		}
-	}
-}
-
-// collect records the path of every field in a JSON value.
-func collect(into map[string]bool, path string, v any) {
-	switch v := v.(type) {
-	case map[string]any:
-		for name, field := range v {
-			into[path+"."+name] = true
-			collect(into, path+"."+name, field)
-		}
-	case []any:
-		for _, element := range v {
-			collect(into, path+"[]", element)
 		}
 	}
 }
