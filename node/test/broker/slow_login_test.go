@@ -5,11 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/handshake"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -35,6 +38,29 @@ func TestSlowLogin(t *testing.T) {
 	}
 	link.Heal()
 	clustertest.WaitReady(t, n)
+	wantServed(t, n, conn)
+}
+
+// slowCheck admits every client, but only after the server's first ping.
+type slowCheck struct{}
+
+func (slowCheck) Check(server.ClientAuthentication) bool {
+	time.Sleep(3 * time.Second)
+	return true
+}
+
+// TestPingDuringLogin: a node and a client log in although the server pings them while it checks their credentials.
+func TestPingDuringLogin(t *testing.T) {
+	t.Parallel()
+	s, _ := natstest.Serve(t, &server.Options{CustomClientAuthentication: slowCheck{}, AuthTimeout: wait.Timeout.Seconds()})
+	config := clustertest.Single(t)
+	config.NATS, config.NATSURL = "", s.ClientURL()
+	n := clustertest.StartReady(t, config)
+	conn, err := natsgo.Connect(s.ClientURL(), nats.ClientConn()...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
 	wantServed(t, n, conn)
 }
 
