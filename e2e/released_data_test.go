@@ -202,13 +202,13 @@ func (n node) contents(release int) []string {
 		return all
 	}
 	client := n.client()
-	for _, key := range []string{"app.color", "gone", "later.app.color", "later.gone"} {
+	for _, key := range []string{"app.color", "gone", "large.0", "later.app.color", "later.gone", "later.large.0"} {
 		versions, err := client.History(n.t.Context(), key)
 		if err != nil {
 			n.t.Fatalf("the history of %s: %v", key, err)
 		}
 		for _, v := range versions {
-			all = append(all, fmt.Sprintf("%q had %s", key, describe(v.Revision, v.Time, v.Value)))
+			all = append(all, fmt.Sprintf("%q had %s, by %q", key, describe(v.Revision, v.Time, v.Value), v.Author.Name))
 		}
 	}
 	return all

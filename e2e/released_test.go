@@ -92,7 +92,10 @@ func init() {
 
 func (n node) client() *nats.Client {
 	n.t.Helper()
-	client, err := nats.NewClient(nats.ClientOptions{Conn: natstest.Connect(n.t, n.url, nats.ClientConn()...), Timeout: waitTimeout})
+	client, err := nats.NewClient(nats.ClientOptions{
+		Conn: natstest.Connect(n.t, n.url, nats.ClientConn()...), Timeout: waitTimeout,
+		Author: "tester", // the default would put the login and the host name into recordings
+	})
 	if err != nil {
 		n.t.Fatal(err)
 	}
