@@ -203,6 +203,9 @@ func (m *Members) checkCluster(ctx context.Context, client *http.Client, join st
 	if own == "" {
 		return m.checkMembership(ctx, client, join)
 	}
+	if m.options.JoinsRaftPort { // it serves no status, and a silent host must not delay the start
+		return nil
+	}
 	type status struct{ ID, Cluster, Leader string }
 	query := func() (there status) {
 		if transport.Call(ctx, client, http.MethodGet, join+"/v1/status", nil, &there) != nil {

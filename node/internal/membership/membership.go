@@ -29,6 +29,7 @@ type Options struct {
 	DataDir         string
 	Peers           map[string]string // Raft addresses of the initial members, by node ID
 	Join            string            // HTTP URL of a node in the cluster to join, if any
+	JoinsRaftPort   bool              // Join is the URL of a Raft port, not of the HTTP API
 	AutoJoin        []string          // Raft addresses whose hosts resolve to all nodes; see autoJoin
 	JoinClient      func() (*http.Client, error)
 	Nonvoter        bool // stay a non-voter after the join

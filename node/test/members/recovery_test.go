@@ -68,24 +68,29 @@ func TestLostNodesDoNotServeDuringTheirCheck(t *testing.T) {
 	old := grownConfigs(t, 3, clustertest.NoWaitForRecord)
 	nodes := growWithKey(t, old)
 	clustertest.TakeSnapshot(t, nodes[1])
+	powerOff(t, nodes[1])
 	recovered := grow(t, loseQuorum(t, nodes, 2))
 	link := faultnet.NewLink(t, old[0].Raft)
 	link.Hold(true, true)
 	for i := range old {
 		old[i].ElectionTimeout, clustertest.Tuning(&old[i]).Via = election, map[string]string{old[0].Raft: link.Addr()}
 	}
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
 	began := time.Now()
-	lost := startAll(t, old[1:])
-	wait.Eventually(t, "a lost node serves", func() bool {
-		return slices.ContainsFunc(lost, func(n *node.Node) bool {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-			defer cancel()
-			_, err := n.Get(ctx, "k", node.Stale(0))
-			return err == nil || n.Leader() != ""
-		})
+	var lost []*node.Node
+	for _, c := range old[1:] {
+		n := clustertest.Start(t, c)
+		if _, err := n.Get(expired, "k", node.Stale(0)); err == nil && clustertest.Inside(n).Consensus.Unchecked.Load() {
+			t.Errorf("%s served its snapshot before its check had ended", n.ID())
+		}
+		lost = append(lost, n)
+	}
+	wait.Eventually(t, "a lost node is elected", func() bool {
+		return slices.ContainsFunc(lost, func(n *node.Node) bool { return n.Leader() == n.ID() })
 	})
 	if took := time.Since(began); took < 3*election {
-		t.Errorf("a lost node served after %v, while its check was in progress", took)
+		t.Errorf("a lost node was elected after %v, before its check had ended", took)
 	}
 	clustertest.AwaitLeader(t, lost)
 	link.Heal()
