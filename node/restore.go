@@ -194,6 +194,7 @@ func (n *Node) checkFromBackup() error {
 		n.log.Info("the data directory already contains a cluster, so --from-backup has no effect", "data", n.config.DataDir)
 		return nil
 	}
+	n.consensus.ExpectBackup()
 	return n.config.canBootstrapFromBackup()
 }
 

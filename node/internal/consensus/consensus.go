@@ -86,6 +86,7 @@ type Participant struct {
 	transfers transfers
 	resigned  resignation
 	pace      pace
+	restores  atomic.Int64 // a copy of [fsm.FSM.Restores], so that handshakes do not wait for the state's lock
 
 	Raft        *raft.Raft
 	Transport   raft.Transport // as Raft uses it
@@ -138,12 +139,13 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 		membersChanged: p.MembersChanged,
 		notices:        p.notices,
 		metrics:        p.Metrics,
+		restores:       &p.restores,
 	}
 	c, logger := p.options, RaftLogger(p.options.Logger)
 	cluster := transport.Cluster{
 		Members:   p.Configuration,
 		HasLeader: func() bool { return p.Leader() != "" },
-		Restores:  func() int { return int(machine.restores.Load()) },
+		Restores:  func() int { return int(p.restores.Load()) },
 	}
 	transport, err := p.Listen(logger)
 	if err != nil {
@@ -209,6 +211,10 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	}
 	return nil
 }
+
+// ExpectBackup is called before Start if the node will bootstrap its cluster from a backup. Until that is loaded, its
+// count of restores is unknown.
+func (p *Participant) ExpectBackup() { p.restores.Store(-1) }
 
 // Listen opens the transport. A node without a Raft address has no peers and needs no port.
 func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {

@@ -39,7 +39,7 @@ type machine struct {
 	membersChanged chan struct{} // one slot
 	notices        *commitNotices
 	metrics        Metrics
-	restores       atomic.Int64 // a copy of [fsm.FSM.Restores], so that handshakes do not wait for the state's lock
+	restores       *atomic.Int64 // see Participant
 
 	learned    bool  // the host has learned the ID of the cluster
 	incomplete error // why the state is missing a command; nil if it is complete

@@ -208,7 +208,7 @@ func (b Bootstrap) Decide(self datadir.Identity, answers map[string]Introduction
 	case agreed && maps.Equal(all, b.Directories):
 		return decision{InitialMembers: all}
 	case len(waiting) > 0:
-		return decision{Propose: all, Why: fmt.Sprintf("waiting to bootstrap the cluster until every node can reach all --peers; still waiting for: %s; their logs show which peers they cannot reach", strings.Join(waiting, ", "))}
+		return decision{Propose: all, Why: fmt.Sprintf("waiting to bootstrap the cluster until every node can reach all --peers; still waiting for: %s; their logs show why", strings.Join(waiting, ", "))}
 	}
 	return decision{Propose: all, Why: "bootstrapping the cluster"}
 }

@@ -10,9 +10,13 @@ import (
 // Standing is what a node knows about its own cluster. It decides which side stops when two clusters meet.
 type Standing struct {
 	Voters    []string `json:"voters"`   // node IDs
-	Restores  int      `json:"restores"` // that led to the state; a recovered cluster has more than its predecessor
+	Restores  int      `json:"restores"` // that led to the state, or -1 while it loads; a recovery adds one
 	HasLeader bool     `json:"has_leader"`
 }
+
+// isLoading reports whether the cluster is still loading its first state from a backup. Until then, a recovery looks like a
+// leftover --from-backup.
+func (s *Standing) isLoading() bool { return s != nil && s.Restores < 0 }
 
 // Outnumbers reports whether the other cluster is probably a part of this one that started on empty or wrong directories:
 // its voters are at most half of the voters here, and it is not a recovery. It is false if either standing is unknown.
@@ -76,7 +80,7 @@ func (e encounter) decide() verdict {
 		return keepRunning
 	case e.self.Cluster == "" && incoming:
 		return doNotBootstrap
-	case e.self.Cluster == "" || own == nil:
+	case e.self.Cluster == "" || own == nil || own.isLoading() || other.isLoading():
 		return keepRunning
 	case e.contact == earlierLeader && e.deserter() != "":
 		return stopDeserted

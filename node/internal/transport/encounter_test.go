@@ -51,6 +51,8 @@ func TestWhichClusterStops(t *testing.T) {
 		{name: "no voter there", self: single, peer: process("n2", "A", "n2 n3 n4*", 0), contact: dialedByPeer, want: keepRunning},
 		{name: "a leftover backup", self: process("n1", "B", "n1*", 1), peer: process("n2", "A", three, 1), contact: dialedByPeer, want: stopOutnumbered},
 		{name: "a recovery that has one node so far", self: process("n1", "B", "n1*", 1), peer: old, contact: dialedByPeer, want: keepRunning},
+		{name: "loading a backup", self: process("n1", "B", "n1*", -1), peer: old, contact: dialedByPeer, want: keepRunning},
+		{name: "finding a node that is loading a backup", self: process("n2", "A", "n1 n2", 0), peer: process("n1", "B", "n1 n3*", -1), contact: dialedPeer, want: keepRunning},
 		{name: "a caller of an older release", self: single, peer: process("n2", "A", "", 0), contact: dialedByPeer, want: keepRunning},
 		{name: "the majority, which finds a minority", self: process("n2", "A", "n1 n2", 0), peer: single, contact: dialedPeer, want: keepRunning},
 

@@ -74,7 +74,7 @@ func NewPeerAuth(
 type Cluster struct {
 	Members   func() []raft.Server
 	HasLeader func() bool
-	Restores  func() int
+	Restores  func() int // see [Standing]
 }
 
 // SetCluster must be called once Raft runs, and before it accepts connections.

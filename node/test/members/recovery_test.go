@@ -100,8 +100,8 @@ func TestLostNodesDoNotServeDuringTheirCheck(t *testing.T) {
 	wantServing(t, recovered)
 }
 
-// TestSingleRestoredNodeStopsNoQuorum: it may be a wrong disk, so the quorum keeps running. It may also be the start of a recovery,
-// so it does too.
+// TestSingleRestoredNodeStopsNoQuorum: on the Raft port, it may be a wrong disk or the start of a recovery, so neither side stops.
+// TestNodesOfAbandonedClusterStop covers its beacons.
 func TestSingleRestoredNodeStopsNoQuorum(t *testing.T) {
 	t.Parallel()
 	old := grownConfigs(t, 3)
