@@ -94,7 +94,7 @@ func TestBootstrapListsPendingNodes(t *testing.T) {
 		"n2, n3": {"n2": n2, "n3": n3},
 	} {
 		d := Bootstrap{Peers: peers}.Decide(datadir.Identity{Node: "n1", Directory: "d1"}, answers, nil)
-		if want := "until every node can reach all --peers; still waiting for: " + list + "; their logs show which peers they cannot reach"; !strings.Contains(d.Why, want) {
+		if want := "until every node can reach all --peers; still waiting for: " + list + "; their logs show why"; !strings.Contains(d.Why, want) {
 			t.Errorf("the reason is %q; want it to contain %q", d.Why, want)
 		}
 	}

@@ -2,9 +2,11 @@ package embedded_test
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
@@ -18,30 +20,35 @@ import (
 // TestCloseKeepsAcknowledgedChanges uses so many watchers that the dispatcher is behind the writes.
 func TestCloseKeepsAcknowledgedChanges(t *testing.T) {
 	t.Parallel()
-	n := nodetest.Start(t, off, func(c *node.Config) { c.InMemory, c.DataDir = true, "" })
-	ctx, watchers := wait.Bounded(t), make([]*fanout.Watcher, 20_000)
-	for i := range watchers {
-		var err error
-		if watchers[i], err = n.Watch(ctx, "app.>"); err != nil {
+	wait.InTime(t, "Close", time.Second, func() (time.Duration, error) { // it drains for a second
+		n := nodetest.Start(t, off, func(c *node.Config) { c.InMemory, c.DataDir = true, "" })
+		ctx, watchers := wait.Bounded(t), make([]*fanout.Watcher, 20_000)
+		for i := range watchers {
+			var err error
+			if watchers[i], err = n.Watch(ctx, "app.>"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var last uint64
+		for range 20 {
+			last = clustertest.Put(t, n, "app.a", "1")
+		}
+		began := time.Now()
+		if err := n.Close(); err != nil {
 			t.Fatal(err)
 		}
-	}
-	var last uint64
-	for range 20 {
-		last = clustertest.Put(t, n, "app.a", "1")
-	}
-	if err := n.Close(); err != nil {
-		t.Fatal(err)
-	}
-	for _, w := range watchers {
-		var seen uint64
-		for e := range w.Events() {
-			seen = e.Revision
+		took := time.Since(began)
+		for _, w := range watchers {
+			var seen uint64
+			for e := range w.Events() {
+				seen = e.Revision
+			}
+			if seen != last {
+				return took, fmt.Errorf("a watcher's events end at revision %d; want %d", seen, last)
+			}
 		}
-		if seen != last {
-			t.Fatalf("a watcher's events end at revision %d; want %d", seen, last)
-		}
-	}
+		return took, nil
+	})
 }
 
 // watchCurrent returns a watcher of the key app.a, once n has a leader and is not stale.
