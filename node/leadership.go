@@ -54,11 +54,13 @@ type leaderTerm struct {
 	done         chan struct{}   // closed when all leader-only components have stopped
 	applied      atomic.Uint64   // log index known to be applied
 	bootstrapped bool            // this term bootstrapped the cluster
+	drain        time.Duration   // how long Close waits for the events to reach the other nodes
 }
 
 const (
 	leadRetry     = 200 * time.Millisecond
-	valueHeadroom = 4 << 10 // bytes reserved in a message for everything but the value
+	lateDrain     = 250 * time.Millisecond // for a node that is elected during Close
+	valueHeadroom = 4 << 10                // bytes reserved in a message for everything but the value
 )
 
 // followLeadership starts a leaderTerm when the node is elected, and ends it when the node loses
@@ -95,6 +97,10 @@ func (n *Node) beginTerm(ctx context.Context) *leaderTerm {
 		cancel: cancel,
 		over:   ctx,
 		done:   make(chan struct{}),
+		drain:  publishing.DrainTimeout,
+	}
+	if n.leaving.Load() { // the other nodes are probably closing too, and would never acknowledge this term
+		t.drain = lateDrain
 	}
 	go func() {
 		defer close(t.done)
@@ -211,7 +217,7 @@ func (t *leaderTerm) run(ctx context.Context) error {
 	service.Stop()
 	if n.life.Closing() {
 		t.handOverTime()
-		t.publisher.Drain(running)
+		t.publisher.Drain(running, t.drain)
 	}
 	return nil
 }

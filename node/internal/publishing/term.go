@@ -100,9 +100,9 @@ func (p *Publishing) RecordBeginning(term uint64, begin Beginning) {
 // End must be called when the term ends. From then on acknowledgements are kept for the next leader.
 func (p *Publishing) End() { p.current.Store(nil) }
 
-// Drain waits until all committed changes have reached all live nodes. It is called on a clean stop.
-func (t *Term) Drain(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, DrainTimeout)
+// Drain waits until all committed changes have reached all live nodes, for at most timeout. It is called on a clean stop.
+func (t *Term) Drain(ctx context.Context, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	target := t.ring.Revision()
 	if err := t.Publisher.Drain(ctx, target); err != nil {

@@ -178,8 +178,8 @@ func TestFollowerThatCannotCatchUpSaysSo(t *testing.T) {
 			for range settings.Changes(ctx) {
 			}
 			for what, err := range map[string]error{"watcher": w.Err(), "mirror": mirror.Err(), "settings": settings.Stale()} {
-				if !mayBeMissing(err) || errors.Is(err, fanout.ErrLagged) != (what != "watcher") {
-					t.Errorf("the %s ended with %q; want ErrClosed saying that changes may be missing, and ErrLagged except for a watcher", what, err)
+				if !mayBeMissing(err) || errors.Is(err, fanout.ErrLagged) {
+					t.Errorf("the %s ended with %q; want ErrClosed saying that changes may be missing, without ErrLagged", what, err)
 				}
 			}
 		})
