@@ -12,7 +12,7 @@ import functools
 import inspect
 import ssl
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from dataclasses import replace
@@ -200,7 +200,7 @@ class AsyncMirror(BaseMirror):
     async def wait(self, revision: int = 0, timeout: float | None = None) -> None:
         await _run(lambda signal: self._wait(revision, timeout, signal))
 
-    def changes(self) -> AsyncIterator[set[str]]:
+    def changes(self) -> AsyncGenerator[set[str], None]:
         """Is Mirror.changes for async for. Cancelling the wait for keys loses none."""
         subscription = ExitStack()
         changes = subscription.enter_context(self._subscribe())
@@ -309,7 +309,12 @@ class OpeningWatch(Opening[AsyncWatch]):
         super().__init__(start())
         self._connect = connect
 
-    def __aiter__(self) -> AsyncIterator[Event]:
+    def __aiter__(self) -> AsyncGenerator[Event, None]:
+        if inspect.getcoroutinestate(self._start) != inspect.CORO_CREATED:
+            raise RuntimeError(
+                "this watch was already opened; to loop over it more than once, "
+                "use 'async with client.watch(...) as watch'"
+            )
         self.close()  # that coroutine would abandon the watch if the first wait is cancelled
         connect, stop = self._connect, Signal()
         opening = _start(lambda: connect(stop))
@@ -326,7 +331,7 @@ class OpeningWatch(Opening[AsyncWatch]):
         return _Iterator(next_event, release)
 
 
-class _Iterator(AsyncIterator[T]):
+class _Iterator(AsyncGenerator[T, None]):
     """Stands in for an async generator, which would end when a wait is cancelled.
 
     Like one, it releases its source after an error, in aclose, or once it is unreferenced, as when a loop is left.
@@ -347,8 +352,12 @@ class _Iterator(AsyncIterator[T]):
         finally:
             del self  # or the traceback of a cancelled task would keep the iterator alive
 
-    async def aclose(self) -> None:
+    def asend(self, value: None) -> Coroutine[Any, Any, T]:
+        return self.__anext__()
+
+    async def athrow(self, *error: Any) -> T:  # the inherited aclose calls it
         self._release()
+        return await super().athrow(*error)
 
 
 def _wake(waiter: asyncio.Future[None]) -> None:

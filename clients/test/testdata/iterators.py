@@ -6,8 +6,9 @@ import sys
 import threading
 import time
 import unittest
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any
+from unittest import mock
 
 from watchcast import AsyncClient, Client, Error
 
@@ -44,8 +45,11 @@ class Iterators(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(client.put("timeout.a", ""), (await events.__anext__()).revision)
 
     async def test_watch_opens_although_first_wait_is_cancelled(self) -> None:
-        events = self.client.watch("opening.>").__aiter__()
-        (await start_waiting(events)).cancel()
+        cancelled, watch = threading.Event(), Client.watch
+        with mock.patch.object(Client, "watch", lambda *args, **options: cancelled.wait() and watch(*args, **options)):
+            events = self.client.watch("opening.>").__aiter__()
+            (await start_waiting(events)).cancel()
+            cancelled.set()
         await_threads(0)
         self.assertEqual(client.put("opening.a", ""), (await events.__anext__()).revision)
 
@@ -90,6 +94,26 @@ class Iterators(unittest.IsolatedAsyncioTestCase):
         await events.aclose()
         await_threads(0)
         self.assertEqual([event async for event in events], [])
+
+    async def test_second_loop_is_rejected(self) -> None:
+        iterated, entered = self.client.watch("twice.>", initial=True), self.client.watch("twice.>")
+        async for _ in iterated:
+            break
+        async with entered:
+            for watch in iterated, entered:
+                with self.assertRaisesRegex(RuntimeError, "async with client.watch"):
+                    watch.__aiter__()
+
+    async def test_iterators_are_async_generators(self) -> None:
+        async with self.client.mirror("generator.>") as mirror:
+            generators: list[Any] = [mirror.changes(), self.client.watch("generator.>", initial=True).__aiter__()]
+            for generator in generators:
+                self.assertIsInstance(generator, AsyncGenerator)
+                self.assertIsNotNone(await generator.asend(None))
+                with self.assertRaises(KeyError):
+                    await generator.athrow(KeyError())
+                self.assertEqual([item async for item in generator], [])
+                await generator.aclose()
 
     async def test_error_ends_the_iteration(self) -> None:
         events = self.client.watch("a.>.b").__aiter__()
