@@ -26,7 +26,8 @@ func TestProgressNeverPassesUnknownChanges(t *testing.T) {
 		{"a resync is pending", (*Watch).scheduleResync, nil},
 		{"the store was replaced", (*Watch).restart, nil},
 		{"it is stale", func(w *Watch) { w.leaderSilent("no beacons"); w.taken() }, nil},
-		{"the consumer is behind", func(w *Watch) { w.handle(&fanout.Event{Op: fanout.Put, Key: "app.k", Revision: 21}) }, nil},
+		{"the consumer is behind", func(w *Watch) { w.handle(&fanout.Event{Op: fanout.Put, Key: "app.k", Revision: 21}) }, []uint64{20}},
+		{"the consumer is blocked", func(w *Watch) { w.check(); w.observeSummary(summarized(20, 30, "x")) }, []uint64{30}},
 		{"progress was not requested", func(w *Watch) { w.reportsProgress = watchprogress.Requested(t.Context()) }, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/watchprogress"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -157,8 +158,33 @@ func TestPositionStaysBehind(t *testing.T) {
 		}
 	}
 	for want, other := range map[string]clusterid.Position{"2-b": clusterid.At(2, "b"), "4-b": clusterid.At(7, "b"), "7-a": clusterid.At(7, "a")} {
-		if got := earliest([]clusterid.Position{p.at, other}, "b"); got.String() != want {
+		if got := earliest([]progress{p, {at: other}}, "b"); got.String() != want {
 			t.Errorf("earliest of %s and %s = %s, want %s", p.at, other, got, want)
+		}
+	}
+}
+
+// TestPositionPassesQuietPatternOnlyWithProof: the progress of a quiet pattern does not vouch for the events of a busy one.
+func TestPositionPassesQuietPatternOnlyWithProof(t *testing.T) {
+	t.Parallel()
+	const busy, quiet = 0, 1
+	watches := make([]progress, 2)
+	for i, step := range []struct {
+		watch  int
+		update nats.Update
+		want   uint64
+	}{
+		{busy, nats.Update{Kind: nats.Synced, Revision: 5}, 0},
+		{quiet, nats.Update{Kind: nats.Synced, Revision: 5}, 5},
+		{busy, nats.Update{Kind: nats.Changed, Event: &fanout.Event{Revision: 20}}, 5},
+		{quiet, nats.Update{Kind: watchprogress.Kind, Revision: 15}, 5},
+		{busy, nats.Update{Kind: watchprogress.Kind, Revision: 10}, 10},
+		{busy, nats.Update{Kind: watchprogress.Kind, Revision: 20}, 15},
+		{quiet, nats.Update{Kind: nats.Fresh, Revision: 3}, 3},
+	} {
+		watches[step.watch].record(step.update, "a")
+		if got := earliest(watches, "a").Revision; got != step.want {
+			t.Errorf("position after step %d = %d, want %d", i, got, step.want)
 		}
 	}
 }

@@ -20,14 +20,15 @@ type watchSet struct {
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
 
-	positions []clusterid.Position // of each watch, as of the last update that next has returned
+	positions []progress // of each watch, as of the last update that next has returned
 }
 
 // update is an update and the index of its watch.
 type update struct {
 	nats.Update
 	watch    int
-	position clusterid.Position // where to resume once this update is processed; next makes it valid for the whole set
+	progress progress           // of that watch, including this update
+	position clusterid.Position // where to resume the whole set once this update is processed; set by next
 }
 
 var errOtherCluster = errors.New("belongs to another cluster, so changes would be skipped")
@@ -39,7 +40,7 @@ func startWatches(
 ) (_ *watchSet, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	f := &watchSet{updates: make(chan update), failed: make(chan error, len(patterns)), cancel: cancel}
-	f.positions = make([]clusterid.Position, len(patterns))
+	f.positions = make([]progress, len(patterns))
 	defer func() {
 		if err != nil {
 			f.stop()
@@ -54,7 +55,7 @@ func startWatches(
 		p := &forwarder{watchSet: f, watch: w, index: i, earlier: earlier[:i:i]}
 		f.watches = append(f.watches, p.watch)
 		if since != nil {
-			f.positions[i], p.progress.at = *since, *since
+			f.positions[i].at, p.progress.at = *since, *since
 			p.changes = func() (*nats.Changes, error) {
 				if since.IsForeign(w.ClusterID()) {
 					return nil, errOtherCluster
@@ -144,13 +145,13 @@ func (p *forwarder) forward(ctx context.Context, u nats.Update) error {
 	if held := p.held; held != nil {
 		p.held = nil
 		if p.synced {
-			held.position = p.progress.at
+			held.progress = p.progress
 		}
 		if err := p.send(ctx, *held); err != nil {
 			return err
 		}
 	}
-	next := update{u, p.index, p.progress.at}
+	next := update{Update: u, watch: p.index, progress: p.progress}
 	if u.Kind == nats.Changed && u.Asked && !p.synced {
 		p.held = &next
 		return nil
@@ -180,8 +181,8 @@ func matches(filters []fanout.Filter, key string) bool {
 func (f *watchSet) next(ctx context.Context, tick <-chan time.Time) (update, error) {
 	select {
 	case u := <-f.updates:
-		f.positions[u.watch] = u.position
-		u.position = earliest(f.positions, u.position.Cluster)
+		f.positions[u.watch] = u.progress
+		u.position = earliest(f.positions, u.progress.at.Cluster)
 		return u, nil
 	case <-tick:
 		return update{}, nil
