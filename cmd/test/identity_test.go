@@ -207,7 +207,7 @@ func TestJoinWithOtherClustersDirectory(t *testing.T) {
 	if code := p.Wait(); code != cli.Failed {
 		t.Errorf("exit code %d, want %d", code, cli.Failed)
 	}
-	p.WantErrorLine(`^node: cannot join http://\S+: node: data from another cluster: .* has data from cluster [0-9a-f-]{36}, and the cluster to join is [0-9a-f-]{36}; use a new --data directory to join it, or omit --join\n$`)
+	p.WantErrorLine(`^node: cannot join http://\S+: node: data from another cluster: .* has data from cluster [0-9a-f-]{36}, and the cluster to join is [0-9a-f-]{36}; if this node's disk is not mounted, mount it; otherwise use a new --data directory to join it, or omit --join\n$`)
 
 	wantKey(t, conn, "k", "v", revision)
 	if code, said, wrong := clitest.Run(t, "members", "--http", member.HTTPAddr()); code != cli.OK || strings.Contains(said, "n2") {
