@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
 // TestReleasedCacheOpens: while no node responds, this version starts from a file of format 1, and from the file of each
@@ -42,7 +44,7 @@ func wantCached(t *testing.T, program string, n node, file string, wait time.Dur
 	t.Helper()
 	cmd := exec.Command(program, "run", "app.>", "-s", n.url, "--cache", file, "--wait", wait.String(), "--once", "--", "printenv", "COLOR")
 	cmd.Stderr = t.Output()
-	if out, err := cmd.Output(); err != nil || strings.TrimSuffix(string(out), "\n") != want {
+	if out, err := proctest.StandardOutput(cmd); err != nil || strings.TrimSuffix(string(out), "\n") != want {
 		t.Errorf("%s with %s printed %q, %v; want %s", program, file, out, err, want)
 	}
 }

@@ -10,12 +10,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/nats"
 )
 
 // retention runs watchcast retention and returns its output, whatever the exit code.
 func retention(http string, args ...string) string {
-	out, _ := exec.Command(filepath.Join(bin, "watchcast"), append([]string{"retention", "--http", http}, args...)...).CombinedOutput()
+	out, _ := proctest.CombinedOutput(exec.Command(filepath.Join(bin, "watchcast"), append([]string{"retention", "--http", http}, args...)...))
 	return string(out)
 }
 

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -189,7 +190,7 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 		if release(t) > v01 || i == len(nodes)-1 { // a follower cannot query the revision of a 0.1 leader
 			eventually(t, "compare prints: "+want, func() bool {
-				out, _ := exec.Command(filepath.Join(bin, "watchcast"), "compare", "--http", c.HTTP[i]).CombinedOutput()
+				out, _ := proctest.CombinedOutput(exec.Command(filepath.Join(bin, "watchcast"), "compare", "--http", c.HTTP[i]))
 				return strings.Contains(string(out), want)
 			})
 		}
@@ -253,7 +254,7 @@ func TestRollingUpgrade(t *testing.T) {
 // run runs a command that must succeed.
 func run(t *testing.T, name string, args ...string) {
 	t.Helper()
-	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
+	if out, err := proctest.CombinedOutput(exec.Command(name, args...)); err != nil {
 		t.Fatalf("%s %s: %v\n%s", filepath.Base(name), strings.Join(args, " "), err, out)
 	}
 }

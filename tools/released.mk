@@ -18,14 +18,14 @@ BUILT    := $(BIN)/released
 .PHONY: $(foreach step,released record names-of examples-of upgrades-of clients-of,$(RELEASES:%=$(step)-%))
 
 released: released-nodes released-clients ## compatibility: every release's recordings and examples, and one build per generation
-released-all: recordings $(RELEASES:%=released-%) ## the same with a build of every release; due before a release
+released-all: $(RELEASES:%=released-%) ## the same with a build of every release; due before a release
 
 # The parts of released, which .ci/schedule runs at different times.
 released-builds: $(CLUSTERS:%=$(BUILT)/%/node) $(CLIENTS:%=$(BUILT)/%/clients.test) $(BIN)/apidiff
 released-nodes: $(CLUSTERS:%=upgrades-of-%) recordings names-of-$(NEWEST) $(RELEASES:%=examples-of-%)
 released-clients: $(CLIENTS:%=clients-of-%)
 
-$(RELEASES:%=released-%): released-%: names-of-% examples-of-% upgrades-of-%
+$(RELEASES:%=released-%): released-%: recordings names-of-% examples-of-% upgrades-of-%
 $(PACKAGED:%=released-%): released-%: clients-of-%
 
 recordings: released-shared

@@ -96,7 +96,7 @@ func closeTogether(t *testing.T, nodes ...*node.Node) {
 // second Close does not interrupt the first.
 func TestFollowerCatchesUpBeforeItCloses(t *testing.T) {
 	t.Parallel()
-	wait.Retry(t, func() error {
+	wait.Unpaused(t, time.Second, func() error {
 		leader, followers := clustertest.Split(t, clustertest.StartCluster(t, 3))
 		n := followers[0]
 		for range 5 {
@@ -118,7 +118,7 @@ func TestFollowerCatchesUpBeforeItCloses(t *testing.T) {
 // TestClosingFollowerCatchesUpWithTheNextLeader: it cannot reach the leader, which closes at the same time.
 func TestClosingFollowerCatchesUpWithTheNextLeader(t *testing.T) {
 	t.Parallel()
-	wait.Retry(t, func() error {
+	wait.Unpaused(t, time.Second, func() error {
 		network := clustertest.StartTransparentNetwork(t, 3, clustertest.KeepDeadLeader)
 		leader, followers := clustertest.Split(t, network.Nodes)
 		w := watchCurrent(t, followers[0])

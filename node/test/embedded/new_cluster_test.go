@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -32,7 +33,7 @@ func TestWatchInNewCluster(t *testing.T) {
 	t.Parallel()
 	var nodes []*node.Node
 	var watchers [3]*fanout.Watcher
-	wait.InTime(t, "forming the cluster", membership.ChangeTimeout, func() (time.Duration, error) {
+	wait.InTime(t, "forming the cluster", membership.ChangeTimeout/2, func() (time.Duration, error) { // the reads need the rest
 		for _, n := range nodes {
 			clustertest.Stop(t, n)
 		}
@@ -57,14 +58,19 @@ func TestWatchInNewCluster(t *testing.T) {
 				}()
 			}
 		}
-		var failed error
-		var took time.Duration
+		took := time.Since(began)
+		wait.Eventually(t, "the reads return", func() bool {
+			if slices.ContainsFunc(nodes, func(n *node.Node) bool { return n.Leader() == "" }) {
+				took = time.Since(began)
+			}
+			return len(results) == cap(results)
+		})
 		for range cap(results) {
-			if err := wait.Within(t, "a read", func() error { return <-results }); err != nil && failed == nil {
-				took, failed = time.Since(began), err
+			if err := <-results; err != nil {
+				return took, err
 			}
 		}
-		return took, failed
+		return took, nil
 	})
 	client, err := nodes[0].Client()
 	if err != nil {

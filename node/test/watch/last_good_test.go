@@ -310,18 +310,16 @@ func TestRejectedClientDoesNotStartFromTheCache(t *testing.T) {
 		{"unknown CA", n.NATSURL(), "certificate", []natsgo.Option{offline, natsgo.UserInfo("app", "p")}},
 		{"missing right", n.NATSURL(), "may not", []natsgo.Option{offline, ca, natsgo.UserInfo("other", "p")}},
 	} {
-		wait.InTime(t, "the start", lastgood.StartTimeout, func() (time.Duration, error) {
-			began := time.Now()
+		wait.Unpaused(t, lastgood.StartTimeout, func() error {
 			client, err := nats.Dial(wait.Bounded(t), c.url, c.options...)
 			if err == nil {
 				defer client.Close()
 				_, err = a.open(wait.Bounded(t), client)
 			}
-			took := time.Since(began)
 			if err == nil || !strings.Contains(err.Error(), c.want) {
-				return took, fmt.Errorf("%s: the start returned %v, want an error with %q", c.name, err, c.want)
+				return fmt.Errorf("%s: the start returned %v, want an error with %q", c.name, err, c.want)
 			}
-			return took, nil
+			return nil
 		})
 	}
 }
