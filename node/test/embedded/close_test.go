@@ -92,11 +92,15 @@ func closeTogether(t *testing.T, nodes ...*node.Node) {
 	wg.Wait()
 }
 
+// catchUpStep is what one step may take of the second in which a closing follower must catch up. With an election, there
+// are about twenty round trips and disk writes, and a busy host delays each of them.
+const catchUpStep = time.Second / 20
+
 // TestFollowerCatchesUpBeforeItCloses: the leader acknowledges a write before its followers have applied it. A concurrent
 // second Close does not interrupt the first.
 func TestFollowerCatchesUpBeforeItCloses(t *testing.T) {
 	t.Parallel()
-	wait.Unpaused(t, time.Second, func() error {
+	wait.Unpaused(t, catchUpStep, func() error {
 		leader, followers := clustertest.Split(t, clustertest.StartCluster(t, 3))
 		n := followers[0]
 		for range 5 {
@@ -118,7 +122,7 @@ func TestFollowerCatchesUpBeforeItCloses(t *testing.T) {
 // TestClosingFollowerCatchesUpWithTheNextLeader: it cannot reach the leader, which closes at the same time.
 func TestClosingFollowerCatchesUpWithTheNextLeader(t *testing.T) {
 	t.Parallel()
-	wait.Unpaused(t, time.Second, func() error {
+	wait.Unpaused(t, catchUpStep, func() error {
 		network := clustertest.StartTransparentNetwork(t, 3, clustertest.KeepDeadLeader)
 		leader, followers := clustertest.Split(t, network.Nodes)
 		w := watchCurrent(t, followers[0])
