@@ -182,7 +182,7 @@ func TestWatchSurvivesDeniedKey(t *testing.T) {
 	config.NATSConfig = clustertest.NATSConfigFile(t, user(""))
 	n := clustertest.StartReady(t, config)
 	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), append(nats.ClientConn(), natsgo.UserInfo("u", "secret"))...))
-	w, err := c.Watch(wait.Bounded(t), ">", nats.WatchOptions{})
+	w, err := c.Watch(t.Context(), ">", nats.WatchOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -31,7 +31,7 @@ func TestFromBackup(t *testing.T) {
 		clustertest.Put(t, old, fmt.Sprint("app.", i), "old")
 	}
 	c := clustertest.ClientOn(t, clustertest.Connect(t, old.NATSURL(), nats.ClientConn()...))
-	w, err := c.Watch(wait.Bounded(t), "app.>", nats.WatchOptions{})
+	w, err := c.Watch(t.Context(), "app.>", nats.WatchOptions{}) // it must outlast many waits
 	if err != nil {
 		t.Fatal(err)
 	}

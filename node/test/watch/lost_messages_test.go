@@ -158,7 +158,7 @@ func TestClientWatchRaw(t *testing.T) {
 	p := faultnet.NewLossyLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), func(subject string) bool {
 		return strings.HasPrefix(subject, "watch.k.") && rand.N(10) == 0
 	})
-	w, err := clustertest.NewClient(t, p.URL()).Watch(wait.Bounded(t), ">", nats.WatchOptions{Raw: true})
+	w, err := clustertest.NewClient(t, p.URL()).Watch(t.Context(), ">", nats.WatchOptions{Raw: true})
 	if err != nil {
 		t.Fatal(err)
 	}

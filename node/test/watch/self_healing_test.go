@@ -197,7 +197,7 @@ func TestRestoreAfterFirstWatch(t *testing.T) {
 	wait.Eventually(t, "the leader sends beacons", clustertest.Inside(n).Publishing.HearsLeader)
 	raw := func() *nats.Watch {
 		t.Helper()
-		w, err := clustertest.NewClient(t, n.NATSURL()).Watch(wait.Bounded(t), "k", nats.WatchOptions{Raw: true})
+		w, err := clustertest.NewClient(t, n.NATSURL()).Watch(t.Context(), "k", nats.WatchOptions{Raw: true})
 		if err != nil {
 			t.Fatal(err)
 		}
