@@ -21,12 +21,20 @@ func lockContended(t *testing.T, c cluster, drivers []*driver) {
 	drivers[0].do("put", "count", "0")
 	cli := start(t, nil, watchcast(t), "lock", "job", "--ttl", "10m", "--server", c[0].nats, "--", "sh", "-c", "echo held; read _")
 	cli.line()
+	// A contender that gives up leaves its key to expire if the nodes are silent for too long, as on a busy host.
+	const ttl, maxSilence = 20, 2 * time.Second
+	stalled := false
 	for _, d := range drivers {
 		want := "TimeoutError" // of the context or signal
 		if d.language == python || d.language == asyncio {
 			want = "LockHeld"
 		}
-		d.fails(want, "lock", "job", longTTL, 0.2)
+		began := time.Now()
+		d.fails(want, "lock", "job", ttl, 0.2)
+		stalled = stalled || time.Since(began) >= maxSilence
+		if keys := result[values](d, "entries", "job.>"); len(keys) != 1 && !stalled {
+			t.Fatalf("after %s gave up, the keys are %v; want only the holder's", d.language, keys)
+		}
 	}
 	fmt.Fprintln(cli.stdin)
 	together(t, drivers, func(d *driver) {
