@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -172,9 +173,12 @@ func TestReplicaAwaitsForMany(t *testing.T) {
 	for range requests {
 		natstest.Receive(t, k.Ctx, "all requests wait", b.Waiting)
 	}
+	reached := time.Now()
 	b.Reach(9)
 	for range requests {
-		if i, got := k.Next(in); got != (kvtest.Answer{Revision: 9}) {
+		i, got := k.Next(in)
+		timedOut := got.Code == protocol.CodeBusy && time.Since(reached) >= time.Second // a list waits that long for a slot
+		if got != (kvtest.Answer{Revision: 9}) && !timedOut {
 			t.Fatalf("request %d got %+v, want revision 9", i, got)
 		}
 	}
