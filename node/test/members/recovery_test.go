@@ -28,7 +28,7 @@ func loseQuorum(t *testing.T, old []*node.Node, size int, adjust ...func(*node.C
 }
 
 // TestLostNodesStopAfterRecovery: the lost nodes, including a non-voter, return before or after the recovered cluster has
-// started. They stop permanently, and whoever abandons the recovery can overrule that.
+// started. They stop permanently, and an operator who abandons the recovery can overrule that.
 func TestLostNodesStopAfterRecovery(t *testing.T) {
 	t.Parallel()
 	for name, lostFirst := range map[string]bool{"they start last": false, "they start first": true} {
