@@ -18,7 +18,6 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/kverr"
-	"github.com/watchcast/watchcast/internal/narrow"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -98,7 +97,7 @@ func (c *Client) read(ctx context.Context, op, pattern string, header nats.Heade
 	op, more := o.on(op)
 	maps.Copy(header, more)
 	header[protocol.HeaderCluster] = []string{"?"}
-	return c.changes(ctx, listRequest{op: op, patterns: []string{pattern}, only: narrow.Patterns(ctx), header: header, any: o.any})
+	return c.changes(ctx, listRequest{op: op, patterns: []string{pattern}, only: string(o.only), header: header, any: o.any})
 }
 
 // Revision returns the revision of the store. All changes up to now have this revision or a lower one. It
@@ -118,7 +117,7 @@ func (c *Client) Revision(ctx context.Context, opts ...ReadOption) (uint64, erro
 type listRequest struct {
 	op          string // list or since, or the same after "stale."
 	patterns    []string
-	only        []string // if set, it replaces patterns in the payload, but not in the subject
+	only        string // if set, it replaces patterns in the payload, but not in the subject
 	header      nats.Header
 	any         bool   // any node may reply; see [AnyNode]
 	background  bool   // see [attempts]
@@ -128,12 +127,9 @@ type listRequest struct {
 func (r listRequest) message(s Subjects) *nats.Msg {
 	header := nats.Header{protocol.HeaderEncoding: {string(protocol.Binary)}}
 	maps.Copy(header, r.header)
-	patterns := r.patterns
-	if r.only != nil {
-		patterns = r.only
-	}
+	patterns := cmp.Or(r.only, strings.Join(r.patterns, "\n"))
 	// Older nodes expect unescaped spaces.
-	m := &nats.Msg{Subject: s.KV + "." + r.op, Header: header, Data: []byte(fanout.PlainBlanks(strings.Join(patterns, "\n")))}
+	m := &nats.Msg{Subject: s.KV + "." + r.op, Header: header, Data: []byte(fanout.PlainBlanks(patterns))}
 	if scope := protocol.CommonScope(r.patterns); scope != "" {
 		m.Subject += "." + scope // the user may have permission only for the keys within this scope
 	}

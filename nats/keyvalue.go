@@ -16,6 +16,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/dryrun"
+	"github.com/watchcast/watchcast/internal/narrow"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -30,7 +31,14 @@ type writeOptions struct {
 	batch      *batchSubjects // set by Client.Batch
 	purge      bool
 	patient    bool // retry only after seconds, or when the leader or the connection has changed
+	dryRun
 }
+
+// These aliases keep the embedded fields unexported.
+type (
+	dryRun = dryrun.Flag
+	only   = narrow.Patterns
+)
 
 // IfRevision makes a write conditional: the key must be at this revision, or must not exist if
 // it is 0. Otherwise the write fails with [ErrConflict].
@@ -54,6 +62,7 @@ type readOptions struct {
 	any   bool
 	stale bool
 	min   uint64
+	only
 }
 
 // StaleRead lets any node serve the read from its local state, even without a leader. If min is not 0, the
@@ -216,7 +225,7 @@ func (c *Client) propose(ctx context.Context, m *nats.Msg, o writeOptions) (uint
 	if o.purge {
 		m.Header[protocol.HeaderPurge] = []string{"true"}
 	}
-	if dryrun.In(ctx) {
+	if o.dryRun {
 		m.Header[dryrun.Header] = []string{"true"}
 	}
 	a := attempts{writes: true, batch: o.batch}

@@ -3,8 +3,6 @@
 // cannot, or runs an older release, it performs the renewal.
 package dryrun
 
-import "context"
-
 // Header marks the request. Its name does not start with Kv-, so that older nodes ignore it.
 const Header = "Watch-Dry-Run"
 
@@ -14,10 +12,10 @@ type Backend interface {
 	CanRenew() bool
 }
 
-type key struct{}
+// Flag is embedded in the options of a write, so that [With] can set it.
+type Flag bool
 
-// With returns a context that makes a renewal a dry run.
-func With(ctx context.Context) context.Context { return context.WithValue(ctx, key{}, true) }
+func (f *Flag) set() { *f = true }
 
-// In reports whether ctx comes from [With]. It may be nil.
-func In(ctx context.Context) bool { return ctx != nil && ctx.Value(key{}) != nil }
+// With returns a nats.WriteOption that makes a renewal a dry run.
+func With[Option ~func(O), O interface{ set() }]() Option { return O.set }

@@ -2,18 +2,15 @@
 // the subject of that pattern, so it needs the same permission as without the limit.
 package narrow
 
-import "context"
+import "strings"
 
-type key struct{}
+// Patterns has one pattern on each line, as in a request. The options of a read embed it, so that [To] can set it.
+type Patterns string
 
-// To returns a context that limits Client.List and Client.Since to patterns, which must be within the pattern of the call.
-// Releases 0.1 and 0.2 reject more than one as a bad request.
-func To(ctx context.Context, patterns []string) context.Context {
-	return context.WithValue(ctx, key{}, patterns)
-}
+func (p *Patterns) set(to Patterns) { *p = to }
 
-// Patterns returns the patterns that were passed to [To], or nil.
-func Patterns(ctx context.Context) []string {
-	patterns, _ := ctx.Value(key{}).([]string)
-	return patterns
+// To returns a nats.ReadOption that limits Client.List and Client.Since to patterns, which must be within the pattern of
+// the call. Releases 0.1 and 0.2 reject more than one as a bad request.
+func To[Option ~func(O), O interface{ set(Patterns) }](patterns []string) Option {
+	return func(o O) { o.set(Patterns(strings.Join(patterns, "\n"))) }
 }

@@ -1,5 +1,6 @@
 // Package watchprogress lets a command learn how far a self-healing watch has got while its keys do not change, without
-// adding to the client's public API.
+// adding to the client's public API. The request is a context value because nats.WatchOptions is a struct of exported
+// fields: an unexported one would break the programs that convert it or write it without field names.
 package watchprogress
 
 import "context"

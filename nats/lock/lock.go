@@ -137,10 +137,11 @@ func enqueue(ctx context.Context, client *nats.Client, name string, value []byte
 		return nil, err
 	}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
-	renew := func(ctx context.Context) error { return client.Renew(ctx, l.key, ttl, nats.IfRevision(l.revision)) }
+	ours := nats.IfRevision(l.revision)
+	renew := func(ctx context.Context) error { return client.Renew(ctx, l.key, ttl, ours) }
 	l.checked = make(chan error, 1)
-	check := func(ctx context.Context) error {
-		err := renew(ctx) // fails if, for example, some node does not support renewals
+	check := func(opts ...nats.WriteOption) error {
+		err := client.Renew(ctx, l.key, ttl, opts...) // fails if, for example, some node does not support renewals
 		if errors.Is(err, nats.ErrNotFound) {
 			err = ErrLost // the key expired before the put's reply arrived
 		}
@@ -148,10 +149,10 @@ func enqueue(ctx context.Context, client *nats.Client, name string, value []byte
 		return err
 	}
 	if time.Since(sent) < ttl/16 {
-		l.renewing.Go(func() { check(dryrun.With(ctx)) }) // while awaitTurn lists the contenders
+		l.renewing.Go(func() { check(ours, dryrun.With[nats.WriteOption]()) }) // while awaitTurn lists the contenders
 	} else { // the put has waited for a node, so a renewal starts the lease
 		sent = time.Now()
-		if err := check(ctx); err != nil {
+		if err := check(ours); err != nil {
 			return l, err
 		}
 	}
