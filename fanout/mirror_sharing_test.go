@@ -21,7 +21,7 @@ func TestMirrorsShareEvents(t *testing.T) {
 		}
 		defer mirrors[i].Close()
 	}
-	follower, _ := mirrors[0].follow()
+	follower, _ := mirrors[0].follow(nil)
 	revision, err := bus.Put("k", []byte("new"))
 	if err != nil {
 		t.Fatal(err)
