@@ -1,17 +1,12 @@
 // Package logging rate-limits a node's log. [Limit] suppresses repeated warnings and errors, so a package needs its own
-// limiter only for lines that sum up a period or follow a state. [Hclog] routes the lines of packages that use go-hclog
-// to the same logger.
+// limiter only for lines that sum up a period or follow a state.
 package logging
 
 import (
-	"cmp"
 	"context"
-	"io"
 	"log/slog"
 	"sync"
 	"time"
-
-	"github.com/hashicorp/go-hclog"
 )
 
 // Period is the minimum time between two warnings or errors of the same kind.
@@ -133,43 +128,4 @@ func (l *lines) forget(now time.Time) {
 			delete(l.kinds, kind)
 		}
 	}
-}
-
-// Hclog returns a logger for packages that use go-hclog. It passes their lines to log. The
-// function edit can change the level and the arguments of a line. The attribute "part" is the
-// name of the go-hclog logger, or else part.
-func Hclog(log *slog.Logger, part string, edit func(level slog.Level, msg string, args []any) (slog.Level, []any)) hclog.Logger {
-	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
-	l.RegisterSink(&sink{log, part, edit})
-	return l
-}
-
-// sink implements [hclog.SinkAdapter].
-type sink struct {
-	log  *slog.Logger
-	part string
-	edit func(slog.Level, string, []any) (slog.Level, []any)
-}
-
-func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
-	l, args := s.edit(slogLevel(level), msg, args)
-	ctx := context.Background()
-	if !s.log.Enabled(ctx, l) {
-		return
-	}
-	s.log.With("part", cmp.Or(name, s.part)).Log(ctx, l, msg, args...)
-}
-
-// slogLevel converts a level. Info becomes debug, because Raft logs every vote at that level,
-// and an operator needs these lines only to find a problem.
-func slogLevel(level hclog.Level) slog.Level {
-	switch level {
-	case hclog.Error:
-		return slog.LevelError
-	case hclog.Warn:
-		return slog.LevelWarn
-	case hclog.Info:
-		return slog.LevelDebug
-	}
-	return slog.LevelDebug - 4
 }

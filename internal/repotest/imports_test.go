@@ -79,18 +79,21 @@ func TestImportsGoOneWay(t *testing.T) {
 	}
 }
 
-// TestHeavyDependencies keeps nats-server out of packages that need no broker, and Raft out of fanout and nats.
+// TestHeavyDependencies keeps nats-server out of packages that need no broker, and Raft and its logger out of the clients.
 func TestHeavyDependencies(t *testing.T) {
 	t.Chdir(root)
 	const (
 		broker = "github.com/nats-io/nats-server/v2/server"
 		raft   = "github.com/hashicorp/raft"
 		client = "github.com/nats-io/nats.go"
+		hclog  = "github.com/hashicorp/go-hclog"
+		color  = "github.com/fatih/color"
 	)
 	banned := map[string][]string{
-		"fanout":         {broker, raft, client},
+		"fanout":         {broker, raft, client, hclog, color},
 		"fsm":            {broker, client},
-		"nats":           {broker, raft},
+		"nats":           {broker, raft, hclog, color},
+		"nats/lock":      {broker, raft, hclog, color},
 		"raftwatch":      {broker},
 		"cmd/subscriber": {broker, raft},
 	}
@@ -104,8 +107,10 @@ func TestHeavyDependencies(t *testing.T) {
 			}
 		}
 	}
-	if !slices.Contains(deps(t, "cmd/node"), broker) {
-		t.Errorf("cmd/node does not link %s: this test looks for the wrong name", broker)
+	for _, dep := range []string{broker, raft, client, hclog, color} {
+		if !slices.Contains(deps(t, "cmd/node"), dep) {
+			t.Errorf("cmd/node does not link %s: this test looks for the wrong name", dep)
+		}
 	}
 }
 

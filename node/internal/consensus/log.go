@@ -1,8 +1,11 @@
 package consensus
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"slices"
@@ -10,7 +13,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
@@ -47,7 +49,33 @@ var notSent = []string{
 
 // RaftLogger returns a logger for Raft and its log store that writes to log.
 func RaftLogger(log *slog.Logger) hclog.Logger {
-	return logging.Hclog(log, "raft", editRaftLine)
+	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
+	l.RegisterSink(&raftSink{log})
+	return l
+}
+
+// raftSink implements [hclog.SinkAdapter]. The attribute "part" of a line is the name of its go-hclog logger, or else "raft".
+type raftSink struct{ log *slog.Logger }
+
+func (s *raftSink) Accept(name string, level hclog.Level, msg string, args ...any) {
+	l, args := editRaftLine(slogLevel(level), msg, args)
+	if ctx := context.Background(); s.log.Enabled(ctx, l) {
+		s.log.With("part", cmp.Or(name, "raft")).Log(ctx, l, msg, args...)
+	}
+}
+
+// slogLevel converts a level. Info becomes debug, because Raft logs every vote at that level,
+// and an operator needs these lines only to find a problem.
+func slogLevel(level hclog.Level) slog.Level {
+	switch level {
+	case hclog.Error:
+		return slog.LevelError
+	case hclog.Warn:
+		return slog.LevelWarn
+	case hclog.Info:
+		return slog.LevelDebug
+	}
+	return slog.LevelDebug - 4
 }
 
 // editRaftLine lowers routine lines to debug level and strips data directory IDs from addresses. Problems with a peer
