@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -17,9 +18,9 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
-	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 // cacheSize replaces the recipe's limit of 10,000 rows.
@@ -310,14 +311,40 @@ func TestCacheInvalidationRecipe(t *testing.T) {
 	}, golang, python, javascript)
 }
 
-// TestFeatureFlagRecipe loads the page in docs/recipes.md during an outage.
+// TestFeatureFlagRecipe starts a node as docs/recipes.md does, and loads the recipe's page during an outage. The login that
+// the page gives away can read the flags, and do nothing else.
 func TestFeatureFlagRecipe(t *testing.T) {
 	t.Parallel()
-	n := nodetest.Start(t)
-	g := newGate(t, n)
-	g.cut()
-	script := regexp.MustCompile(`(?s)<script.*?>(.*)</script>`).FindStringSubmatch(examples(t, "html", "docs/recipes.md", g.URL)[0])[1]
-	script = strings.NewReplacer("./watchcast/", "../javascript/src/", "for await", `console.log("loaded"); for await`).Replace(script)
+	text, err := os.ReadFile("../../docs/recipes.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	find := func(pattern string) []string {
+		t.Helper()
+		_, recipe, _ := strings.Cut(string(text), "## Feature flags in a web page\n")
+		match := regexp.MustCompile(pattern).FindStringSubmatch(recipe)
+		if match == nil {
+			t.Fatalf("nothing in the recipe matches %s", pattern)
+		}
+		return match[1:]
+	}
+	dir, layout := t.TempDir(), proctest.NewLayout(t, 1)
+	if err := os.WriteFile(filepath.Join(dir, "users.conf"), []byte(find("(?s)```conf\n(.*?)```")[0]), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	flags := strings.Fields(find(`(?m)^watchcast node (.*)`)[0])
+	cmd := exec.Command(watchcast(t)[0], append([]string{"node"}, layout.Args(0, flags...)...)...)
+	cmd.Dir = dir
+	n := member{Process: proctest.Start(t, cmd), http: layout.HTTP[0], nats: layout.NATS[0]}
+	wait.Eventually(t, "the node is ready", func() bool { return n.get("/readyz", nil) })
+
+	outage := faultnet.NewLink(t, n.http)
+	outage.Refuse()
+	script := strings.NewReplacer(
+		"./watchcast/", "../javascript/src/",
+		"localhost:8080", outage.Addr(),
+		"for await", `console.log("loaded"); for await`,
+	).Replace(find(`(?s)<script.*?>(.*?)</script>`)[0])
 	page := start(t, nil, []string{"node", "--input-type=module", "--eval"},
 		"const document = { querySelector: () => ({ set hidden(is) { console.log(is ? 'hidden' : 'shown'); } }) };"+script)
 	expect := func(want string) {
@@ -327,8 +354,56 @@ func TestFeatureFlagRecipe(t *testing.T) {
 		}
 	}
 	expect("loaded")
-	g.open(t, n)
+	outage.Allow()
 	expect("hidden")
-	put(t, n, "flags.notice", "on")
+	run(t, dir, watchcast(t), append(strings.Fields(find("`watchcast (put .*?)`")[0]), "--server", n.nats)...)
 	expect("shown")
+
+	const origin = "http://localhost:3000"
+	login := find(`user: "(.*?)", password: "(.*?)"`)
+	send := func(request, body string, login []string) *http.Response {
+		t.Helper()
+		method, path, _ := strings.Cut(request, " ")
+		r, err := http.NewRequestWithContext(t.Context(), method, "http://"+n.http+path, strings.NewReader(body))
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Header.Set("Origin", origin)
+		if method == http.MethodOptions {
+			r.Header.Set("Access-Control-Request-Method", http.MethodGet)
+		}
+		if login != nil {
+			r.SetBasicAuth(login[0], login[1])
+		}
+		response, err := http.DefaultClient.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		response.Body.Close()
+		return response
+	}
+	// Node.js ignores CORS. A browser needs the origin allowed in its preflight request, which has no login, and in the watch.
+	for request, login := range map[string][]string{"OPTIONS /v1/watch?match=flags.>": nil, "GET /v1/watch?match=flags.>&initial": login} {
+		response := send(request, "", login)
+		if allowed := response.Header.Get("Access-Control-Allow-Origin"); response.StatusCode/100 != 2 || allowed != origin {
+			t.Errorf("%s returns %s and allows the origin %q, want success and %s", request, response.Status, allowed, origin)
+		}
+	}
+	for request, body := range map[string]string{
+		"PUT /v1/kv/flags.notice":     "off",
+		"DELETE /v1/kv/flags.notice":  "",
+		"POST /v1/batch":              `[{"op": "put", "key": "flags.notice", "value": "off"}]`,
+		"GET /v1/kv/db.password":      "",
+		"GET /v1/history/db.password": "",
+		"GET /v1/kv":                  "",
+		"GET /v1/watch?match=db.>":    "",
+		"GET /v1/backup":              "",
+	} {
+		if response := send(request, body, login); response.StatusCode != http.StatusForbidden {
+			t.Errorf("%s with the page's login returns %s, want 403", request, response.Status)
+		}
+		if response := send(request, body, nil); response.StatusCode != http.StatusUnauthorized {
+			t.Errorf("%s without a login returns %s, want 401", request, response.Status)
+		}
+	}
 }
