@@ -201,7 +201,7 @@ func TestHoldThroughRejections(t *testing.T) {
 	}
 }
 
-// TestHoldIsRejected: Hold fails immediately for a key that can never be held.
+// TestHoldIsRejected: Hold and Register fail immediately for a key that can never be held.
 func TestHoldIsRejected(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -221,9 +221,73 @@ func TestHoldIsRejected(t *testing.T) {
 		if err := c.Hold(wait.Bounded(t), test.key, test.value, test.ttl); !errors.Is(err, test.want) {
 			t.Errorf("%s: %v, want %v", name, err, test.want)
 		}
+		if _, err := c.Register(wait.Bounded(t), test.key, test.value, test.ttl); !errors.Is(err, test.want) {
+			t.Errorf("%s: Register: %v, want %v", name, err, test.want)
+		}
 	}
 	if e, err := n.Get(wait.Bounded(t), "permanent"); err != nil || string(e.Value) != "of somebody else" {
 		t.Errorf("the key without a TTL is %q, %v; want it unchanged", e.Value, err)
+	}
+}
+
+// TestRegister: the key exists when Register returns, outlives the context, returns after another client has overwritten
+// and deleted it, and is gone when unregister returns.
+func TestRegister(t *testing.T) {
+	t.Parallel()
+	n, log := startForHolds(t), &clustertest.Log{}
+	conn := clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...)
+	c := clustertest.ClientOn(t, conn, func(o *nats.ClientOptions) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+	value := func() string {
+		e, err := n.Get(wait.Bounded(t), "svc.a")
+		if err != nil && !errors.Is(err, fsm.ErrNotFound) {
+			t.Fatal(err)
+		}
+		return string(e.Value)
+	}
+	ctx, cancel := context.WithCancel(wait.Bounded(t))
+	unregister, err := c.Register(ctx, "svc.a", []byte("mine"), time.Second)
+	cancel()
+	if err != nil || value() != "mine" {
+		t.Fatalf("Register() = %v, and the key is %q; want it stored", err, value())
+	}
+
+	clustertest.Put(t, n, "svc.a", "theirs")
+	wait.Eventually(t, "the conflict is logged", func() bool { return log.Lines("another client changed a held key") != nil })
+	if got := value(); got != "theirs" {
+		t.Fatalf("the other client's key is %q, want it unchanged", got)
+	}
+	if _, err := n.Delete(t.Context(), "svc.a"); err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "the key is created again", func() bool { return value() == "mine" })
+
+	unregister()
+	unregister()
+	if got := value(); got != "" {
+		t.Errorf("the key is %q after unregister, want it deleted", got)
+	}
+}
+
+// TestRegisterWithoutANode: Register waits for a node until its context ends, and then reports both.
+func TestRegisterWithoutANode(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	log := &clustertest.Log{}
+	c := clustertest.ClientOn(t, clustertest.Connect(t, broker.ClientURL(), nats.ClientConn()...), func(o *nats.ClientOptions) {
+		o.Logger, o.Timeout = slog.New(slog.NewTextHandler(log, nil)), 100*time.Millisecond
+	})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	ended := make(chan error, 1)
+	go func() {
+		_, err := c.Register(ctx, "svc.a", nil, time.Second)
+		ended <- err
+	}()
+	wait.Eventually(t, "the outage is logged", func() bool { return log.Lines("no node responds") != nil })
+	cancel()
+	err := natstest.Receive(t, wait.Bounded(t), "Register returns", ended)
+	if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "no node responds") {
+		t.Errorf("Register() = %v, want context.Canceled and that no node responds", err)
 	}
 }
 
