@@ -2,7 +2,10 @@ package repotest
 
 import (
 	"fmt"
+	"go/parser"
+	"go/token"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -22,7 +25,7 @@ var layers = []string{
 	"fsm nats/protocol internal/keysummary internal/lastgood",
 	"nats/publisher nats/service nats/internal/congestion nats/internal/dial nats/internal/keytracker internal/archive internal/batches",
 	"nats",
-	"nats/lock",
+	"nats/lock integrations/koanfprovider",
 
 	// The node.
 	"node/internal/errs node/internal/listen node/internal/page node/internal/rights node/internal/writelog",
@@ -118,7 +121,7 @@ func TestHeavyDependencies(t *testing.T) {
 // if Raft is among their imports and the user has another version of go-metrics.
 func TestClientTestsNeedNoRaft(t *testing.T) {
 	t.Chdir(root)
-	linked := slices.Concat(deps(t, "nats/lock"), deps(t, "fanout/fanouttest"))
+	linked := slices.Concat(deps(t, "nats/lock"), deps(t, "fanout/fanouttest"), deps(t, "integrations/koanfprovider"))
 	linked = slices.DeleteFunc(linked, func(pkg string) bool { return !strings.HasPrefix(pkg, module) })
 	out, err := proctest.StandardOutput(exec.Command("go", append([]string{"list", "-test", "-f", `{{.ImportPath}} {{join .Deps " "}}`}, linked...)...))
 	if err != nil {
@@ -127,6 +130,50 @@ func TestClientTestsNeedNoRaft(t *testing.T) {
 	for line := range strings.Lines(string(out)) {
 		if names := strings.Fields(line); slices.Contains(names, "github.com/hashicorp/raft") {
 			t.Errorf("%s links Raft; move the tests that need a node to node/test", names[0])
+		}
+	}
+}
+
+// TestIntegrationsUseOnlyPublicPackages: an application may combine an integration's module with a later version of the main
+// one, whose internal packages have changed. The tests of an integration's own package, which go mod tidy also loads, must
+// not start a node either.
+func TestIntegrationsUseOnlyPublicPackages(t *testing.T) {
+	t.Chdir(root)
+	files, err := filepath.Glob("integrations/*/*.go")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("found no source of an integration: %v", err)
+	}
+	for _, name := range files {
+		if testSupport.MatchString(filepath.Dir(name)) {
+			continue
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.ImportsOnly)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, spec := range file.Imports {
+			if dep, ours := strings.CutPrefix(strings.Trim(spec.Path.Value, `"`), module); ours && !clientPackage.MatchString(dep) {
+				t.Errorf("%s imports %s, which is not a public package of the client", name, dep)
+			}
+		}
+	}
+}
+
+var clientPackage = regexp.MustCompile(`^(fanout|fanout/fanouttest|nats|nats/lock|nats/protocol|integrations/\w+)$`)
+
+// TestEveryModuleIsChecked finds modules that make check would neither lint nor test.
+func TestEveryModuleIsChecked(t *testing.T) {
+	t.Chdir(root)
+	listed := strings.Fields(regexp.MustCompile(`(?m)^BESIDE *:=(.*)`).FindStringSubmatch(readFile(t, "Makefile"))[1])
+	for _, pattern := range []string{"*/go.mod", "e2e/*/go.mod", "integrations/*/go.mod"} {
+		files, err := filepath.Glob(pattern)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, file := range files {
+			if dir := filepath.ToSlash(filepath.Dir(file)); !slices.Contains(listed, dir) {
+				t.Errorf("add %s to BESIDE in the Makefile", dir)
+			}
 		}
 	}
 }

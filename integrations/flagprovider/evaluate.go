@@ -1,0 +1,96 @@
+package flagprovider
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"unicode/utf8"
+
+	"github.com/open-feature/go-sdk/openfeature"
+)
+
+// staleReason is in the specification, but the SDK has no constant for it.
+const staleReason openfeature.Reason = "STALE"
+
+// BooleanEvaluation accepts true and false, but not on, yes or 1.
+func (p *Provider) BooleanEvaluation(_ context.Context, flag string, fallback bool, _ openfeature.FlattenedContext) openfeature.BoolResolutionDetail {
+	return evaluate(p, flag, fallback, "a boolean; store true or false", func(raw []byte) (value, ok bool) {
+		text := bytes.Trim(raw, jsonSpace) // encoding/json would take most of the time of an evaluation
+		return string(text) == "true", string(text) == "true" || string(text) == "false"
+	})
+}
+
+// StringEvaluation accepts a JSON string, and any value that is not JSON.
+func (p *Provider) StringEvaluation(_ context.Context, flag, fallback string, _ openfeature.FlattenedContext) openfeature.StringResolutionDetail {
+	return evaluate(p, flag, fallback, "a string; store it as a JSON string, in double quotes", func(raw []byte) (string, bool) {
+		if !json.Valid(raw) || !utf8.Valid(raw) {
+			return string(raw), true
+		}
+		return decode[string](raw)
+	})
+}
+
+// IntEvaluation accepts a number without a fraction or an exponent.
+func (p *Provider) IntEvaluation(_ context.Context, flag string, fallback int64, _ openfeature.FlattenedContext) openfeature.IntResolutionDetail {
+	return evaluate(p, flag, fallback, "a 64-bit integer; store one such as 42", decode[int64])
+}
+
+// FloatEvaluation accepts any number.
+func (p *Provider) FloatEvaluation(_ context.Context, flag string, fallback float64, _ openfeature.FlattenedContext) openfeature.FloatResolutionDetail {
+	return evaluate(p, flag, fallback, "a number; store one such as 0.5", decode[float64])
+}
+
+// ObjectEvaluation accepts a JSON object or list in a single key. It returns a new map[string]any or []any, which the caller
+// may modify.
+func (p *Provider) ObjectEvaluation(_ context.Context, flag string, fallback any, _ openfeature.FlattenedContext) openfeature.InterfaceResolutionDetail {
+	return evaluate(p, flag, fallback, "an object or a list; store one as JSON", func(raw []byte) (any, bool) {
+		if !opensStructure(raw) {
+			return nil, false
+		}
+		return decode[any](raw)
+	})
+}
+
+// evaluate returns the value of a flag, or fallback with the reason. Its errors omit the value, which may be secret.
+func evaluate[T any](p *Provider, flag string, fallback T, want string, parse func([]byte) (T, bool)) (d openfeature.GenericResolutionDetail[T]) {
+	d.Value, d.Reason = fallback, openfeature.ErrorReason
+	f := p.follower.Load()
+	if f == nil || f.mirror.Load() == nil {
+		d.ResolutionError = openfeature.NewProviderNotReadyResolutionError("the flags have not been loaded")
+		return d
+	}
+	stale := f.stale.Load() // first, so that a value from before a recovery never counts as current
+	key := p.prefix + flag
+	e := f.mirror.Load().State().Entry(key)
+	if e == nil {
+		d.ResolutionError = openfeature.NewFlagNotFoundResolutionError("there is no key " + key)
+		return d
+	}
+	if string(bytes.Trim(e.Value, jsonSpace)) == "null" { // a blank value in imported YAML
+		d.Reason = openfeature.DefaultReason
+		return d
+	}
+	switch value, ok := parse(e.Value); {
+	case ok && stale:
+		d.Value, d.Reason = value, staleReason
+	case ok:
+		d.Value, d.Reason = value, openfeature.StaticReason
+	case opensStructure(e.Value) && !json.Valid(e.Value):
+		d.ResolutionError = openfeature.NewParseErrorResolutionError("the value of " + key + " is not valid JSON; check whether it is complete")
+	default:
+		d.ResolutionError = openfeature.NewTypeMismatchResolutionError("the value of " + key + " is not " + want)
+	}
+	return d
+}
+
+const jsonSpace = " \t\r\n"
+
+func opensStructure(raw []byte) bool {
+	text := bytes.TrimLeft(raw, jsonSpace)
+	return len(text) > 0 && (text[0] == '{' || text[0] == '[')
+}
+
+func decode[T any](raw []byte) (value T, ok bool) {
+	err := json.Unmarshal(raw, &value)
+	return value, err == nil
+}

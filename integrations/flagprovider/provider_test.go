@@ -1,0 +1,108 @@
+package flagprovider_test
+
+// These tests use a simulated clock. Those against a cluster are in ../test, so that this module needs no Raft.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/open-feature/go-sdk/openfeature"
+	"github.com/open-feature/go-sdk/openfeature/isolated"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/integrations/flagprovider"
+	"github.com/watchcast/watchcast/nats"
+)
+
+func newBus(t testing.TB) *fanout.Bus {
+	bus, err := fanout.NewBus(fanout.BusOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(bus.Close)
+	if _, err := bus.Put("flags.checkout", []byte("true")); err != nil {
+		t.Fatal(err)
+	}
+	return bus
+}
+
+// unreachable is a source that never responds.
+type unreachable struct{}
+
+func (unreachable) Mirror(ctx context.Context, _ string) (*fanout.Mirror, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+// TestStatusOutlastsInit: after each call of Init the SDK sets READY, also for the domains that already use the provider. The
+// cache file must be used before the caller's deadline, however short that is.
+func TestStatusOutlastsInit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := nats.MirrorOptions{Cache: filepath.Join(t.TempDir(), "keys"), Logger: slog.New(slog.DiscardHandler)}
+		earlier := flagprovider.New(newBus(t), "flags", o)
+		if err := earlier.Init(openfeature.EvaluationContext{}); err != nil {
+			t.Fatal(err)
+		}
+		earlier.Shutdown()
+
+		api, p := isolated.NewAPI(), flagprovider.New(unreachable{}, "flags", o)
+		defer api.Shutdown(t.Context())
+		for _, domain := range []string{"", "shop"} {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			if err := api.SetProviderAndWait(ctx, p, openfeature.WithDomain(domain)); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Minute)
+			states := []openfeature.State{api.NewClient().State(), api.NewClient(openfeature.WithDomain(domain)).State()}
+			if !slices.Equal(states, []openfeature.State{openfeature.StaleState, openfeature.StaleState}) {
+				t.Errorf("after Init for the domain %q, the states are %v", domain, states)
+			}
+		}
+	})
+}
+
+func TestInitEndsWithoutADeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := flagprovider.New(unreachable{}, "flags", nats.MirrorOptions{Logger: slog.New(slog.DiscardHandler)})
+		defer p.Shutdown()
+		began := time.Now()
+		if err := p.Init(openfeature.EvaluationContext{}); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) != 10*time.Second {
+			t.Errorf("Init returned %v after %v, want a timeout after 10 s", err, time.Since(began))
+		}
+	})
+}
+
+// TestShutdownAndInitAgain also checks that Shutdown leaves no goroutine, although nobody has read the events.
+func TestShutdownAndInitAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		bus := newBus(t)
+		p := flagprovider.New(bus, "flags.>", nats.MirrorOptions{})
+		for round := range 2 {
+			if d := p.BooleanEvaluation(t.Context(), "checkout", false, nil); d.ResolutionDetail().ErrorCode != openfeature.ProviderNotReadyCode {
+				t.Errorf("an evaluation before Init returned %+v", d)
+			}
+			if err := p.Init(openfeature.EvaluationContext{}); err != nil {
+				t.Fatal(err)
+			}
+			for i := range 3 {
+				if _, err := bus.Put("flags.limit", fmt.Append(nil, 10*round+i)); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(time.Second)
+				if d := p.IntEvaluation(t.Context(), "limit", -1, nil); d.Value != int64(10*round+i) {
+					t.Errorf("limit = %+v, want %d", d, 10*round+i)
+				}
+			}
+			p.Shutdown()
+			p.Shutdown()
+		}
+	})
+}
