@@ -35,6 +35,7 @@ func wantAccounted(t *testing.T, w *Watcher, from, to uint64) (lost uint64) {
 	return lost
 }
 
+// TestCloseDeliversTheBacklog: at Close, a watcher gets each change or Lagged.
 func TestCloseDeliversTheBacklog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHarness(t, 4096, RegistryOptions{})

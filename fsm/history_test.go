@@ -128,6 +128,7 @@ func TestHistoryBudgetEvictsTheOldestFirst(t *testing.T) {
 	}
 }
 
+// TestHistoryEvictsFromTheLargestPrefix: a busy writer does not displace the smaller history of another prefix.
 func TestHistoryEvictsFromTheLargestPrefix(t *testing.T) {
 	for name, junkKey := range map[string]string{"one prefix": "junk.%d", "keys without a prefix": "junk%d"} {
 		m := withHistory(t, 10, 4000)

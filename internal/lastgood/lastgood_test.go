@@ -51,6 +51,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
+// TestFormat1: a cache file in the format that the releases wrote still opens.
 func TestFormat1(t *testing.T) {
 	_, s, log := open(t, golden)
 	if s == nil {
@@ -164,6 +165,7 @@ func TestFailedSaveWarnsOnceAndIsRetried(t *testing.T) {
 	})
 }
 
+// TestWorkersLeaveTheLatestState: several workers can share a cache file.
 func TestWorkersLeaveTheLatestState(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "keys")

@@ -103,6 +103,7 @@ func TestWaitDoesNotLimitLoading(t *testing.T) {
 	}
 }
 
+// TestOlderKeysWinOnlyOnceConfirmed: keys from a node without quorum never replace newer ones.
 func TestOlderKeysWinOnlyOnceConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := fakeNode{cluster: "c", revision: 5, fresh: make(chan struct{})}

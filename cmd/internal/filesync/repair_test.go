@@ -201,6 +201,7 @@ func share(t *testing.T, path string, mode os.FileMode) (check func()) {
 	}
 }
 
+// TestRestoredFileKeepsItsAccess: a file that sync restores keeps its mode and owner.
 func TestRestoredFileKeepsItsAccess(t *testing.T) {
 	eachTarget(t, func(t *testing.T, r *repairTest) {
 		mustSync(t, r.node, r.args...)

@@ -92,6 +92,7 @@ func TestHistoryOffersNoUndoForPartOfAWrite(t *testing.T) {
 	term.want(term.run(cli.OK, "history", "app.>"), `^revisions .*\(may start earlier\)\n.*pass --before 8\n$`)
 }
 
+// TestHistoryShowsWhatChanged: it shows changed lines only to users who may get the key.
 func TestHistoryShowsWhatChanged(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) {

@@ -60,6 +60,7 @@ func (g gate) String() string {
 	return fmt.Sprintf("until grep -q open '%s'; do echo waiting >&2; sleep 0.05; done", g.path)
 }
 
+// TestSyncReports: sync is current only once the change has taken effect.
 func TestSyncReports(t *testing.T) {
 	t.Parallel()
 	n, dir, g := clitest.StartNode(t), t.TempDir(), newGate(t)
@@ -144,6 +145,7 @@ func TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted(t *testing.T) {
 	}
 }
 
+// TestRunReports: run is current only once the change has taken effect.
 func TestRunReports(t *testing.T) {
 	t.Parallel()
 	n, g := clitest.StartNode(t), newGate(t)
@@ -363,6 +365,7 @@ func TestSyncIsCurrentIfItsCommandMovesTheFile(t *testing.T) {
 	wantRollout(t, n, "--wait 1h", cli.OK)
 }
 
+// TestWatchReports: watch is current only once the change has taken effect.
 func TestWatchReports(t *testing.T) {
 	t.Parallel()
 	n, dir, g := clitest.StartNode(t), t.TempDir(), newGate(t)

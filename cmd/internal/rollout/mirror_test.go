@@ -167,6 +167,7 @@ func TestPartitionedMirrorIsBehind(t *testing.T) {
 	a.wantCurrent(t, n, "1")
 }
 
+// TestRolloutAfterFailover: a consumer that has not applied a change is still behind after a failover.
 func TestRolloutAfterFailover(t *testing.T) {
 	t.Parallel()
 	nodes := nodetest.Cluster(t, 3)
@@ -202,6 +203,7 @@ func TestRolloutAfterRestoringAnotherCluster(t *testing.T) {
 	}
 }
 
+// TestBurstCausesFewReports: a consumer writes at most one report per second.
 func TestBurstCausesFewReports(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
@@ -278,6 +280,7 @@ func TestIdleReportIsRenewedWithoutEvents(t *testing.T) {
 	})
 }
 
+// TestRejectedReportDoesNotStopTheConsumer: the report causes one warning, and is retried.
 func TestRejectedReportDoesNotStopTheConsumer(t *testing.T) {
 	t.Parallel()
 	const quota = 1 << 20
@@ -309,6 +312,7 @@ func TestRejectedReportDoesNotStopTheConsumer(t *testing.T) {
 	}
 }
 
+// TestPatternMustNotCoverItsReport: a consumer would otherwise write reports in response to its own.
 func TestPatternMustNotCoverItsReport(t *testing.T) {
 	t.Parallel()
 	client := dial(t, clitest.StartNode(t).NATSURL())

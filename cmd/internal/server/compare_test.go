@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
+// TestCompareExitCodes: compare also reports the members that it could not compare.
 func TestCompareExitCodes(t *testing.T) {
 	t.Parallel()
 	responding := func(status int, members string) string {

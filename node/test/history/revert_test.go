@@ -77,6 +77,7 @@ func TestRevertOfAPrefixIsConditionalAndAtomic(t *testing.T) {
 	wantKeys(t, n, map[string]string{"app.changed": "good", "app.deleted": "good", "app.same": "good", "app.held": "up", "other": "bad"})
 }
 
+// TestRevertNamesMissingVersions: a revert changes nothing if a version is gone.
 func TestRevertNamesMissingVersions(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))

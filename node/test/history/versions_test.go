@@ -243,6 +243,7 @@ func TestHistoryFollowsThePermissionToRead(t *testing.T) {
 	wantVersions(t, c, "app.b", "put:1:app put:2: put:1:")
 }
 
+// TestOnlyAuthenticatedAuthorsAreVerified: a client cannot mark its own author as verified.
 func TestOnlyAuthenticatedAuthorsAreVerified(t *testing.T) {
 	t.Parallel()
 	file, logs := clustertest.NATSConfigFile(t, users), t.TempDir()

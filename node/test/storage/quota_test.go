@@ -87,6 +87,7 @@ func TestEveryNodeRejectsGrowthWith507(t *testing.T) {
 	}
 }
 
+// TestFullStoreServesEverythingButGrowth: deletes, renewals, reads and watches still work.
 func TestFullStoreServesEverythingButGrowth(t *testing.T) {
 	t.Parallel()
 	n, ctx := startInMemory(t, roomFor(3)), wait.Bounded(t)

@@ -294,6 +294,7 @@ func startSecured(t *testing.T) (*node.Node, natsgo.Option) {
 	return clustertest.StartReady(t, config), natsgo.RootCAs(files.CA)
 }
 
+// TestRejectedClientDoesNotStartFromTheCache: a wrong password or a missing permission is an error, not an outage.
 func TestRejectedClientDoesNotStartFromTheCache(t *testing.T) {
 	t.Parallel()
 	a := newApp(t)
