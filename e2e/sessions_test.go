@@ -25,6 +25,7 @@ var (
 	// containers, and so have other build tags.
 	elsewhere = map[string]string{
 		"TestTutorial":             `docs/tutorial.md: `,
+		"TestReadme":               `README.md: (go run ./cmd/)?watchcast `,
 		"TestNginx":                `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
 		"TestRolloutWithNginx":     `docs/rollout.md: watchcast (sync .* --report|import site/|rollout|revert shop)`,
 		"TestUsers":                `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,

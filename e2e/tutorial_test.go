@@ -9,9 +9,29 @@ import (
 	"testing"
 )
 
-// TestTutorial types the tutorial from top to bottom, and compares each command's exit code and output.
 func TestTutorial(t *testing.T) {
-	page := strings.ReplaceAll(readPage(t, "docs/tutorial.md"), "bob@laptop", "…")
+	typeTour(t, strings.ReplaceAll(readPage(t, "docs/tutorial.md"), "bob@laptop", "…"))
+}
+
+// TestReadme starts the README's node, and types the sessions that use only watchcast. The built binary stands in for go run.
+func TestReadme(t *testing.T) {
+	page := strings.ReplaceAll(readPage(t, "README.md"), "go run ./cmd/watchcast", "watchcast")
+	setup := regexp.MustCompile("```sh\n(watchcast node.*)").FindStringSubmatch(page)
+	if setup == nil {
+		t.Fatal("the README does not start a node")
+	}
+	tour := "```console\n$ " + setup[1] + "\nis ready\n```\n"
+	for _, s := range session.FindAllStringSubmatch(page, -1) {
+		if strings.HasPrefix(s[1], "$ watchcast ") {
+			tour += s[0] + "\n"
+		}
+	}
+	typeTour(t, tour)
+}
+
+// typeTour types the sessions of a page from top to bottom, and compares each command's exit code and output. They start a
+// node, watch keys, sync them, and push a bad value.
+func typeTour(t *testing.T, page string) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
@@ -55,6 +75,6 @@ func TestTutorial(t *testing.T) {
 		}
 	}
 	if !rejected {
-		t.Error("no rollout failed; want one in the tutorial's console blocks")
+		t.Error("no rollout failed; want one in the page's console blocks")
 	}
 }

@@ -23,8 +23,8 @@ func matches(t *testing.T, file, expression string) (groups [][]string) {
 	return groups
 }
 
-// TestReleasesAgree: make released checks every release that the manual lists, and the changelog, the binaries and the
-// client packages carry the version of the newest one.
+// TestReleasesAgree: make released checks every release that the manual lists, and the README, the changelog, the
+// binaries and the client packages carry the version of the newest one.
 func TestReleasesAgree(t *testing.T) {
 	t.Chdir(root)
 	releases := matches(t, "docs/upgrading.md", `(?m)^\| (\d+\.\d+) \| [\d-]{10} \| ([0-9a-f]+) \|$`)
@@ -36,6 +36,7 @@ func TestReleasesAgree(t *testing.T) {
 	}
 	for file, expression := range map[string]string{
 		"CHANGELOG.md":                    `(?m)^## (\d+\.\d+) `,
+		"README.md":                       `\*\*Status:\*\* version (\d+\.\d+),`,
 		"cmd/internal/server/version.go":  `release = "(\d+\.\d+)\.`,
 		"package.json":                    `"version": "(\d+\.\d+)\.`,
 		"clients/javascript/package.json": `"version": "(\d+\.\d+)\.`,
