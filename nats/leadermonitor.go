@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -212,7 +213,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 	defer conn.RemoveStatusListener(status)
 	timing.Wake(l.checkConn) // the connection may have been replaced before
 	var probed time.Time
-	var wrong wrongCluster
+	search := clusterid.Search{FirstStay: firstStay}
 	for {
 		select {
 		case <-ctx.Done():
@@ -235,7 +236,7 @@ func (l *leaderMonitor) watchConnection(ctx context.Context) {
 			l.revoked.check(ctx, l.c)
 			bundles := fromView(l, func(v *leaderView) bool { return v.last.Bundles }) && !l.revoked.bundles
 			l.c.eachWatch(func(w *Watch) { w.sub.chooseFeed(bundles) })
-			wrong.leave(l.c)
+			l.c.leaveWrongCluster(&search)
 		}
 		var ordinary, slow bool
 		l.withView(func(v *leaderView) { ordinary, slow = v.subscriptions(time.Now(), l.slowSub != nil) })

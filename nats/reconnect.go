@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/nats/internal/dial"
 )
 
@@ -98,45 +99,20 @@ func (c *Client) suspectServer(timeout time.Duration) {
 	}
 }
 
-const (
-	firstStay = 5 * time.Second  // how long a client stays on a node that lacks many of its keys; doubles each time
-	maxStay   = 30 * time.Second // capped, because the client misses the right cluster's changes in the meantime
-)
+// firstStay is how long a client stays on a node that lacks many of its keys; see [clusterid.Search].
+const firstStay = 5 * time.Second
 
-// wrongCluster finds a node of the right cluster. Perhaps only the node to which the client is connected was started with
-// the wrong data directory, and the others have the keys.
-type wrongCluster struct {
-	next time.Time // when to try another server; zero while no watch keeps keys that the cluster lacks
-	stay time.Duration
-}
-
-// due reports whether to try another server now.
-func (c *wrongCluster) due(now time.Time, kept bool) bool {
-	switch {
-	case !kept:
-		*c = wrongCluster{}
-		return false
-	case c.next.IsZero():
-		c.stay = firstStay
-	case now.Before(c.next):
-		return false
-	default:
-		c.stay = min(2*c.stay, maxStay)
-	}
-	tries := !c.next.IsZero()
-	c.next = now.Add(c.stay)
-	return tries
-}
-
-// leave reconnects to another server when that is due.
-func (c *wrongCluster) leave(client *Client) {
+// leaveWrongCluster reconnects to another server when that is due.
+func (c *Client) leaveWrongCluster(search *clusterid.Search) {
 	kept := false
-	client.eachWatch(func(w *Watch) {
+	c.eachWatch(func(w *Watch) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		kept = kept || w.origin.keepsKeys
 	})
-	if c.due(time.Now(), kept) {
-		client.reconnect(slog.LevelWarn, "disconnecting to look for the cluster that has the keys on another server", client.hasOtherServer)
+	if !kept {
+		search.Reset()
+	} else if search.Due(time.Now()) {
+		c.reconnect(slog.LevelWarn, "disconnecting to look for the cluster that has the keys on another server", c.hasOtherServer)
 	}
 }

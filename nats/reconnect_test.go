@@ -288,25 +288,3 @@ func TestRestoringKeepsTLSNames(t *testing.T) {
 		t.Error("an address is not restored although its name stays the same")
 	}
 }
-
-// TestWrongClusterBackoff checks that a client tries other servers less and less often, because all nodes may belong
-// to the other cluster, and that finding its keys resets the backoff.
-func TestWrongClusterBackoff(t *testing.T) {
-	t.Parallel()
-	var c wrongCluster
-	now := time.Now()
-	for _, want := range []time.Duration{firstStay, 2 * firstStay, 4 * firstStay, maxStay, maxStay} {
-		began := now
-		for !c.due(now, true) {
-			if now = now.Add(time.Second); now.Sub(began) > time.Hour {
-				t.Fatal("the client never leaves the wrong cluster")
-			}
-		}
-		if got := now.Sub(began); got < want || got > want+time.Second {
-			t.Errorf("the client stayed for %v, want %v", got, want)
-		}
-	}
-	if c.due(now.Add(time.Hour), false) || c != (wrongCluster{}) {
-		t.Error("the client leaves a node that has its keys, or keeps its backoff")
-	}
-}

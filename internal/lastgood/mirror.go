@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/timing"
@@ -27,10 +28,7 @@ const (
 	rejectedPause = 2 * time.Second // after the start, if a node rejects the client or has the wrong keys
 	checkInterval = time.Second     // for conditions of which a mirror does not notify
 	idleInterval  = time.Minute     // the same while the mirror is current, and its source has no news
-
-	// The time on a server with the wrong keys doubles from firstStay to maxStay.
-	firstStay = 2 * time.Second
-	maxStay   = 30 * time.Second
+	firstStay     = 2 * time.Second // on a server with the wrong keys; see [clusterid.Search]
 )
 
 var (
@@ -297,8 +295,7 @@ func (m *Mirror) open(ctx context.Context) (*fanout.Mirror, error) {
 // It returns [ErrOtherCluster] itself if live holds the keys of two clusters, and those must not be shown.
 func (m *Mirror) relay(ctx context.Context, w *fanout.MirrorWriter, live *fanout.Mirror) error {
 	identified := live.State().ClusterID() != ""
-	var stay timing.Backoff
-	var leaveAt time.Time
+	search := clusterid.Search{FirstStay: firstStay}
 	for {
 		shown := false
 		err := w.Relay(ctx, live, func(s *fanout.State) error {
@@ -306,19 +303,15 @@ func (m *Mirror) relay(ctx context.Context, w *fanout.MirrorWriter, live *fanout
 			next := m.snapshot(s)
 			err := m.admit(ctx, live, next, shown, identified && next.Cluster == "")
 			if shown = err == nil; shown {
-				leaveAt = time.Time{}
-				stay.Reset()
+				search.Reset()
 			}
 			return err
 		})
 		if ctx.Err() != nil || live.Err() != nil || err == ErrOtherCluster {
 			return cmp.Or(live.Err(), err)
 		}
-		if time.Now().After(leaveAt) {
-			if !leaveAt.IsZero() && m.source.Reconnect != nil {
-				m.source.Reconnect()
-			}
-			leaveAt = time.Now().Add(stay.Next(firstStay, maxStay))
+		if search.Due(time.Now()) && m.source.Reconnect != nil {
+			m.source.Reconnect()
 		}
 		pause := RetryPause
 		if m.starting.Err() != nil {
