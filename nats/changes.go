@@ -18,15 +18,13 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/natserr"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // chunkTimeout is how long the client waits for the next chunk of a reply. By then the node has also given up.
 const chunkTimeout = protocol.AckTime
-
-// chunkBuffer is how many chunks of a reply may wait for the reader. A node sends at most
-// [protocol.MaxOpenChunks] ahead, and as many again if the reply is resumed.
-const chunkBuffer = 4 * protocol.MaxOpenChunks
 
 // Changes is the result of [Client.List] or [Client.Since]: entries that show the state at one
 // revision. They are received while they are read, only a few chunks ahead, so a result of any
@@ -40,7 +38,7 @@ type Changes struct {
 	acked     time.Time // when it was sent, or when the first chunk arrived
 	unacked   int       // chunks that were read since
 	reply     string    // subject for the next acknowledgement; empty after the last chunk
-	pending   *pendingReply
+	pending   *connection.Reply
 	conn      uint64 // number of the connection on which the request was sent
 	ctx       context.Context
 	next      *nats.Msg      // first chunk, until it is read
@@ -137,7 +135,7 @@ func (r listRequest) message(s Subjects) *nats.Msg {
 }
 
 func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
-	withTimeout := c.withTimeout
+	withTimeout := c.conn.WithTimeout
 	if r.background {
 		withTimeout = c.resyncer.withTimeout
 	}
@@ -152,11 +150,11 @@ func (c *Client) changes(ctx context.Context, r listRequest) (*Changes, error) {
 		}
 		h, err := protocol.DecodeChunk(m)
 		if err != nil {
-			o.drop()
+			o.Drop()
 			return nil, err
 		}
 		return &Changes{
-			client: c, ctx: ctx, connError: connError, conn: c.connection(),
+			client: c, ctx: ctx, connError: connError, conn: c.conn.Number(),
 			pending: o, next: m, reply: m.Reply, acked: time.Now(),
 			revision: h.Revision, cluster: h.Cluster,
 			resume: &resumePoint{listRequest: r, at: h.Revision},
@@ -238,9 +236,9 @@ func (l *Changes) batches(yield func([]Change, error) bool) {
 // Close releases the resources of a result that was not read completely. It may be called more
 // than once.
 func (l *Changes) Close() {
-	l.pending.drop()
+	l.pending.Drop()
 	if l.reply != "" {
-		l.client.publishBestEffort(l.ctx, l.reply, protocol.AckEnough) // if this is lost, the node gives up after AckTime
+		l.client.conn.PublishBestEffort(l.ctx, l.reply, protocol.AckEnough) // if this is lost, the node gives up after AckTime
 		l.reply = ""
 	}
 }
@@ -302,7 +300,7 @@ func (l *Changes) processed(m *nats.Msg) {
 // acknowledge acknowledges the chunks that were read, so that the node sends more.
 func (l *Changes) acknowledge() {
 	l.ack, l.acked, l.unacked = l.reply, time.Now(), 0
-	l.client.publishBestEffort(l.ctx, l.ack, "") // if this is lost, the next chunk does not arrive in time
+	l.client.conn.PublishBestEffort(l.ctx, l.ack, "") // if this is lost, the next chunk does not arrive in time
 }
 
 // receive waits for the next message. While it waits, it periodically checks that the user may acknowledge chunks,
@@ -313,23 +311,23 @@ func (l *Changes) receive() (*nats.Msg, error) {
 	tick := time.NewTicker(firstAttemptTimeout)
 	defer tick.Stop()
 	for {
-		if l.unacked > 0 && len(l.pending.messages) == 0 {
+		if l.unacked > 0 && len(l.pending.Messages) == 0 {
 			l.acknowledge()
 		}
 		select {
-		case m := <-l.pending.messages:
-			if m.Subject == l.pending.from {
+		case m := <-l.pending.Messages:
+			if m.Subject == l.pending.From {
 				return m, protocol.AnswerError(m)
 			}
 			if m.Reply != "" { // the reply to another attempt
-				l.client.publishBestEffort(l.ctx, m.Reply, protocol.AckEnough)
+				l.client.conn.PublishBestEffort(l.ctx, m.Reply, protocol.AckEnough)
 			}
-		case <-l.pending.mux.connClosed:
-			if len(l.pending.messages) == 0 {
-				return nil, l.client.connectionClosed()
+		case <-l.pending.ConnClosed:
+			if len(l.pending.Messages) == 0 {
+				return nil, l.client.conn.ClosedError()
 			}
 		case <-tick.C:
-			if err := l.checkConnection(ctx); err != nil && !errors.Is(err, errConnBlocked) {
+			if err := l.checkConnection(ctx); err != nil && !errors.Is(err, connection.ErrBlocked) {
 				return nil, err
 			}
 		case <-ctx.Done():
@@ -341,10 +339,10 @@ func (l *Changes) receive() (*nats.Msg, error) {
 // checkConnection returns an error if the connection was replaced or the user may not acknowledge chunks.
 func (l *Changes) checkConnection(ctx context.Context) error {
 	c, conn, connError, ack := l.client, l.conn, l.connError, l.ack
-	_, err := interruptible(ctx, func() (none struct{}, err error) {
-		if c.connection() != conn {
+	_, err := connection.Interruptible(ctx, func() (none struct{}, err error) {
+		if c.conn.Number() != conn {
 			err = errReplyInterrupted
-		} else if c.denied(ctx, connError, toPublish, ack) {
+		} else if c.conn.Denied(ctx, connError, natserr.Publish, ack) {
 			err = ackForbidden(c.o.Subjects)
 		}
 		return none, err

@@ -22,6 +22,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 
@@ -37,8 +38,8 @@ func TestClientOptions(t *testing.T) {
 	}{
 		{ClientOptions{}, []string{"ClientOptions.Conn"}},
 		{ClientOptions{Conn: conn, Timeout: -1}, []string{"ClientOptions.Timeout", "-1ns", "positive duration"}},
-		{ClientOptions{Conn: conn, Timeout: maxRetry + 1}, []string{"ClientOptions.Timeout", "4m0.000000001s", "at most 4m0s"}},
-		{ClientOptions{Conn: conn, Timeout: maxRetry}, nil},
+		{ClientOptions{Conn: conn, Timeout: connection.MaxRetry + 1}, []string{"ClientOptions.Timeout", "4m0.000000001s", "at most 4m0s"}},
+		{ClientOptions{Conn: conn, Timeout: connection.MaxRetry}, nil},
 		{ClientOptions{Conn: conn, Verify: time.Second - 1}, []string{"ClientOptions.Verify", "999.999999ms", "1s or more"}},
 		{ClientOptions{Conn: conn}, nil},
 	} {

@@ -216,12 +216,12 @@ func TestRenewalLeavesFrozenServerUnderLoad(t *testing.T) {
 	}
 	freeze()
 	c.congestion.Observe(time.Hour)
-	c.suspectServer(time.Hour)
+	c.conn.Suspect(time.Hour)
 	wait.Eventually(t, "the client reconnects", func() bool {
 		ctx, cancel := context.WithTimeout(k.Ctx, minAttemptTimeout/2)
 		defer cancel()
 		c.Renew(ctx, "k", time.Minute)
-		return c.connection() > 1
+		return c.conn.Number() > 1
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/internal/natserr"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -33,7 +34,7 @@ var (
 // That is [nats.ErrConnectionClosed], [nats.ErrConnectionDraining], [nats.ErrMaxPayload], or
 // [nats.ErrConnectionReconnecting] while there is no connection. For a key that no node accepts it is
 // [fanout.ErrBadKey], as for a [fanout.Bus].
-var ErrNotSent = errors.New("nats: nothing was sent")
+var ErrNotSent = connection.ErrNotSent
 
 // Permissions that the user of the connection may lack. Each of these errors wraps
 // [nats.ErrPermissionViolation]. A write that fails with one has changed nothing, unless the
@@ -43,51 +44,33 @@ var (
 	ErrRequestForbidden = fmt.Errorf("nats: the user may not publish the request: %w", nats.ErrPermissionViolation)
 	// ErrInboxForbidden: the user may not subscribe to the inbox of the connection, where
 	// replies arrive, nor to its private one ([protocol.PrivateInbox]). [nats.CustomInboxPrefix] sets another.
-	ErrInboxForbidden = fmt.Errorf("nats: the user may not subscribe to its inbox: %w", nats.ErrPermissionViolation)
+	ErrInboxForbidden = connection.ErrInboxForbidden
 	// ErrAckForbidden: the user may not publish on kv.ack.>. That is necessary for lists longer
 	// than 8 chunks or 1 MiB.
 	ErrAckForbidden = fmt.Errorf("nats: the user may not acknowledge the chunks of a list: %w", nats.ErrPermissionViolation)
 )
 
-// unsent is the error of a request that was not sent.
-type unsent struct {
-	error       // provides the message
-	why   error // from nats.go, the context or the check of a key
-}
-
-// Unwrap makes the error match [ErrNotSent] and why.
-func (e *unsent) Unwrap() []error { return []error{ErrNotSent, e.error, e.why} }
-
-func notSent(why error) error {
-	return &unsent{fmt.Errorf("nats: nothing was sent: %w", why), why}
-}
-
 // checkKey returns an error for an invalid key, with the code that a node would return.
 func checkKey(key string) error {
 	if err := fanout.CheckKey(key); err != nil {
-		return &unsent{protocol.KeyError(err), err}
+		return &connection.Unsent{Err: protocol.KeyError(err), Why: err}
 	}
 	return nil
 }
 
-// sendError converts a publish error. nats.go rejects some messages before it sends anything.
+// sendError converts a publish error, or nil. nats.go rejects some messages before it sends anything.
 func sendError(conn *nats.Conn, m *nats.Msg, err error) error {
 	switch {
 	case errors.Is(err, nats.ErrMaxPayload):
-		return &unsent{&Error{Code: CodeTooLarge, Description: fmt.Sprintf("the request is %d bytes plus headers; the NATS server accepts %d", len(m.Data), conn.MaxPayload())}, err}
+		return &connection.Unsent{Err: &Error{Code: CodeTooLarge, Description: fmt.Sprintf("the request is %d bytes plus headers; the NATS server accepts %d", len(m.Data), conn.MaxPayload())}, Why: err}
 	case errors.Is(err, nats.ErrConnectionDraining), errors.Is(err, nats.ErrReconnectBufExceeded):
-		return notSent(err)
+		return connection.NotSent(err)
 	}
 	return err
 }
 
 func requestForbidden(subject string) error {
 	return &natserr.Forbidden{Text: "this user may not request " + subject, Subject: subject, Err: ErrRequestForbidden}
-}
-
-func inboxForbidden(inbox string) error {
-	text := fmt.Sprintf("this user may not receive replies on %s; connect with an inbox prefix that the user may subscribe to", inbox)
-	return &natserr.Forbidden{Text: text, Err: ErrInboxForbidden}
 }
 
 func ackForbidden(subjects Subjects) error {

@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -90,7 +91,7 @@ func clientWithoutNodes(t *testing.T, options ...nats.Option) *Client {
 
 func clientOf(t *testing.T, conn *nats.Conn) *Client {
 	t.Helper()
-	c, err := NewClient(ClientOptions{Conn: conn, Timeout: maxRetry})
+	c, err := NewClient(ClientOptions{Conn: conn, Timeout: connection.MaxRetry})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -330,8 +331,8 @@ func TestUnknownOutcomeWasSent(t *testing.T) {
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, last := range []error{
-		notSent(nats.ErrConnectionReconnecting), notSent(nats.ErrConnectionClosed), nats.ErrTimeout, nats.ErrNoResponders,
-		&unsent{&Error{Code: CodeTooLarge}, nats.ErrMaxPayload}, &Error{Code: CodeUnavailable},
+		connection.NotSent(nats.ErrConnectionReconnecting), connection.NotSent(nats.ErrConnectionClosed), nats.ErrTimeout, nats.ErrNoResponders,
+		&connection.Unsent{Err: &Error{Code: CodeTooLarge}, Why: nats.ErrMaxPayload}, &Error{Code: CodeUnavailable},
 	} {
 		for _, ctx := range []context.Context{t.Context(), over} {
 			for _, sent := range []bool{false, true} {
@@ -368,26 +369,30 @@ func TestBadPatternIsRejected(t *testing.T) {
 // TestCloseEndsPendingCalls checks that Close ends a Mirror and a Get that are waiting for the NATS server.
 func TestCloseEndsPendingCalls(t *testing.T) {
 	t.Parallel()
-	ctx := natstest.Context(t)
-	broker, _ := natstest.StartBroker(t)
-	proxy := faultnet.NewLink(t, broker.Addr().String())
-	c, err := Dial(ctx, proxy.URL())
-	if err != nil {
-		t.Fatal(err)
-	}
-	proxy.Stall(faultnet.ToClient)
-	ended := make(chan error, 3)
-	c.inboxAllowed.Store(true) // so that this mirror gets as far as its subscriptions
-	go func() { _, err := c.Mirror(ctx, "a"); ended <- err }()
-	wait.Eventually(t, "the mirror subscribes", func() bool { return c.o.Conn.NumSubscriptions() > 1 })
-	c.inboxAllowed.Store(false)
-	go func() { _, err := c.Get(ctx, "a"); ended <- err }()
-	go func() { _, err := c.Mirror(ctx, "b"); ended <- err }()
-	wait.Eventually(t, "a call looks for the inbox", func() bool { return len(c.permissionCheck) > 0 })
-	c.Close()
-	for range cap(ended) {
-		if err := natstest.Receive(t, ctx, "Mirror and Get return", ended); !errors.Is(err, ErrClientClosed) {
-			t.Errorf("a pending Mirror or Get returned %v, want ErrClientClosed", err)
-		}
+	for name, hasInbox := range map[string]bool{"looking for the inbox": false, "subscribing": true} {
+		t.Run(name, func(t *testing.T) {
+			ctx := natstest.Context(t)
+			broker, _ := natstest.StartBroker(t)
+			proxy := faultnet.NewLink(t, broker.Addr().String())
+			c, err := Dial(ctx, proxy.URL())
+			subscriptions := 1 // the inbox
+			if err == nil && hasInbox {
+				err, subscriptions = c.conn.Ready(ctx), 3 // also beacons and events
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			proxy.Stall(faultnet.ToClient)
+			ended := make(chan error, 2)
+			go func() { _, err := c.Mirror(ctx, "a"); ended <- err }()
+			go func() { _, err := c.Get(ctx, "a"); ended <- err }()
+			wait.Eventually(t, "the client subscribes", func() bool { return c.o.Conn.NumSubscriptions() >= subscriptions })
+			c.Close()
+			for range cap(ended) {
+				if err := natstest.Receive(t, ctx, "Mirror and Get return", ended); !errors.Is(err, ErrClientClosed) {
+					t.Errorf("a pending Mirror or Get returned %v, want ErrClientClosed", err)
+				}
+			}
+		})
 	}
 }

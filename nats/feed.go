@@ -2,11 +2,11 @@ package nats
 
 import (
 	"context"
-	"errors"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -70,29 +70,12 @@ func (s *subscription) start(ctx context.Context, before error, connected bool) 
 	subject := c.o.Subjects.Events(s.w.pattern)
 	s.events, err = s.open(subject, s.receive)
 	if err != nil {
-		return subscribeError(subject, err)
+		return connection.SubscribeError(subject, err)
 	}
-	if err = c.confirmSubscriptions(ctx, connected); err != nil {
-		err = subscribeError(subject, err)
-	} else {
-		err = c.checkSubscriptions(ctx, before, subject)
-	}
-	if err != nil {
+	if err = c.conn.ConfirmSubscriptions(ctx, before, connected, subject); err != nil {
 		s.close()
 	}
 	return err
-}
-
-// confirmSubscriptions is flush, except that [ClientOptions.Timeout] applies only to a client without a connection. A
-// slow server is no reason to fail a watch, and neither is the reconnect with which a probe leaves a frozen one.
-func (c *Client) confirmSubscriptions(ctx context.Context, connected bool) error {
-	for {
-		err := c.flush(ctx)
-		connected = connected || !errors.Is(err, ErrNotSent)
-		if !connected || !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
-			return err
-		}
-	}
 }
 
 // close unsubscribes, and waits until the last event was handled.

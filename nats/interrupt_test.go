@@ -94,7 +94,7 @@ func TestAbandonedWriteHasUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
 	c, held, free := blockableClient(t, k)
-	wait.Eventually(t, "the connection is idle", func() bool { return c.probeDeadline.Load() == nil && c.o.Conn.Flush() == nil })
+	wait.Eventually(t, "the connection is idle", func() bool { return !c.conn.ProbingUntil(time.Now().Add(time.Hour)) && c.o.Conn.Flush() == nil })
 	want := strings.Repeat("x", 2*nats.DefaultWriteBufSize) // written by the goroutine that publishes it
 	value, returned := []byte(want), make(chan error, 1)
 	ctx, cancel := context.WithCancel(k.Ctx)

@@ -173,7 +173,7 @@ func (c *Client) Update(ctx context.Context, key string, change func(old []byte)
 	if change == nil {
 		return 0, fmt.Errorf("%w: Update needs a function", fanout.ErrBadOption)
 	}
-	ctx, cancel := c.withTimeout(ctx)
+	ctx, cancel := c.conn.WithTimeout(ctx)
 	defer cancel()
 	var backoff timing.Backoff
 	for {

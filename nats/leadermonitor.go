@@ -3,13 +3,14 @@ package nats
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -20,8 +21,8 @@ const (
 	maxQueuedBeacons = 512
 )
 
-// leaderMonitor receives the leader's beacons and observes the connection for all of a client's watches. It passes what it
-// sees to a [leaderView], and acts on the result: it notifies the watches, changes subscriptions, and pings the server.
+// leaderMonitor receives the leader's beacons and the news of the connection for all of a client's watches. It passes them
+// to a [leaderView], and acts on the result: it notifies the watches, and changes subscriptions.
 //
 // receiveBeacons and checkWatches never call the connection, whose lock nats.go holds while it writes a large message, so the
 // watches become stale in time. Everything that needs the connection is left to watchConnection.
@@ -39,10 +40,9 @@ type leaderMonitor struct {
 	wg      sync.WaitGroup
 
 	// Set by subscribe, and then used only by watchConnection.
-	sub        *nats.Subscription // to ordinary beacons; nil while slow ones suffice
-	slowSub    *nats.Subscription // to slow beacons; nil unless the leader offers them
-	reconnects uint64             // the connection's reconnect count at the last check
-	revoked    revokedSubs
+	conn    *connection.Monitor
+	sub     *nats.Subscription // to ordinary beacons; nil while slow ones suffice
+	slowSub *nats.Subscription // to slow beacons; nil unless the leader offers them
 
 	checking sync.Mutex  // held during checkWatches
 	timer    *time.Timer // calls checkWatches, even while receiveBeacons waits for a logger; nil unless that runs
@@ -78,7 +78,7 @@ func (l *leaderMonitor) start() error {
 		return nil
 	}
 	if err := l.subscribe(); err != nil {
-		return subscribeError(l.c.o.Subjects.Beacon(), err)
+		return connection.SubscribeError(l.c.o.Subjects.Beacon(), err)
 	}
 	l.c.congestion.ExpectBurst()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -91,7 +91,7 @@ func (l *leaderMonitor) start() error {
 }
 
 func (l *leaderMonitor) subscribe() (err error) {
-	l.reconnects, l.revoked.last = l.c.o.Conn.Stats().Reconnects, l.c.o.Conn.LastError()
+	l.conn = l.c.conn.NewMonitor(l, l.c.o.Verify)
 	l.withView(func(v *leaderView) { v.lastAt = time.Now() })
 	l.beacons = make(chan *nats.Msg, maxQueuedBeacons)
 	l.sub, err = l.c.o.Conn.ChanSubscribe(l.c.o.Subjects.Beacon(), l.beacons)
@@ -206,56 +206,41 @@ func (l *leaderMonitor) reportSilence(cause string, disconnected bool) {
 	l.c.eachWatch(func(w *Watch) { w.leaderSilent(cause) })
 }
 
-// watchConnection detects a replaced, closed or dead connection, until ctx ends.
+// watchConnection runs the connection's monitor, which calls the exported methods below; see [connection.Watches].
 func (l *leaderMonitor) watchConnection(ctx context.Context) {
-	conn := l.c.o.Conn
-	status := conn.StatusChanged(nats.CONNECTED, nats.RECONNECTING, nats.CLOSED)
-	defer conn.RemoveStatusListener(status)
-	timing.Wake(l.checkConn) // the connection may have been replaced before
-	var probed time.Time
-	search := clusterid.Search{FirstStay: firstStay}
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-status: // only a hint: the channel drops changes if it is full
-		case <-l.checkConn:
-		}
-		if conn.IsClosed() {
-			l.c.eachWatch(func(w *Watch) { w.end(fmt.Errorf("nats: %w", nats.ErrConnectionClosed)) })
-			return
-		}
-		// Check IsConnected first: Reconnects also counts connections on which the login has
-		// failed.
-		if !conn.IsConnected() {
-			l.reportSilence("not connected", true)
-		} else if n := conn.Stats().Reconnects; n != l.reconnects {
-			l.reconnects = n
-			l.reportReconnect()
-		} else {
-			l.revoked.check(ctx, l.c)
-			bundles := fromView(l, func(v *leaderView) bool { return v.last.Bundles }) && !l.revoked.bundles
-			l.c.eachWatch(func(w *Watch) { w.sub.chooseFeed(bundles) })
-			l.c.leaveWrongCluster(&search)
-		}
-		var ordinary, slow bool
-		l.withView(func(v *leaderView) { ordinary, slow = v.subscriptions(time.Now(), l.slowSub != nil) })
-		l.setSubscribed(&l.sub, l.c.o.Subjects.Beacon(), ordinary)
-		l.setSubscribed(&l.slowSub, l.c.o.Subjects.SlowBeacon(), slow)
-		if fromView(l, func(v *leaderView) bool { return v.leads(time.Now()) }) {
-			l.c.rememberServers()
-		} else {
-			l.c.leavePartition()
-		}
-		if timeout, due := l.c.congestion.PingDue(fromView(l, (*leaderView).silentAt), probed); due {
-			l.c.suspectServer(timeout)
-			probed = time.Now()
-		}
+	if err := l.conn.Run(ctx, l.checkConn); err != nil {
+		l.c.eachWatch(func(w *Watch) { w.end(fmt.Errorf("nats: %w", err)) })
 	}
 }
 
-// reportReconnect makes all watches resync on a new connection.
-func (l *leaderMonitor) reportReconnect() {
+func (l *leaderMonitor) Leader() connection.Leader {
+	return fromView(l, func(v *leaderView) connection.Leader {
+		return connection.Leader{Reachable: v.leads(time.Now()), SilentAt: v.silentAt(), SlowSuffices: v.slowSuffices(time.Now())}
+	})
+}
+
+func (l *leaderMonitor) Subjects() []string {
+	subjects := []string{l.c.o.Subjects.Beacon()}
+	l.c.eachWatch(func(w *Watch) { subjects = append(subjects, l.c.o.Subjects.Events(w.pattern)) })
+	slices.Sort(subjects)
+	return slices.Compact(subjects)
+}
+
+func (l *leaderMonitor) KeepsKeys() (kept bool) {
+	l.c.eachWatch(func(w *Watch) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		kept = kept || w.origin.keepsKeys
+	})
+	return kept
+}
+
+func (l *leaderMonitor) Disconnected() {
+	l.reportSilence("not connected", true)
+	l.chooseBeacons()
+}
+
+func (l *leaderMonitor) Reconnected() {
 	l.withView(func(v *leaderView) { v.noteReconnect(time.Now()) })
 	l.announceRecovery()
 	l.c.resyncer.split.Store(together) // permissions and nodes may have changed
@@ -264,7 +249,34 @@ func (l *leaderMonitor) reportReconnect() {
 		w.resyncFor(resyncReason{cause: "the connection was lost", loss: true})
 	})
 	l.withView((*leaderView).noteCatchingUp)
-	l.revoked.subjects, l.revoked.bundles = nil, false // nats.go has renewed all subscriptions
+	l.chooseBeacons()
+}
+
+func (l *leaderMonitor) Connected(bundles bool) {
+	bundles = bundles && fromView(l, func(v *leaderView) bool { return v.last.Bundles })
+	l.c.eachWatch(func(w *Watch) { w.sub.chooseFeed(bundles) })
+	l.chooseBeacons()
+}
+
+func (l *leaderMonitor) Revoked(subjects []string) {
+	l.c.eachWatch(func(w *Watch) {
+		if subject := l.c.o.Subjects.Events(w.pattern); slices.Contains(subjects, subject) {
+			w.setRevoked("the NATS server rejected the subscription to " + subject)
+		}
+		w.resyncFor(resyncReason{cause: "the NATS server terminated a subscription", loss: true})
+	})
+}
+
+func (l *leaderMonitor) Poll() {
+	l.c.eachWatch(func(w *Watch) { w.resyncFor(resyncReason{cause: "the NATS server rejected a subscription"}) })
+}
+
+// chooseBeacons subscribes to ordinary beacons, slow ones, or both.
+func (l *leaderMonitor) chooseBeacons() {
+	var ordinary, slow bool
+	l.withView(func(v *leaderView) { ordinary, slow = v.subscriptions(time.Now(), l.slowSub != nil) })
+	l.setSubscribed(&l.sub, l.c.o.Subjects.Beacon(), ordinary)
+	l.setSubscribed(&l.slowSub, l.c.o.Subjects.SlowBeacon(), slow)
 }
 
 // setSubscribed starts or ends a subscription to beacons. After a failure, the next check tries again.

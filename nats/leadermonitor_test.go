@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/congestion"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -42,7 +43,7 @@ func TestReconnectBeforeTheMonitorRuns(t *testing.T) {
 	proxy := faultnet.NewLink(t, broker.Addr().String())
 	w := newTestWatch(t, 100)
 	w.mode = newRawMode(w)
-	w.client.o.Conn = natstest.Dial(t, proxy.URL(), ClientConn()...)
+	w.client.useConn(natstest.Dial(t, proxy.URL(), ClientConn()...))
 	w.client.watches[w] = struct{}{}
 	monitor := w.client.monitor
 	if err := monitor.subscribe(); err != nil {
@@ -287,12 +288,12 @@ func TestKnownLeaderCausesNoRetry(t *testing.T) {
 	for ago, want := range map[time.Duration]error{1500 * time.Millisecond: nats.ErrDisconnected, 500 * time.Millisecond: context.DeadlineExceeded} {
 		synctest.Test(t, func(t *testing.T) {
 			c, now := newTestWatch(t, 1).client, time.Now()
-			c.o.Conn = new(nats.Conn)
+			c.useConn(new(nats.Conn))
 			c.monitor.leader.observe(&protocol.Beacon{Cluster: "c", Term: 2, Seq: 2, After: 1, Age: 1000}, arrival{at: now})
-			a := &attempts{client: c, timeout: time.Minute, connection: c.connection(), term: 1, sentAt: now.Add(-ago)}
+			a := &attempts{client: c, timeout: time.Minute, connection: c.conn.Number(), term: 1, sentAt: now.Add(-ago)}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			if _, err := a.await(ctx, &pendingReply{mux: &c.replies}, nil); err != want {
+			if _, err := a.await(ctx, new(connection.Reply), nil); err != want {
 				t.Errorf("with a leader of 1s and a request sent %v ago, await() = %v, want %v", ago, err, want)
 			}
 		})
@@ -318,7 +319,7 @@ func TestResyncLostWithAPausedNodeIsResent(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			client, began := newTestWatch(t, 1).client, time.Now()
-			client.o.Conn = new(nats.Conn)
+			client.useConn(new(nats.Conn))
 			m := client.monitor
 			m.receiveBeacon(beaconMessage(t, beat{seq: 1, period: c.period}.beacon()))
 			time.AfterFunc(maxSilence, func() { m.reportSilence("no beacons", false) })
@@ -333,8 +334,8 @@ func TestResyncLostWithAPausedNodeIsResent(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), never)
 			defer cancel()
 			// The context stands in for the extended timeout, because this connection cannot ping.
-			a := &attempts{client: client, background: true, timeout: time.Minute, connection: client.connection(), term: 1, sentAt: began.Add(time.Second)}
-			a.await(ctx, &pendingReply{mux: &client.replies}, m.recovery())
+			a := &attempts{client: client, background: true, timeout: time.Minute, connection: client.conn.Number(), term: 1, sentAt: began.Add(time.Second)}
+			a.await(ctx, new(connection.Reply), m.recovery())
 			if got := time.Since(began); got != c.wantEnd {
 				t.Errorf("after %s, the resync is resent at %v, want %v", name, got, c.wantEnd)
 			}
@@ -347,7 +348,7 @@ func TestResyncLostWithAPausedNodeIsResent(t *testing.T) {
 func TestLostBeaconsCauseNoFloodOfResyncs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, began := newTestWatch(t, 1).client, time.Now()
-		client.o.Conn = new(nats.Conn)
+		client.useConn(new(nats.Conn))
 		m := client.monitor
 		for i := range uint64(100) {
 			b := protocol.Beacon{Cluster: "c", Term: 1, Seq: 2*i + 1, After: 2 * i, Age: 100 * i}
@@ -355,13 +356,13 @@ func TestLostBeaconsCauseNoFloodOfResyncs(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), congestion.MaxSlack)
 		defer cancel()
-		a := &attempts{client: client, background: true, timeout: time.Minute, connection: client.connection(), term: 1, sentAt: began}
-		a.await(ctx, &pendingReply{mux: &client.replies}, m.recovery())
+		a := &attempts{client: client, background: true, timeout: time.Minute, connection: client.conn.Number(), term: 1, sentAt: began}
+		a.await(ctx, new(connection.Reply), m.recovery())
 		if got := time.Since(began); got != maxAttemptTimeout {
 			t.Errorf("the resync is resent after %v, want %v", got, maxAttemptTimeout)
 		}
 		a.sentAt = time.Now()
-		if _, err := a.await(ctx, &pendingReply{mux: &client.replies}, m.recovery()); ctx.Err() == nil {
+		if _, err := a.await(ctx, new(connection.Reply), m.recovery()); ctx.Err() == nil {
 			t.Errorf("the second attempt failed after %v with %v; want it to keep waiting", time.Since(a.sentAt), err)
 		}
 	})

@@ -54,7 +54,7 @@ func newMirrorMode(w *Watch) watchMode {
 // finds these too, but later than the message arrives.
 func (m *mirrorMode) lockForEvents() {
 	w := m.w
-	connection := w.client.connection() // may block, so w.mu must not be held yet
+	connection := w.client.conn.Number() // may block, so w.mu must not be held yet
 	w.mu.Lock()
 	w.checkDropped()
 	if m.trusted != connection {

@@ -20,7 +20,6 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -139,30 +138,6 @@ func TestConcurrentDenials(t *testing.T) {
 		})
 	}
 	wg.Wait()
-}
-
-// TestPermissionCheckHasNoEffect checks that no node applies a request that is sent only to
-// check a permission, and that none logs it as a defect.
-func TestPermissionCheckHasNoEffect(t *testing.T) {
-	t.Parallel()
-	k := kvtest.Start(t, kvtest.NewBackend())
-	c, err := NewClient(ClientOptions{Conn: k.Client})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(c.Close)
-	for _, subject := range []string{"kv.put.a", "kv.delete.a", "kv.get.a", "kv.batch", "kv.list", "kv.list.a", "kv.since"} {
-		if err := c.tryAction(k.Ctx, toPublish, subject); err != nil {
-			t.Fatal(err)
-		}
-		k.Request(subject, ">", nil) // when this is answered, the other request was processed
-	}
-	if n := len(k.Backend.Writes()); n != 2 { // a put and a delete, from the requests above
-		t.Errorf("the node applied %d writes, want 2", n)
-	}
-	if log := k.Log.String(); log != "" {
-		t.Errorf("want an empty service log, got:\n%s", log)
-	}
 }
 
 // TestTooManySubscriptions checks that Watch fails if the NATS server has no room for the subscription to the inbox,

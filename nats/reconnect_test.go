@@ -4,10 +4,12 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"log/slog"
-	"net/url"
+	"net"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -20,6 +22,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/congestion"
+	"github.com/watchcast/watchcast/nats/internal/dial"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -87,13 +90,14 @@ func TestBlockedLoggerDoesNotStopRetries(t *testing.T) {
 	logger := slog.New(slog.NewTextHandler(writerFunc(func() {
 		logging <- struct{}{}
 		<-t.Context().Done()
-	}), nil))
-	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, broker.ClientURL(), ClientConn()...), Logger: logger})
+	}), &slog.HandlerOptions{Level: slog.LevelDebug}))
+	urls := broker.ClientURL() + "," + faultnet.NewLink(t, broker.Addr().String()).URL()
+	c, err := NewClient(ClientOptions{Conn: natstest.Dial(t, urls, ClientConn()...), Logger: logger})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(c.Close)
-	go c.reconnect(slog.LevelWarn, "a reason", func() bool { return true })
+	go c.conn.LeaveWrongKeys()
 	natstest.Receive(t, ctx, "the client logs the reason", logging)
 	if _, err := c.Put(ctx, "a", nil); err != nil {
 		t.Errorf("a put that needs a retry failed: %v", err)
@@ -139,7 +143,7 @@ func TestHoldLeavesFrozenServer(t *testing.T) {
 	if _, err := node.Subscribe("kv.>", func(m *nats.Msg) {
 		m.RespondMsg(&nats.Msg{Header: nats.Header{protocol.HeaderRev: {"7"}}})
 		if m.Subject == "kv.renew.a" {
-			renewals <- c.connection()
+			renewals <- c.conn.Number()
 		}
 	}); err != nil {
 		t.Fatal(err)
@@ -169,11 +173,7 @@ func partitionedClient(t *testing.T, k *kvtest.KV) (c *Client, partition func())
 	conn := natstest.Dial(t, given.ClientURL(), ClientConn()...)
 	wait.Eventually(t, "the other servers are discovered", func() bool { return len(conn.DiscoveredServers()) == 2 })
 	c = clientOn(t, conn)
-	wait.Eventually(t, "the client remembers them", func() bool {
-		c.servers.mu.Lock()
-		defer c.servers.mu.Unlock()
-		return len(c.servers.byHost) == 3
-	})
+	c.conn.Served() // so that the client has remembered them
 	return c, func() {
 		for _, other := range others {
 			other.Shutdown()
@@ -201,41 +201,6 @@ func TestClientLeavesPartitionedServer(t *testing.T) {
 		partition()
 		wait.Eventually(t, "the client moves", func() bool { return c.o.Conn.ConnectedServerId() == k.Broker.ID() })
 	})
-}
-
-func poolOf(hosts string) (pool []nats.Server) {
-	for host := range strings.FieldsSeq(hosts) {
-		pool = append(pool, nats.Server{URL: &url.URL{Scheme: "nats", Host: host}})
-	}
-	return pool
-}
-
-// TestOnlyAPartitionRestoresServers checks that failed and removed servers cause no reconnect.
-func TestOnlyAPartitionRestoresServers(t *testing.T) {
-	t.Parallel()
-	for _, test := range []struct {
-		name, before, after string // the first server was given, and the others were discovered
-		working             time.Duration
-		want                int
-	}{
-		{"alone of three", "a b c", "a", 0, 2},
-		{"alone, but the old leader still replies", "a b c", "a", 2 * time.Second, 2},
-		{"given by name", "name a b c", "name a", 0, 2},
-		{"two of five", "a b c d e", "a b", 0, 3},
-		{"one of three failed", "a b c", "a b", 0, 0},
-		{"two of five failed", "a b c d e", "a b c", 0, 0},
-		{"removed long ago", "a b c", "a", 2 * forgetAfter, 0},
-	} {
-		var k knownServers
-		start, after := time.Now(), poolOf(test.after)
-		k.remember(start, func() []nats.Server { return poolOf(test.before) })
-		for d := time.Second; d <= test.working; d += time.Second {
-			k.remember(start.Add(d), func() []nats.Server { return after })
-		}
-		if got := k.beyondPartition(after, len(after)-1); len(got) != test.want {
-			t.Errorf("%s: restores %v, want %d servers", test.name, got, test.want)
-		}
-	}
 }
 
 // TestDiscoveredServersKeepTheTLSName checks that a client verifies advertised IP addresses against the host name that it
@@ -276,15 +241,61 @@ func TestDiscoveredServersKeepTheTLSName(t *testing.T) {
 	}
 }
 
-// TestRestoringKeepsTLSNames checks that IP addresses are not restored if their certificates are verified against a host name.
-func TestRestoringKeepsTLSNames(t *testing.T) {
+// TestClientLeavesDeadEnd: a client connects to a partitioned node's server, which never disconnects it. Its write succeeds
+// at the other server that it knows.
+func TestClientLeavesDeadEnd(t *testing.T) {
 	t.Parallel()
-	ip, name := []*url.URL{{Host: "192.0.2.1:4222"}}, []*url.URL{{Host: "n2.example:4222"}}
-	byName := tls.ConnectionState{ServerName: "n1.example"}
-	if !losesTLSName(byName, nil, ip) {
-		t.Error("an IP address discovered through a host name is restored")
+	k := kvtest.Start(t, kvtest.NewBackend())
+	partitioned, _ := natstest.Serve(t, &server.Options{Cluster: server.ClusterOpts{Name: "watchcast", Host: "127.0.0.1", Port: server.RANDOM_PORT}})
+	conn := natstest.Dial(t, partitioned.ClientURL()+","+k.Broker.ClientURL(), append(ClientConn(), nats.DontRandomize())...)
+	if _, err := clientOn(t, conn).Put(k.Ctx, "k", []byte("v")); err != nil {
+		t.Errorf("Put: %v", err)
 	}
-	if losesTLSName(byName, nil, name) || losesTLSName(tls.ConnectionState{}, nil, ip) || losesTLSName(byName, &tls.Config{ServerName: "all"}, ip) {
-		t.Error("an address is not restored although its name stays the same")
+}
+
+// TestReconnectDoesNotWaitForDNS checks that a client moves to a server whose name it has never dialed, while DNS is silent.
+func TestReconnectDoesNotWaitForDNS(t *testing.T) {
+	t.Parallel()
+	k := kvtest.Start(t, kvtest.NewBackend())
+	first, second := faultnet.NewLink(t, k.Broker.Addr().String()), faultnet.NewLink(t, k.Broker.Addr().String())
+	var silent atomic.Bool
+	var answered sync.Map
+	resolver := func(o *nats.Options) error {
+		dial.DialerOf(o).Names.Query = func(_ context.Context, host string, _ bool) ([]string, error) {
+			if silent.Load() {
+				<-t.Context().Done()
+				return nil, t.Context().Err()
+			}
+			answered.Store(host, true)
+			return []string{"127.0.0.1"}, nil
+		}
+		return nil
+	}
+	_, port, _ := net.SplitHostPort(second.Addr())
+	urls := fmt.Sprintf("%s,localhost:%s", first.URL(), port)
+	c, err := Dial(k.Ctx, urls, resolver, nats.DontRandomize(), nats.IgnoreDiscoveredServers())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	wait.Eventually(t, "the client looks up the other server", func() bool { _, ok := answered.Load("localhost"); return ok })
+	silent.Store(true)
+	first.Refuse()
+	if _, err := c.Put(k.Ctx, "k", nil); err != nil || !c.o.Conn.Opts.SkipHostLookup {
+		t.Errorf("Put = %v, and SkipHostLookup = %v; want nil and true", err, c.o.Conn.Opts.SkipHostLookup)
+	}
+}
+
+// TestCustomDialerGetsIPAddresses checks that nats.go still resolves names for a dialer of the application.
+func TestCustomDialerGetsIPAddresses(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	c, err := Dial(natstest.Context(t), broker.ClientURL(), nats.SetCustomDialer(new(net.Dialer)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if c.o.Conn.Opts.SkipHostLookup {
+		t.Error("SkipHostLookup is set for the application's dialer")
 	}
 }

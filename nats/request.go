@@ -18,6 +18,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/internal/congestion"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -36,9 +37,6 @@ const (
 	steadyBackoff      = 250 * time.Millisecond
 	maxBackoff         = time.Second
 	maxOverloadBackoff = 8 * time.Second
-
-	// Nodes remember a request ID for five minutes. After that, a retried write could take effect twice.
-	maxRetry = 4 * time.Minute
 )
 
 // attempts is the retry state of one request.
@@ -62,7 +60,7 @@ type attempts struct {
 	sending     *atomic.Bool   // set before the first attempt is handed to the connection; see request
 
 	// Read before the current attempt is sent, so that await notices a change that follows immediately.
-	connection uint64 // see [Client.connection]
+	connection uint64 // see [connection.Conn.Number]
 	term       uint64 // of the leader; 0 if unknown
 	sentAt     time.Time
 }
@@ -73,14 +71,14 @@ func (c *Client) call(ctx context.Context, m *nats.Msg, a attempts) (*nats.Msg, 
 	if err := c.check(ctx); err != nil {
 		return nil, err
 	}
-	ctx, cancel := c.withTimeout(ctx)
+	ctx, cancel := c.conn.WithTimeout(ctx)
 	defer cancel()
 	a.client = c
 	m.Data = bytes.Clone(m.Data) // a blocked write may read it after the caller has reused it
 	return request(ctx, &a, m.Subject, func() (*nats.Msg, error) {
 		o, reply, err := c.exchange(ctx, &a, m)
 		if err == nil {
-			o.drop()
+			o.Drop()
 		}
 		return reply, err
 	}, nil)
@@ -90,50 +88,42 @@ func (c *Client) call(ctx context.Context, m *nats.Msg, a attempts) (*nats.Msg, 
 // blocked. The error then says whether the request may still reach a node.
 func request[T any](ctx context.Context, a *attempts, subject string, exchange func() (T, error), discard func(T)) (T, error) {
 	a.sending = new(atomic.Bool)
-	result, err := interruptible(ctx, exchange, discard)
-	if errors.Is(err, errConnBlocked) {
+	result, err := connection.Interruptible(ctx, exchange, discard)
+	if errors.Is(err, connection.ErrBlocked) {
 		// The exchange sets sending and then checks ctx, so if it is not set by now, nothing will be sent.
-		blocked := attempts{subject: subject, writes: a.writes, sent: a.sending.Load(), last: errConnBlocked}
+		blocked := attempts{subject: subject, writes: a.writes, sent: a.sending.Load(), last: connection.ErrBlocked}
 		if !blocked.sent {
-			blocked.last = notSent(errConnBlocked)
+			blocked.last = connection.NotSent(connection.ErrBlocked)
 		}
 		err = blocked.failure(ctx)
 	}
 	return result, err
 }
 
-// withTimeout returns ctx with the deadline that applies to every request.
-func (c *Client) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	if _, ok := ctx.Deadline(); ok {
-		return context.WithTimeout(ctx, maxRetry)
-	}
-	return context.WithTimeout(ctx, c.o.Timeout)
-}
-
 // exchange retries a request until it gets a reply or ctx ends. It returns the first message of the reply, and the
-// pendingReply that receives the rest, which the caller must drop. It may block on the connection, so call it through
+// Reply that receives the rest, which the caller must drop. It may block on the connection, so call it through
 // [request].
 //
 // A late reply to an earlier attempt is accepted. Otherwise a node that is always slower than the attempt timeout
 // could never be heard, and a longer timeout would delay the retry of a request that was lost with its leader.
-func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pendingReply, first *nats.Msg, err error) {
+func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *connection.Reply, first *nats.Msg, err error) {
 	if err := c.checkOpen(); err != nil {
 		return nil, nil, err
 	}
 	if ctx.Err() != nil { // not ErrUnavailable, or a caller that retries on that error would loop forever
-		return nil, nil, c.cannotSend(ctx)
+		return nil, nil, c.conn.CannotSend(ctx)
 	}
-	a.any = a.any && c.leaderOnly.Load() != c.connection()
+	a.any = a.any && c.leaderOnly.Load() != c.conn.Number()
 	a.connError = c.o.Conn.LastError()
 	pingTimeout := c.congestion.PingTimeout(ctx)
-	c.outstanding.Add(int64(len(m.Data)))
+	c.conn.InFlight.Add(int64(len(m.Data)))
 	defer func() {
 		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) { // perhaps too early for await to start a probe
-			c.suspectServer(pingTimeout)
+			c.conn.Suspect(pingTimeout)
 		}
-		c.outstanding.Add(-int64(len(m.Data)))
+		c.conn.InFlight.Add(-int64(len(m.Data)))
 		if err != nil && o != nil {
-			o.drop()
+			o.Drop()
 			o = nil
 		}
 	}()
@@ -141,11 +131,10 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 	waitingSince := a.since // for a node that is slow or busy, as opposed to absent
 	for {
 		recovered := c.monitor.recovery()
-		err := c.ready(ctx)
+		err := c.conn.Ready(ctx)
 		if err == nil && o == nil {
-			if o, err = c.replies.expect(c.o.Conn); err != nil {
-				err = sendError(c.o.Conn, m, err)
-			}
+			o, err = c.conn.Expect()
+			err = sendError(c.o.Conn, m, err)
 		}
 		msg := a.batch.address(m)
 		if a.any && !a.leader {
@@ -166,8 +155,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 				if !a.writes { // a write also waits for disks
 					c.congestion.Observe(time.Since(waitingSince))
 				}
-				c.rememberServers()
-				c.deadEnd.served()
+				c.conn.Served()
 				return o, first, nil
 			}
 		}
@@ -181,8 +169,7 @@ func (c *Client) exchange(ctx context.Context, a *attempts, m *nats.Msg) (o *pen
 				a.timeout = congestion.MaxSlack
 			}
 		} else {
-			c.leavePartition()
-			c.leaveDeadEnd(err)
+			c.conn.Failed(err)
 		}
 		if !a.backOff(ctx, err, recovered) {
 			return o, nil, a.failure(ctx)
@@ -205,63 +192,15 @@ func queueTime(ctx context.Context, timeout time.Duration) time.Duration {
 	return max(wait.Round(time.Millisecond), time.Millisecond)
 }
 
-// endUnwanted ends the list that m starts, because its request was given up. The node would otherwise wait for an
-// acknowledgement. Later chunks need no reply: either the first one has ended the list, or [Changes.Close] has.
-func (c *Client) endUnwanted(m *nats.Msg) {
-	if m.Header.Get(protocol.HeaderChunk) == "1" && strings.HasPrefix(m.Reply, c.o.Subjects.KV+".ack.") {
-		go c.o.Conn.Publish(m.Reply, []byte(protocol.AckEnough)) // the connection may be blocked
-	}
-}
-
-// ready returns an error if a request cannot be sent now, or if the user may not receive the reply. It checks the
-// permission before the first request, and again if the inbox may have been revoked.
-func (c *Client) ready(ctx context.Context) error {
-	if err := c.cannotSend(ctx); err != nil {
-		return err
-	}
-	if !c.o.Conn.IsConnected() {
-		return notSent(nats.ErrConnectionReconnecting)
-	}
-	if c.inboxAllowed.Load() {
-		return nil
-	}
-	if !acquire(ctx, c.permissionCheck) {
-		return notSent(context.Cause(ctx))
-	}
-	defer func() { <-c.permissionCheck }()
-	if c.inboxAllowed.Load() {
-		return nil
-	}
-	err := c.findInbox(ctx)
-	if errors.Is(err, ErrInboxForbidden) {
-		return err
-	}
-	c.inboxAllowed.Store(err == nil)
-	return c.cannotSend(ctx)
-}
-
-// cannotSend returns why requests can no longer be sent, or nil.
-func (c *Client) cannotSend(ctx context.Context) error {
-	switch {
-	case ctx.Err() != nil && c.o.Conn.IsReconnecting(): // the missing connection is the reason for the timeout
-		return notSent(fmt.Errorf("%w: %w", nats.ErrConnectionReconnecting, context.Cause(ctx)))
-	case ctx.Err() != nil:
-		return notSent(context.Cause(ctx))
-	case c.o.Conn.IsClosed():
-		return notSent(c.connectionClosed())
-	}
-	return nil
-}
-
 // send sends one attempt, unless ctx has ended.
-func (a *attempts) send(ctx context.Context, o *pendingReply, m *nats.Msg) error {
-	a.sentAt, a.connection = time.Now(), a.client.connection()
+func (a *attempts) send(ctx context.Context, o *connection.Reply, m *nats.Msg) error {
+	a.sentAt, a.connection = time.Now(), a.client.conn.Number()
 	a.client.monitor.withView(func(v *leaderView) { a.term = v.last.Term })
 	a.sending.Store(true)
 	if ctx.Err() != nil {
-		return notSent(context.Cause(ctx))
+		return connection.NotSent(context.Cause(ctx))
 	}
-	return o.send(a.client.o.Conn, m)
+	return sendError(a.client.o.Conn, m, o.Send(m))
 }
 
 // connectionTick is how often a pending request checks that its connection still exists. After a long wait it checks
@@ -270,7 +209,7 @@ const connectionTick = 100 * time.Millisecond
 
 // await waits for the reply to any attempt so far. If the request must be resent, the error is [nats.ErrTimeout], or
 // [nats.ErrDisconnected] if it was lost with its connection, its route or its node.
-func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan struct{}) (*nats.Msg, error) {
+func (a *attempts) await(ctx context.Context, o *connection.Reply, recovered <-chan struct{}) (*nats.Msg, error) {
 	c, began := a.client, time.Now()
 	late := began.Add(a.timeout)
 	if a.background {
@@ -280,19 +219,19 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 	defer tick.Stop()
 	for {
 		select {
-		case m := <-o.messages:
+		case m := <-o.Messages:
 			err := protocol.AnswerError(m)
 			if err == nil && a.writes && m.Header.Get(protocol.HeaderRev) == "" {
 				a.foreign = true // such as a JetStream stream on the subject; the leader's reply may still follow
 				continue
 			}
-			if err == nil || m.Subject == o.sent || !a.mayRetry(err) { // an earlier attempt's failure does not end this one
-				o.from = m.Subject
+			if err == nil || m.Subject == o.Sent || !a.mayRetry(err) { // an earlier attempt's failure does not end this one
+				o.From = m.Subject
 				return m, err
 			}
-		case <-o.mux.connClosed:
-			if len(o.messages) == 0 {
-				return nil, a.explainNoReply(c.connectionClosed())
+		case <-o.ConnClosed:
+			if len(o.Messages) == 0 {
+				return nil, a.explainNoReply(c.conn.ClosedError())
 			}
 		case <-ctx.Done():
 			return nil, a.explainNoReply(ctx.Err())
@@ -309,8 +248,8 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 			if time.Now().After(late) {
 				// On a slow link the request may still be in transit, and a retry would only queue up behind it, so
 				// measure the link first.
-				took, err := c.measureDelivery(ctx, a)
-				if err == nil && len(o.messages) > 0 { // the reply came ahead of the pong
+				took, err := a.measureDelivery(ctx)
+				if err == nil && len(o.Messages) > 0 { // the reply came ahead of the pong
 					tick.Reset(connectionTick)
 					continue
 				}
@@ -327,7 +266,7 @@ func (a *attempts) await(ctx context.Context, o *pendingReply, recovered <-chan 
 
 // lost reports whether the current attempt was probably lost on its way.
 func (a *attempts) lost() bool {
-	if a.client.connection() != a.connection {
+	if a.client.conn.Number() != a.connection {
 		return true
 	}
 	// Just after a node dies, other NATS servers may still route requests to it. A route that loses beacons also loses
@@ -341,27 +280,22 @@ func (a *attempts) lost() bool {
 
 // measureDelivery returns how long the NATS server takes to receive what was sent. An error explains the missing
 // reply: the connection was replaced, or the user may not publish the request.
-func (c *Client) measureDelivery(ctx context.Context, a *attempts) (took time.Duration, err error) {
-	began, connection := time.Now(), c.connection()
-	c.awaitProbe(ctx)
-	if c.connection() != connection {
+func (a *attempts) measureDelivery(ctx context.Context) (took time.Duration, err error) {
+	conn := a.client.conn
+	began, number := time.Now(), conn.Number()
+	conn.AwaitProbe(ctx)
+	if conn.Number() != number {
 		return 0, nats.ErrDisconnected
 	}
-	if took = time.Since(began); took <= firstAttemptTimeout {
-		if c.replies.mayBeRevoked(c.o.Conn) {
-			c.inboxAllowed.Store(false)
-		}
-		if c.denied(ctx, a.connError, toPublish, a.subject) {
-			return took, requestForbidden(a.subject)
-		}
-		c.replies.renew(c)
+	if took = time.Since(began); took <= firstAttemptTimeout && conn.CheckUnanswered(ctx, a.connError, a.subject) {
+		return took, requestForbidden(a.subject)
 	}
 	return took, nil
 }
 
 // explainNoReply returns a permission error if the NATS server has reported one for this request, and otherwise err.
 func (a *attempts) explainNoReply(err error) error {
-	if a.client.deniedSince(a.connError) && a.client.lastDenied(toPublish, a.subject) {
+	if a.client.conn.JustDenied(a.connError, a.subject) {
 		return requestForbidden(a.subject)
 	}
 	return err
@@ -460,7 +394,7 @@ func (a *attempts) fallBackToLeader(err error) bool {
 		a.leader = false
 	case errors.Is(err, &Error{Code: CodeBadRequest}), // perhaps a late reply, while the leader already has the request
 		errors.Is(err, ErrRequestForbidden) && !a.leader:
-		a.client.leaderOnly.Store(a.client.connection())
+		a.client.leaderOnly.Store(a.client.conn.Number())
 		a.any = false
 		return true
 	default:
@@ -532,8 +466,8 @@ func (a *attempts) unknownOutcome(cause error, tooLong bool) error {
 		e.Description += "; only something other than a node replied, such as a JetStream stream on that subject"
 	}
 	reason := a.last
-	if last, ok := errors.AsType[*unsent](a.last); ok { // this attempt was not sent, but an earlier one was
-		reason = last.why
+	if last, ok := errors.AsType[*connection.Unsent](a.last); ok { // this attempt was not sent, but an earlier one was
+		reason = last.Why
 	}
 	switch {
 	case cause != nil && reason == nil:
@@ -555,7 +489,7 @@ func (a *attempts) unavailable(cause error, coded *Error) error {
 	if a.writes {
 		e.Description += "; nothing has changed"
 	}
-	last, _ := errors.AsType[*unsent](a.last)
+	last, _ := errors.AsType[*connection.Unsent](a.last)
 	switch {
 	case coded != nil:
 		e.Description = coded.Description
@@ -567,36 +501,7 @@ func (a *attempts) unavailable(cause error, coded *Error) error {
 		if errors.Is(last, nats.ErrConnectionReconnecting) {
 			e.Description += "; not connected to a NATS server"
 		}
-		return &unsent{fmt.Errorf("%w: %w", e, cause), last.why}
+		return &connection.Unsent{Err: fmt.Errorf("%w: %w", e, cause), Why: last.Why}
 	}
 	return fmt.Errorf("%w (last: %w): %w", e, a.last, cause)
-}
-
-// flush waits until the NATS server has processed everything sent so far, in particular subscriptions. If the
-// connection is lost, flush retries on the next one, where nats.go has resubscribed.
-func (c *Client) flush(ctx context.Context) error {
-	timeout := c.congestion.PingTimeout(ctx)
-	ctx, cancel := c.withTimeout(ctx)
-	defer cancel()
-	// The flush is itself a ping, so the probe needs to cover only the second half of the timeout.
-	probe := time.AfterFunc(timeout/2, func() { c.suspectServer(timeout / 2) })
-	defer func() {
-		if probe.Stop() && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			c.suspectServer(timeout)
-		}
-	}()
-	for {
-		began := time.Now()
-		err := c.o.Conn.FlushWithContext(ctx)
-		switch {
-		case err == nil:
-			c.congestion.Observe(time.Since(began))
-			return nil
-		case ctx.Err() != nil && !c.o.Conn.IsConnected():
-			return notSent(fmt.Errorf("%w: %w", nats.ErrConnectionReconnecting, context.Cause(ctx)))
-		case !errors.Is(err, nats.ErrConnectionClosed) || c.o.Conn.IsClosed():
-			return err
-		}
-		// nats.go also returns ErrConnectionClosed when it is merely reconnecting.
-	}
 }

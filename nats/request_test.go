@@ -399,9 +399,7 @@ func TestWriteTooLargeForNextServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.flush(ctx); err != nil {
-		t.Fatal(err)
-	}
+	natstest.Flush(t, ctx, conn)
 	written := make(chan error, 1)
 	go func() {
 		_, err := c.Put(ctx, "a", make([]byte, 8192))

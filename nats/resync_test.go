@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -284,7 +285,7 @@ func unansweredResync(t *testing.T, o WatchOptions, fresh uint64) {
 	}
 	var err error
 	if l.c, err = NewClient(ClientOptions{
-		Conn: natstest.Dial(t, l.Broker.ClientURL(), ClientConn()...), Subjects: Subjects{KV: "silent"}, Timeout: maxRetry,
+		Conn: natstest.Dial(t, l.Broker.ClientURL(), ClientConn()...), Subjects: Subjects{KV: "silent"}, Timeout: connection.MaxRetry,
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -86,7 +86,7 @@ func (r *resyncer) add(w *Watch) {
 		timing.Wake(r.wakeup)
 	default: // it needs the state of a pattern
 		r.wg.Go(func() {
-			if acquire(w.running, r.lists) {
+			if timing.Acquire(w.running, r.lists) {
 				r.resync(w.running, r.lists, []*Watch{w})
 			}
 		})
@@ -95,7 +95,7 @@ func (r *resyncer) add(w *Watch) {
 
 // run starts shared requests until ctx ends, and then waits for all resyncs.
 func (r *resyncer) run(ctx context.Context) {
-	for acquire(ctx, r.shared) && ctx.Err() == nil {
+	for timing.Acquire(ctx, r.shared) && ctx.Err() == nil {
 		select {
 		case <-r.wakeup:
 		case <-ctx.Done():
@@ -268,7 +268,7 @@ func (r *resyncer) fetch(ctx context.Context, group resyncGroup) error {
 		request.header = nats.Header{}
 	}
 	request.header[protocol.HeaderCluster] = []string{"?"}
-	connection := r.c.connection()
+	connection := r.c.conn.Number()
 	l, err := r.c.changes(ctx, request)
 	if err != nil {
 		return err

@@ -267,7 +267,8 @@ func TestSharedRequestFits(t *testing.T) {
 func TestResyncsArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTestWatch(t, 1).client
-		c.o.Conn, c.resyncer.ended = new(nats.Conn), false
+		c.useConn(new(nats.Conn))
+		c.resyncer.ended = false
 		go c.resyncer.run(t.Context())
 		pauses := func(w *Watch) bool {
 			w.mu.Lock()

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -25,7 +26,7 @@ type (
 // It needs the same permission as [Client.Since]. The error is [ErrGone] if history is off.
 func (c *Client) Timeline(ctx context.Context, pattern string, q TimelineQuery, opts ...ReadOption) (Timeline, error) {
 	if err := fanout.CheckPattern(pattern); err != nil {
-		return Timeline{}, &unsent{protocol.KeyError(err), err}
+		return Timeline{}, &connection.Unsent{Err: protocol.KeyError(err), Why: err}
 	}
 	o := with[readOptions](opts)
 	op, header := o.on("since")

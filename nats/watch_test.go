@@ -12,10 +12,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -34,6 +37,12 @@ func newTestWatch(t testing.TB, room int) *Watch {
 	w := newWatch(t.Context(), c, ">", WatchOptions{MaxKeys: 1000, MaxPending: room, MaxPendingBytes: 1 << 20}, newHealingMode)
 	w.resync.wanted = 1
 	return w
+}
+
+// useConn gives the client of newTestWatch a connection.
+func (c *Client) useConn(nc *nats.Conn) {
+	c.o.Conn = nc
+	c.conn = connection.New(nc, connection.Options{Subjects: c.o.Subjects, Logger: c.o.Logger, Congestion: &c.congestion, CheckOpen: c.checkOpen})
 }
 
 // due returns the next resync of the watch, and whether it is due, and begins it if it is.

@@ -24,6 +24,7 @@ var layers = []string{
 	"fanout",
 	"fsm nats/protocol internal/keysummary internal/lastgood",
 	"nats/publisher nats/service nats/internal/congestion nats/internal/dial nats/internal/keytracker internal/archive internal/batches",
+	"nats/internal/connection",
 	"nats",
 	"nats/lock integrations/koanfprovider",
 

@@ -44,3 +44,13 @@ func Wake(ch chan<- struct{}) {
 	default:
 	}
 }
+
+// Acquire takes a slot of a semaphore. It returns false if ctx ends first.
+func Acquire(ctx context.Context, turns chan<- struct{}) bool {
+	select {
+	case turns <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

@@ -1,15 +1,12 @@
-package nats
+package connection
 
 import (
-	"context"
+	"crypto/tls"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,7 +17,6 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/dial"
-	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 
 // TestReplacedServersAreNoPartition checks that new addresses replace old ones, and that a real partition is still detected.
@@ -67,8 +63,8 @@ func TestPinnedServersAreReplaced(t *testing.T) {
 	}
 	start()
 	given := running[0].ClientURL()
-	conn := natstest.Dial(t, given, ClientConn()...)
-	c, now := &Client{o: ClientOptions{Conn: conn, Logger: wait.Logger(t)}}, time.Now()
+	conn := natstest.Dial(t, given, dial.Options()...)
+	c, now := &Conn{nc: conn, o: Options{Logger: wait.Logger(t)}}, time.Now()
 	join := func() {
 		t.Helper()
 		start()
@@ -76,7 +72,7 @@ func TestPinnedServersAreReplaced(t *testing.T) {
 			return conn.IsConnected() && slices.Contains(conn.Servers(), running[len(running)-1].ClientURL())
 		})
 		now = now.Add(rememberInterval)
-		c.rememberServersAt(now)
+		c.rememberServers(now)
 	}
 	stop := func(i int) {
 		t.Helper()
@@ -91,7 +87,7 @@ func TestPinnedServersAreReplaced(t *testing.T) {
 	stop(1)
 	stop(1)
 	wait.Eventually(t, "the other servers are dropped", func() bool { return len(conn.Servers()) == 1 })
-	c.leavePartition()
+	c.maybeLeave(partitioned, 0)
 	if pool := conn.Servers(); len(pool) != 3 {
 		t.Fatalf("after a partition the pool is %v, want 3 servers", pool)
 	}
@@ -122,7 +118,7 @@ func TestPinnedServersAreReplaced(t *testing.T) {
 		stop(slices.IndexFunc(running, func(s *server.Server) bool { return s.ID() != current }))
 	}
 	wait.Eventually(t, "the other servers are dropped again", func() bool { return len(conn.DiscoveredServers()) == 1 })
-	c.leavePartition()
+	c.maybeLeave(partitioned, 0)
 	if pool := conn.Servers(); len(pool) < 4 || slices.Contains(pool, "nats://"+restored[0]) || !slices.Contains(pool, given) {
 		t.Errorf("after the second partition the pool is %v, want %s and the last 3 servers", pool, given)
 	}
@@ -135,10 +131,10 @@ func TestOnlyARealPartitionIsAWarning(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			alone, _ := natstest.StartBroker(t)
 			otherSide, _ := natstest.StartBroker(t)
-			conn := natstest.Dial(t, alone.ClientURL(), ClientConn()...)
+			conn := natstest.Dial(t, alone.ClientURL(), dial.Options()...)
 			var log strings.Builder
 			logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
-			c, pool := &Client{o: ClientOptions{Conn: conn, Logger: logger}}, conn.ServerPool()
+			c, pool := &Conn{nc: conn, o: Options{Logger: logger}}, conn.ServerPool()
 			for range 2 {
 				link := faultnet.NewLink(t, otherSide.Addr().String())
 				if name == "stopped" {
@@ -147,10 +143,10 @@ func TestOnlyARealPartitionIsAWarning(t *testing.T) {
 				pool = append(pool, nats.Server{URL: &url.URL{Scheme: "nats", Host: link.Addr()}})
 			}
 			c.servers.remember(time.Now(), func() []nats.Server { return pool })
-			c.leavePartition()
-			wait.Eventually(t, "the client has reconnected", func() bool { return c.connection() > 1 && conn.IsConnected() })
-			c.rememberServers()
-			c.rememberServers()
+			c.maybeLeave(partitioned, 0)
+			wait.Eventually(t, "the client has reconnected", func() bool { return c.Number() > 1 && conn.IsConnected() })
+			c.rememberServers(time.Now())
+			c.rememberServers(time.Now())
 			if got := strings.Count(log.String(), "level=WARN"); got != warnings {
 				t.Errorf("got %d warnings, want %d: %s", got, warnings, &log)
 			}
@@ -158,49 +154,50 @@ func TestOnlyARealPartitionIsAWarning(t *testing.T) {
 	}
 }
 
-// TestReconnectDoesNotWaitForDNS checks that a client moves to a server whose name it has never dialed, while DNS is silent.
-func TestReconnectDoesNotWaitForDNS(t *testing.T) {
+func poolOf(hosts string) (pool []nats.Server) {
+	for host := range strings.FieldsSeq(hosts) {
+		pool = append(pool, nats.Server{URL: &url.URL{Scheme: "nats", Host: host}})
+	}
+	return pool
+}
+
+// TestOnlyAPartitionRestoresServers checks that failed and removed servers cause no reconnect.
+func TestOnlyAPartitionRestoresServers(t *testing.T) {
 	t.Parallel()
-	k := kvtest.Start(t, kvtest.NewBackend())
-	first, second := faultnet.NewLink(t, k.Broker.Addr().String()), faultnet.NewLink(t, k.Broker.Addr().String())
-	var silent atomic.Bool
-	var answered sync.Map
-	resolver := func(o *nats.Options) error {
-		dial.DialerOf(o).Names.Query = func(_ context.Context, host string, _ bool) ([]string, error) {
-			if silent.Load() {
-				<-t.Context().Done()
-				return nil, t.Context().Err()
-			}
-			answered.Store(host, true)
-			return []string{"127.0.0.1"}, nil
+	for _, test := range []struct {
+		name, before, after string // the first server was given, and the others were discovered
+		working             time.Duration
+		want                int
+	}{
+		{"alone of three", "a b c", "a", 0, 2},
+		{"alone, but the old leader still replies", "a b c", "a", 2 * time.Second, 2},
+		{"given by name", "name a b c", "name a", 0, 2},
+		{"two of five", "a b c d e", "a b", 0, 3},
+		{"one of three failed", "a b c", "a b", 0, 0},
+		{"two of five failed", "a b c d e", "a b c", 0, 0},
+		{"removed long ago", "a b c", "a", 2 * forgetAfter, 0},
+	} {
+		var k knownServers
+		start, after := time.Now(), poolOf(test.after)
+		k.remember(start, func() []nats.Server { return poolOf(test.before) })
+		for d := time.Second; d <= test.working; d += time.Second {
+			k.remember(start.Add(d), func() []nats.Server { return after })
 		}
-		return nil
-	}
-	_, port, _ := net.SplitHostPort(second.Addr())
-	urls := fmt.Sprintf("%s,localhost:%s", first.URL(), port)
-	c, err := Dial(k.Ctx, urls, resolver, nats.DontRandomize(), nats.IgnoreDiscoveredServers())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	wait.Eventually(t, "the client looks up the other server", func() bool { _, ok := answered.Load("localhost"); return ok })
-	silent.Store(true)
-	first.Refuse()
-	if _, err := c.Put(k.Ctx, "k", nil); err != nil || !c.o.Conn.Opts.SkipHostLookup {
-		t.Errorf("Put = %v, and SkipHostLookup = %v; want nil and true", err, c.o.Conn.Opts.SkipHostLookup)
+		if got := k.beyondPartition(after, len(after)-1); len(got) != test.want {
+			t.Errorf("%s: restores %v, want %d servers", test.name, got, test.want)
+		}
 	}
 }
 
-// TestCustomDialerGetsIPAddresses checks that nats.go still resolves names for a dialer of the application.
-func TestCustomDialerGetsIPAddresses(t *testing.T) {
+// TestRestoringKeepsTLSNames checks that IP addresses are not restored if their certificates are verified against a host name.
+func TestRestoringKeepsTLSNames(t *testing.T) {
 	t.Parallel()
-	broker, _ := natstest.StartBroker(t)
-	c, err := Dial(natstest.Context(t), broker.ClientURL(), nats.SetCustomDialer(new(net.Dialer)))
-	if err != nil {
-		t.Fatal(err)
+	ip, name := []*url.URL{{Host: "192.0.2.1:4222"}}, []*url.URL{{Host: "n2.example:4222"}}
+	byName := tls.ConnectionState{ServerName: "n1.example"}
+	if !losesTLSName(byName, nil, ip) {
+		t.Error("an IP address discovered through a host name is restored")
 	}
-	defer c.Close()
-	if c.o.Conn.Opts.SkipHostLookup {
-		t.Error("SkipHostLookup is set for the application's dialer")
+	if losesTLSName(byName, nil, name) || losesTLSName(tls.ConnectionState{}, nil, ip) || losesTLSName(byName, &tls.Config{ServerName: "all"}, ip) {
+		t.Error("an address is not restored although its name stays the same")
 	}
 }

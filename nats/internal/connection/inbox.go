@@ -1,4 +1,4 @@
-package nats
+package connection
 
 import (
 	"context"
@@ -13,64 +13,72 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
+
+// chunkBuffer is how many chunks of a reply may wait for the reader. A node sends at most
+// [protocol.MaxOpenChunks] ahead, and as many again if the reply is resumed.
+const chunkBuffer = 4 * protocol.MaxOpenChunks
 
 // replyMux receives the replies to all of a client's requests on one subscription. The inbox of nats.go accepts only
 // one message per request, and a subscription per request would have to be propagated to every NATS server of the
 // cluster, and withdrawn again.
 type replyMux struct {
+	nc        *nats.Conn
+	ackPrefix string // of the subjects on which chunks are acknowledged
+
 	mu             sync.Mutex
-	sub            *nats.Subscription       // nil before the first request
-	before         error                    // the connection's last error before sub was created
-	subject        string                   // of the subscription
-	last           uint64                   // number of the last request
-	open           map[string]*pendingReply // by pendingReply.id
-	connClosed     chan struct{}            // closed by markConnClosed
+	sub            *nats.Subscription // nil before the first request
+	before         error              // the connection's last error before sub was created
+	subject        string             // of the subscription
+	last           uint64             // number of the last request
+	open           map[string]*Reply  // by Reply.id
+	connClosed     chan struct{}      // closed by markConnClosed
 	markConnClosed func()
 	closing        bool // the subscription ends with the last open request
-
-	unwanted func(*nats.Msg) // optional; gets the messages that no request will read, and must not block
 }
 
-// pendingReply receives the reply to one request. Each attempt has its own reply subject. Only one goroutine uses a
-// pendingReply.
-type pendingReply struct {
+// Reply receives the reply to one request. Each attempt has its own reply subject. Only one goroutine uses a Reply.
+type Reply struct {
+	Messages   chan *nats.Msg  // for any attempt
+	ConnClosed <-chan struct{} // closed with the connection
+	Sent       string          // subject of the last attempt
+	From       string          // for the reader: subject of the attempt whose reply it reads
+
 	mux      *replyMux
 	id       string // start of the last token in the reply subjects of its attempts
-	messages chan *nats.Msg
 	attempts uint64
-	sent     string // subject of the last attempt
-	from     string // subject of the attempt whose reply is being read; others are ignored
 }
 
-// expect registers a request that is about to be sent. The caller must drop the result.
-func (a *replyMux) expect(conn *nats.Conn) (*pendingReply, error) {
+// Expect registers a request that is about to be sent. The caller must drop the result.
+func (c *Conn) Expect() (*Reply, error) {
+	a := &c.replies
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.sub == nil {
-		if err := a.subscribe(conn); err != nil {
+		if err := a.subscribe(); err != nil {
 			return nil, err
 		}
 	}
 	a.last++
-	o := &pendingReply{mux: a, id: strconv.FormatUint(a.last, 36) + "-", messages: make(chan *nats.Msg, chunkBuffer)}
+	o := &Reply{mux: a, id: strconv.FormatUint(a.last, 36) + "-", Messages: make(chan *nats.Msg, chunkBuffer), ConnClosed: a.connClosed}
 	a.open[o.id] = o
 	return o, nil
 }
 
-func (a *replyMux) subscribe(conn *nats.Conn) error {
+func (a *replyMux) subscribe() error {
 	if a.open == nil {
-		a.open, a.connClosed = make(map[string]*pendingReply), make(chan struct{})
+		a.open, a.connClosed = make(map[string]*Reply), make(chan struct{})
 		a.markConnClosed = sync.OnceFunc(func() { close(a.connClosed) })
 	}
-	before := conn.LastError()
-	sub, err := conn.Subscribe(a.subject, a.receive)
+	before := a.nc.LastError()
+	sub, err := a.nc.Subscribe(a.subject, a.receive)
 	if err != nil {
 		return err
 	}
 	sub.SetClosedHandler(func(string) {
-		if conn.IsClosed() {
+		if a.nc.IsClosed() {
 			a.markConnClosed()
 		}
 	})
@@ -83,7 +91,7 @@ func (a *replyMux) subscribe(conn *nats.Conn) error {
 
 // try subscribes to subject to test the permission for it, unless there is a subscription. If it did, it returns a
 // function that undoes this.
-func (a *replyMux) try(conn *nats.Conn, subject string) (withdraw func()) {
+func (a *replyMux) try(subject string) (withdraw func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.sub != nil || a.closing {
@@ -91,7 +99,7 @@ func (a *replyMux) try(conn *nats.Conn, subject string) (withdraw func()) {
 	}
 	previous := a.subject
 	a.subject = subject
-	if a.subscribe(conn) != nil {
+	if a.subscribe() != nil {
 		a.subject = previous
 		return nil
 	}
@@ -106,10 +114,10 @@ func (a *replyMux) try(conn *nats.Conn, subject string) (withdraw func()) {
 }
 
 // mayBeRevoked reports whether the connection has had an error since the subscription was created.
-func (a *replyMux) mayBeRevoked(conn *nats.Conn) bool {
+func (a *replyMux) mayBeRevoked() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	last := conn.LastError()
+	last := a.nc.LastError()
 	return last != nil && last != a.before
 }
 
@@ -121,23 +129,22 @@ func (a *replyMux) inbox() string {
 }
 
 // moveTo changes the subject of the subscription. Open requests use it from their next attempt on.
-func (a *replyMux) moveTo(conn *nats.Conn, subject string) {
+func (a *replyMux) moveTo(subject string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	moved := a.subject != subject
 	a.subject = subject
 	if moved && a.sub != nil {
-		a.subscribe(conn) // fails only if the connection is closed
+		a.subscribe() // fails only if the connection is closed
 	}
 }
 
-// renew resubscribes after an unanswered request. A configuration reload may have revoked the subscription, and the
-// NATS server does not restore it when the permission returns.
-func (a *replyMux) renew(c *Client) {
+// renew resubscribes if the NATS server may have revoked the subscription.
+func (a *replyMux) renew() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if c.deniedSince(a.before) {
-		a.subscribe(c.o.Conn) // fails only if the connection is closed
+	if deniedSince(a.nc, a.before) {
+		a.subscribe() // fails only if the connection is closed
 	}
 }
 
@@ -148,16 +155,25 @@ func (a *replyMux) receive(m *nats.Msg) {
 	token := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
 	if o := a.open[token[:strings.IndexByte(token, '-')+1]]; o != nil {
 		select {
-		case o.messages <- m:
+		case o.Messages <- m:
 		default:
 		}
-	} else if a.unwanted != nil {
-		a.unwanted(m)
+	} else {
+		a.endUnwanted(m)
 	}
 }
 
-// close unsubscribes once the last open request has ended.
-func (a *replyMux) close() {
+// endUnwanted ends the list that m starts, because its request was given up. The node would otherwise wait for an
+// acknowledgement. Later chunks need no reply: either the first one has ended the list, or its reader has.
+func (a *replyMux) endUnwanted(m *nats.Msg) {
+	if m.Header.Get(protocol.HeaderChunk) == "1" && strings.HasPrefix(m.Reply, a.ackPrefix) {
+		go a.nc.Publish(m.Reply, []byte(protocol.AckEnough)) // the connection may be blocked
+	}
+}
+
+// Close ends the subscription to replies once the last open request has ended. It does not close the NATS connection.
+func (c *Conn) Close() {
+	a := &c.replies
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.closing = true
@@ -170,25 +186,22 @@ func (a *replyMux) unsubscribeIfDone() {
 	}
 }
 
-// send publishes one attempt of the request.
-func (o *pendingReply) send(conn *nats.Conn, request *nats.Msg) error {
+// Send publishes one attempt of the request.
+func (o *Reply) Send(request *nats.Msg) error {
 	m := *request
 	o.attempts++
-	o.sent = strings.TrimSuffix(o.mux.inbox(), "*") + o.id + strconv.FormatUint(o.attempts, 36)
-	m.Reply = o.sent
-	if err := conn.PublishMsg(&m); err != nil {
-		return sendError(conn, &m, err)
-	}
-	return nil
+	o.Sent = strings.TrimSuffix(o.mux.inbox(), "*") + o.id + strconv.FormatUint(o.attempts, 36)
+	m.Reply = o.Sent
+	return o.mux.nc.PublishMsg(&m)
 }
 
-// drop discards further messages. It may be called more than once.
-func (o *pendingReply) drop() {
+// Drop discards further messages. It may be called more than once.
+func (o *Reply) Drop() {
 	o.mux.mu.Lock()
 	defer o.mux.mu.Unlock()
 	delete(o.mux.open, o.id)
-	for len(o.messages) > 0 && o.mux.unwanted != nil {
-		o.mux.unwanted(<-o.messages)
+	for len(o.Messages) > 0 {
+		o.mux.endUnwanted(<-o.Messages)
 	}
 	o.mux.unsubscribeIfDone()
 }
@@ -196,7 +209,7 @@ func (o *pendingReply) drop() {
 // findInbox makes sure that replies go to an inbox that the user may subscribe to. If the default inbox is denied, it
 // switches to the user's private one. The default comes first because an external NATS setup may route replies only
 // there. The caller must hold permissionCheck.
-func (c *Client) findInbox(ctx context.Context) error {
+func (c *Conn) findInbox(ctx context.Context) error {
 	current := c.replies.inbox()
 	denied, err := c.probeInbox(ctx, current)
 	if !denied {
@@ -206,44 +219,50 @@ func (c *Client) findInbox(ctx context.Context) error {
 	for _, other := range c.otherInboxes(current) {
 		if denied, err = c.probeInbox(ctx, other); !denied {
 			if err == nil {
-				c.replies.moveTo(c.o.Conn, other)
+				c.replies.moveTo(other)
 			}
 			return err
 		}
 		tried += " or " + other
 	}
-	return inboxForbidden(tried)
+	text := "this user may not receive replies on " + tried + "; connect with an inbox prefix that the user may subscribe to"
+	return &natserr.Forbidden{Text: text, Err: ErrInboxForbidden}
 }
 
-// findInboxEarly finds the inbox before a watch subscribes. A later denial of the default inbox could hide that of the
-// watch's subscriptions, so each of them would need a probe.
-func (c *Client) findInboxEarly(ctx context.Context) {
+// PrepareWatch finds the inbox before a watch subscribes. A later denial of the default inbox could hide that of the watch's
+// subscriptions, so each of them would need a probe. It returns the connection's last error that does not concern the watch.
+func (c *Conn) PrepareWatch(ctx context.Context) (before error) {
+	before = c.nc.LastError()
 	if !c.inboxAllowed.Load() {
-		c.congestion.ExpectBurst()
-		_ = c.ready(ctx) // the watch's first request tries again, and reports the error
+		c.o.Congestion.ExpectBurst()
+		_ = c.Ready(ctx) // the watch's first request tries again, and reports the error
 	}
+	if deniedSince(c.nc, before) { // only an inbox; any other error, such as too many subscriptions, also concerns the watch
+		return c.nc.LastError()
+	}
+	return before
 }
 
 // probeInbox is probePermission for an inbox. Until one is found, the probe is the real subscription, because every
 // subscription to a new subject, and its removal, is propagated to all NATS servers.
-func (c *Client) probeInbox(ctx context.Context, inbox string) (denied bool, err error) {
-	before := c.o.Conn.LastError()
-	if withdraw := c.replies.try(c.o.Conn, inbox); withdraw != nil {
-		if err = c.flush(ctx); err == nil && !c.deniedSince(before) {
+func (c *Conn) probeInbox(ctx context.Context, inbox string) (denied bool, err error) {
+	before := c.nc.LastError()
+	if withdraw := c.replies.try(inbox); withdraw != nil {
+		if err = c.flush(ctx); err == nil && !deniedSince(c.nc, before) {
 			return false, nil
 		}
 		withdraw()
-		if err != nil || c.lastDenied(toSubscribe, inbox) {
+		if err != nil || c.lastDenied(natserr.Subscribe, inbox) {
 			return err == nil, err
 		}
 	}
-	return c.probePermission(ctx, toSubscribe, inbox)
+	return c.probePermission(ctx, natserr.Subscribe, inbox)
 }
 
 // otherInboxes returns a subject in each of the user's private inboxes and in the default one, except for the inbox of
 // current. It returns none if the application has chosen a prefix.
-func (c *Client) otherInboxes(current string) (subjects []string) {
-	conn := c.o.Conn
+func (c *Conn) otherInboxes(current string) (subjects []string) {
+	conn := c.nc
 	if prefix := conn.Opts.InboxPrefix; prefix != "" && prefix+"." != nats.InboxPrefix {
 		return nil
 	}

@@ -1,4 +1,4 @@
-package nats
+package connection
 
 import (
 	"context"
@@ -14,16 +14,16 @@ const (
 	graceTicks = 10
 )
 
-// errConnBlocked is the reason for which [interruptible] abandons a call.
-var errConnBlocked = errors.New("the connection is blocked by a reconnect or a stalled write")
+// ErrBlocked is the reason for which [Interruptible] abandons a call.
+var ErrBlocked = errors.New("the connection is blocked by a reconnect or a stalled write")
 
-// interruptible returns the result of call, or an error that matches [errConnBlocked] and the cause of ctx if call is still
+// Interruptible returns the result of call, or an error that matches [ErrBlocked] and the cause of ctx if call is still
 // running 100 ms after ctx has ended. If an abandoned call succeeds later, its result is passed to discard, which may be nil.
 //
 // Nearly every method of a nats.go connection takes one mutex, and nats.go holds it for seconds while it dials, waits for a
-// handshake or writes to a full socket, so code that has to honor a context uses the connection only inside interruptible.
+// handshake or writes to a full socket, so code that has to honor a context uses the connection only inside Interruptible.
 // Because call may outlive its caller, the two must not share mutable memory.
-func interruptible[T any](ctx context.Context, call func() (T, error), discard func(T)) (T, error) {
+func Interruptible[T any](ctx context.Context, call func() (T, error), discard func(T)) (T, error) {
 	if ctx == nil {
 		return call() // which rejects the context
 	}
@@ -56,20 +56,10 @@ func interruptible[T any](ctx context.Context, call func() (T, error), discard f
 	}
 	close(abandoned)
 	var zero T
-	return zero, fmt.Errorf("nats: %w: %w", errConnBlocked, context.Cause(ctx))
+	return zero, fmt.Errorf("nats: %w: %w", ErrBlocked, context.Cause(ctx))
 }
 
-// publishBestEffort publishes a message whose loss is harmless. It stops waiting for the connection when ctx ends.
-func (c *Client) publishBestEffort(ctx context.Context, subject, data string) {
-	interruptible(ctx, func() (struct{}, error) { return struct{}{}, c.o.Conn.Publish(subject, []byte(data)) }, nil)
-}
-
-// acquire takes a slot of a semaphore. It returns false if ctx ends first.
-func acquire(ctx context.Context, turns chan<- struct{}) bool {
-	select {
-	case turns <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+// PublishBestEffort publishes a message whose loss is harmless. It stops waiting for the connection when ctx ends.
+func (c *Conn) PublishBestEffort(ctx context.Context, subject, data string) {
+	Interruptible(ctx, func() (struct{}, error) { return struct{}{}, c.nc.Publish(subject, []byte(data)) }, nil)
 }

@@ -1,9 +1,8 @@
-package nats
+package connection
 
 import (
 	"cmp"
 	"crypto/tls"
-	"log/slog"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -44,7 +43,7 @@ type knownServers struct {
 	suspected atomic.Pointer[suspectedPartition] // until the cluster works on a later connection
 }
 
-// suspectedPartition describes the connection that [Client.leavePartition] has closed.
+// suspectedPartition describes the connection that was left because it seemed [partitioned].
 type suspectedPartition struct {
 	connection uint64
 	server     string     // without credentials
@@ -188,18 +187,16 @@ func losesTLSName(state tls.ConnectionState, config *tls.Config, servers []*url.
 }
 
 // rememberServers notes the servers that the connection knows now.
-func (c *Client) rememberServers() { c.rememberServersAt(time.Now()) }
-
-func (c *Client) rememberServersAt(now time.Time) {
+func (c *Conn) rememberServers(now time.Time) {
 	c.confirmPartition()
 	if c.servers.remember(now, c.prefetchPool) {
-		c.servers.tellDialer(c.o.Conn)
+		c.servers.tellDialer(c.nc)
 	}
 }
 
 // prefetchPool returns the server pool, and has the dialer look up the names that it has not needed yet.
-func (c *Client) prefetchPool() []nats.Server {
-	conn := c.o.Conn
+func (c *Conn) prefetchPool() []nats.Server {
+	conn := c.nc
 	pool := conn.ServerPool()
 	if dialer := dial.DialerOf(&conn.Opts); dialer != nil && conn.Opts.SkipHostLookup && conn.Opts.InProcessServer == nil {
 		for _, s := range pool {
@@ -209,31 +206,26 @@ func (c *Client) prefetchPool() []nats.Server {
 	return pool
 }
 
-// leavePartition reconnects to the other side if the current server seems to be in a minority partition. Call it when the
-// leader cannot be reached. If the other servers are down, nats.go returns to the current one. That happens only once, because
-// they are then no longer missing from the pool.
-func (c *Client) leavePartition() {
-	c.reconnect(slog.LevelInfo, "this NATS server no longer advertises most of the others; trying them", func() bool {
-		conn := c.o.Conn
-		missing := c.servers.beyondPartition(conn.ServerPool(), len(conn.DiscoveredServers()))
-		rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
-		if missing == nil || !c.servers.setPool(conn, missing) {
-			return false
-		}
-		c.servers.tellDialer(conn)
-		c.servers.suspected.Store(&suspectedPartition{c.connection(), conn.ConnectedUrlRedacted(), missing})
-		return true
-	})
+// restoreServers puts the servers beyond a partition first in the pool, and reports whether it could. If they are down, nats.go
+// returns to the current one.
+func (c *Conn) restoreServers(missing []*url.URL) bool {
+	rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
+	if !c.servers.setPool(c.nc, missing) {
+		return false
+	}
+	c.servers.tellDialer(c.nc)
+	c.servers.suspected.Store(&suspectedPartition{c.Number(), c.nc.ConnectedUrlRedacted(), missing})
+	return true
 }
 
 // confirmPartition logs a warning if the cluster works at one of the missing servers. Until then, a partitioned server looks
 // just like the last one to stop when all nodes are replaced.
-func (c *Client) confirmPartition() {
+func (c *Conn) confirmPartition() {
 	p := c.servers.suspected.Load()
-	if p == nil || c.connection() == p.connection || !c.servers.suspected.CompareAndSwap(p, nil) {
+	if p == nil || c.Number() == p.connection || !c.servers.suspected.CompareAndSwap(p, nil) {
 		return
 	}
-	current := c.o.Conn.ConnectedUrl()
+	current := c.nc.ConnectedUrl()
 	if slices.ContainsFunc(p.missing, func(u *url.URL) bool { return u.String() == current }) {
 		c.o.Logger.Warn("leaving a NATS server that has lost contact with most of its cluster", "server", p.server)
 	}

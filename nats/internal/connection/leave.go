@@ -1,0 +1,178 @@
+package connection
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/url"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+// reason is why a client leaves a NATS server that has not closed the connection. nats.go then tries the other servers, and
+// this one last.
+//
+// Two mechanisms below this package also drop a connection. Each closes only the socket that it has judged, so it needs no lock:
+// resolver.Tracker after a late DNS answer without the address in use, at most once per name in two minutes, and
+// protocol.FailStopDialer after a failed write.
+type reason uint8
+
+const (
+	// silent: the server is frozen, or its host has vanished.
+	//   - Condition: the ping of [Conn.probe] times out, and nothing else arrives. A late reply or missing beacons cause it.
+	//   - Limit: only the connection that was pinged is left. The timeout is at least 2 s, and grows with congestion.
+	//   - End: the server sends anything.
+	silent reason = iota
+
+	// partitioned: the server seems to be on the minority side of a partition.
+	//   - Condition: a request fails or beacons are missing, and most of the known servers are no longer advertised.
+	//   - Limit: once per partition, because leaving puts them back into the pool. Never if that would break their TLS check.
+	//   - End: the servers are in the pool again, or the cluster has worked without them for a minute.
+	partitioned
+
+	// deadEnd: the server is embedded in a node that reaches no leader. Such a node cannot tell whether the others are down, so
+	// it disconnects its clients only at long intervals, and one that connects in between would wait for the next.
+	//   - Condition: two requests at least 1.5 s apart find no responder, with no reply between, and there is another server.
+	//   - Limit: after enough moves to get past a minority of the servers, the wait doubles from 30 s to 10 min. Never at external
+	//     NATS, where another server would be no better and the application may share the connection.
+	//   - End: any reply, which also resets the wait.
+	deadEnd
+
+	// allowedAgain: only a new connection renews a subscription that the server revoked in a configuration reload.
+	//   - Condition: a probe finds that a revoked subscription is allowed again.
+	//   - Limit: once per revocation. The pause between probes doubles from a beacon period to ClientOptions.Verify.
+	//   - End: any reconnect.
+	allowedAgain
+
+	// wrongCluster: the node may have been started with the wrong data directory.
+	//   - Condition: a watch keeps keys that the cluster lacks, and there is another server.
+	//   - Limit: the time at each server doubles from 5 s to 30 s; see clusterid.Search.
+	//   - End: a cluster has the keys, or the watch ends.
+	wrongCluster
+
+	// wrongKeys: the same suspicion, from a mirror of package lastgood, which also knows the keys of an earlier process.
+	//   - Condition: the mirror refuses to replace its keys with the node's, and there is another server.
+	//   - Limit: the time at each server doubles from 2 s to 30 s. Each mirror has its own clusterid.Search.
+	//   - End: the mirror accepts a state, or is closed.
+	wrongKeys
+)
+
+var messages = [...]struct {
+	level slog.Level
+	text  string
+}{
+	silent:       {slog.LevelDebug, "the NATS server does not reply; reconnecting"},
+	partitioned:  {slog.LevelInfo, "this NATS server no longer advertises most of the others; trying them"},
+	deadEnd:      {slog.LevelDebug, "no leader responds at this NATS server; trying another one"},
+	allowedAgain: {slog.LevelDebug, "a subscription is allowed again; reconnecting to renew it"},
+	wrongCluster: {slog.LevelWarn, "disconnecting to look for the cluster that has the keys on another server"},
+	wrongKeys:    {slog.LevelDebug, "this NATS server has the wrong keys; trying another one"},
+}
+
+const (
+	embeddedCluster = "watchcast"             // name of the NATS cluster that the nodes' embedded servers form
+	deadEndTime     = 1500 * time.Millisecond // longer than an election
+	deadEndPause    = 30 * time.Second
+	deadEndMaxPause = 10 * time.Minute
+	firstStay       = 5 * time.Second // for wrongCluster
+)
+
+// facts describe the connection at the time of a decision.
+type facts struct {
+	connection uint64     // see [Conn.Number]; 0 while there is none
+	servers    int        // in the pool, including the current one
+	embedded   bool       // the server belongs to a node in another process
+	missing    []*url.URL // see [knownServers.beyondPartition]
+}
+
+// decide reports whether to leave for a reason that a caller has observed, and advances d. pinged is the connection that was silent.
+func decide(why reason, pinged uint64, now time.Time, f facts, d *deadEndRule) bool {
+	switch {
+	case f.connection == 0:
+		return false
+	case why == silent:
+		return f.connection == pinged
+	case why == partitioned:
+		return f.missing != nil
+	case why == deadEnd:
+		return f.embedded && d.due(now, f.connection, f.servers)
+	case why == wrongCluster, why == wrongKeys:
+		return f.servers > 1
+	}
+	return why == allowedAgain
+}
+
+// maybeLeave reconnects and logs why, if decide agrees. Calls decide one at a time, each with current facts, so of two reasons that
+// arrive together, the second finds no connection. If the next connection is up by then, the first three reasons no longer hold
+// for it. The other three cost one more reconnect, which their limits bound.
+func (c *Conn) maybeLeave(why reason, pinged uint64) {
+	c.leaving.Lock()
+	var f facts
+	if c.nc.IsConnected() { // otherwise each further call could wait for another attempt to connect
+		pool := c.nc.ServerPool()
+		f = facts{
+			connection: c.Number(), servers: len(pool), missing: c.servers.beyondPartition(pool, len(c.nc.DiscoveredServers())),
+			embedded: c.nc.ConnectedClusterName() == embeddedCluster && c.nc.Opts.InProcessServer == nil,
+		}
+	}
+	if !decide(why, pinged, time.Now(), f, &c.deadEnd) || why == partitioned && !c.restoreServers(f.missing) {
+		c.leaving.Unlock()
+		return
+	}
+	server := c.nc.ConnectedUrlRedacted()
+	c.nc.ForceReconnect() // fails only if the connection is closed
+	c.leaving.Unlock()    // before the logger can block, because every retry takes the lock
+	c.o.Logger.Log(context.Background(), messages[why].level, messages[why].text, "server", server)
+}
+
+// Served records that a node has replied to a request.
+func (c *Conn) Served() {
+	c.rememberServers(time.Now())
+	c.deadEnd.served()
+}
+
+// Failed records that an attempt has not reached the leader. It may leave the server.
+func (c *Conn) Failed(err error) {
+	c.maybeLeave(partitioned, 0)
+	if errors.Is(err, nats.ErrNoResponders) {
+		c.maybeLeave(deadEnd, 0)
+	}
+}
+
+// LeaveWrongKeys moves to another server, if there is one, because a mirror has refused the keys of this one.
+func (c *Conn) LeaveWrongKeys() { c.maybeLeave(wrongKeys, 0) }
+
+// deadEndRule is the state behind [deadEnd]. It has its own lock, so that replies do not wait for a decision.
+type deadEndRule struct {
+	mu         sync.Mutex
+	connection uint64    // on which requests have found no responder
+	since      time.Time // of the first such request
+	moves      int       // since the last reply
+}
+
+func (d *deadEndRule) served() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.connection, d.moves = 0, 0
+}
+
+// due records that a request has found no responder, and reports whether to try another server now.
+func (d *deadEndRule) due(now time.Time, connection uint64, servers int) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.connection != connection {
+		d.connection, d.since = connection, now
+	}
+	stay := deadEndTime
+	if slow := d.moves - servers/2; slow >= 0 {
+		stay = min(deadEndPause<<min(slow, 8), deadEndMaxPause)
+	}
+	if servers < 2 || now.Sub(d.since) < stay {
+		return false
+	}
+	d.since = now
+	d.moves++
+	return true
+}

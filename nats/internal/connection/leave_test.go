@@ -1,0 +1,107 @@
+package connection
+
+import (
+	"log/slog"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/nats/internal/dial"
+)
+
+// TestDeadEndBacksOff: a client gets past a minority of the servers quickly, but does not keep circling while no node
+// has a leader. A reply resets the pause.
+func TestDeadEndBacksOff(t *testing.T) {
+	t.Parallel()
+	for servers, want := range map[int][]time.Duration{
+		1: nil,
+		3: {deadEndTime, deadEndPause, 2 * deadEndPause},
+		5: {deadEndTime, deadEndTime, deadEndPause},
+	} {
+		var d deadEndRule
+		now, connection := time.Now(), uint64(1)
+		for range 2 {
+			var stays []time.Duration
+			for began := now; len(stays) < 3 && now.Sub(began) < time.Hour; {
+				if !d.due(now, connection, servers) {
+					now = now.Add(100 * time.Millisecond)
+					continue
+				}
+				stays = append(stays, now.Sub(began))
+				began = now
+				connection++
+			}
+			if !slices.Equal(stays, want) {
+				t.Errorf("with %d servers, the client stayed for %v; want %v", servers, stays, want)
+			}
+			d.served()
+		}
+	}
+}
+
+// TestReasonsToLeave passes the decision a series of reasons, each with the time and the facts of its moment.
+func TestReasonsToLeave(t *testing.T) {
+	t.Parallel()
+	var (
+		none     = facts{}
+		first    = facts{connection: 1, servers: 3, embedded: true}
+		second   = facts{connection: 2, servers: 3, embedded: true}
+		alone    = facts{connection: 1, servers: 1, embedded: true}
+		external = facts{connection: 1, servers: 3}
+		minority = facts{connection: 1, servers: 2, embedded: true, missing: make([]*url.URL, 3)}
+	)
+	type step struct {
+		why    reason // for silent, the first connection was pinged
+		at     time.Duration
+		facts  facts
+		leaves bool
+	}
+	for name, steps := range map[string][]step{
+		"silent, even if it is the only server":  {{silent, 0, alone, true}},
+		"silent, but replaced during the probe":  {{silent, 0, second, false}},
+		"partitioned":                            {{partitioned, 0, first, false}, {partitioned, 0, minority, true}},
+		"dead end, but not during an election":   {{deadEnd, 0, first, false}, {deadEnd, deadEndTime - 1, first, false}, {deadEnd, deadEndTime, first, true}},
+		"dead end at external NATS":              {{deadEnd, 0, external, false}, {deadEnd, time.Hour, external, false}},
+		"dead end at the only server":            {{deadEnd, 0, alone, false}, {deadEnd, time.Hour, alone, false}},
+		"allowed again, even at the only server": {{allowedAgain, 0, alone, true}},
+		"wrong cluster":                          {{wrongCluster, 0, alone, false}, {wrongCluster, 0, external, true}},
+		"wrong keys":                             {{wrongKeys, 0, alone, false}, {wrongKeys, 0, external, true}},
+		"nothing without a connection":           {{silent, 0, none, false}, {partitioned, 0, none, false}, {allowedAgain, 0, none, false}},
+		"wrong cluster and wrong keys together":  {{wrongCluster, 0, first, true}, {wrongKeys, 0, none, false}},
+		"a probe that ends after another reason": {{allowedAgain, 0, first, true}, {silent, 0, none, false}, {silent, time.Second, second, false}},
+		"a partition that also makes a dead end": {
+			{deadEnd, 0, minority, false}, {partitioned, deadEndTime, minority, true}, {deadEnd, deadEndTime, none, false},
+			{deadEnd, 2 * deadEndTime, second, false}, {deadEnd, 3 * deadEndTime, second, true},
+		},
+	} {
+		var d deadEndRule
+		for i, s := range steps {
+			if got := decide(s.why, 1, time.Time{}.Add(s.at), s.facts, &d); got != s.leaves {
+				t.Errorf("%s: step %d leaves = %t, want %t", name, i+1, got, s.leaves)
+			}
+		}
+	}
+}
+
+// TestReasonsTogetherLeaveOnce: of several reasons that arrive while the client changes servers, only the first has an effect.
+func TestReasonsTogetherLeaveOnce(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	nc := natstest.Dial(t, broker.ClientURL(), dial.Options()...)
+	dial.DialerOf(&nc.Opts).Postpone(true) // the next connection does not come up
+	var log strings.Builder                // the handler serializes its writes
+	c := New(nc, Options{Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))})
+	var wg sync.WaitGroup
+	for range 8 {
+		wg.Go(func() { c.maybeLeave(silent, 1) })
+		wg.Go(func() { c.maybeLeave(allowedAgain, 0) })
+	}
+	wg.Wait()
+	if n := strings.Count(log.String(), "\n"); n != 1 {
+		t.Errorf("the client left %d times, want once:\n%s", n, &log)
+	}
+}
