@@ -13,6 +13,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/natserr"
@@ -102,11 +103,7 @@ func (f *Flags) Open(ctx context.Context, pattern string, from lastgood.Source, 
 		}
 		return nil, kverr.New(err.Error(), errors.Join(err, kverr.ErrUnavailable))
 	}
-	from.Reconnect = func() {
-		if conn := k.session.Load().Conn; len(conn.Servers()) > 1 {
-			conn.ForceReconnect() // fails only if the connection is closed
-		}
-	}
+	from.Reconnect = func() { clusterid.Move(k.session.Load().Client) }
 	m, first, err := from.Mirror(ctx)
 	if err != nil {
 		k.disconnect()
