@@ -1,0 +1,248 @@
+//go:build unix
+
+package grpcresolver_test
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
+
+	"github.com/watchcast/watchcast/integrations/grpcresolver"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// outages are the ways in which all nodes stop responding.
+var outages = map[string]struct{ start, end func(*cluster) }{
+	"down":   {(*cluster).kill, (*cluster).start},
+	"frozen": {func(c *cluster) { c.signal(syscall.SIGSTOP) }, func(c *cluster) { c.signal(syscall.SIGCONT) }},
+}
+
+// TestNoCallFailsInAnOutage: a channel keeps its backends while the store is down or frozen, and follows it afterwards.
+func TestNoCallFailsInAnOutage(t *testing.T) {
+	t.Parallel()
+	for name, outage := range outages {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			store := startCluster(t)
+			client := dialStore(t, store.url())
+			a, b := register(t, client), register(t, client)
+			c := dial(t, client, shop, grpcresolver.Options{})
+			c.awaitBackends(a, b)
+			c.keepCalling()
+
+			outage.start(store)
+			c.awaitLog("may be out of date")
+			c.awaitBackends(a, b)
+
+			outage.end(store)
+			c.awaitBackends(a, b, register(t, client))
+		})
+	}
+}
+
+// TestStartOrWakeInAnOutage: with a cache directory, a new process and a channel that was idle find the backends without
+// the store. Without one, calls fail with the reason. All of them follow the store once it is back.
+func TestStartOrWakeInAnOutage(t *testing.T) {
+	t.Parallel()
+	for name, outage := range outages {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			store, cached := startCluster(t), grpcresolver.Options{CacheDir: t.TempDir()}
+			client := dialStore(t, store.url())
+			a, b := register(t, client), register(t, client)
+			woken := dial(t, client, shop, cached, grpc.WithIdleTimeout(time.Second))
+			woken.awaitBackends(a, b)
+			wait.Eventually(t, "the channel is idle", func() bool { return woken.GetState() == connectivity.Idle })
+
+			outage.start(store)
+			woken.awaitBackends(a, b)
+			offline := dialStore(t, store.url(), nats.AllowOffline())
+			started, uncached := dial(t, offline, shop, cached), dial(t, offline, shop, grpcresolver.Options{})
+			started.awaitBackends(a, b)
+			uncached.wantFailure("no node has responded within 3s; check the cluster")
+
+			outage.end(store)
+			added := register(t, client)
+			uncached.awaitRecovery()
+			for _, c := range []*channel{woken, started, uncached} {
+				c.awaitBackends(a, b, added)
+			}
+		})
+	}
+}
+
+// TestCacheIsUsedWithinACallsDeadline: the first call in an outage does not wait the 3 s that a mirror normally does.
+func TestCacheIsUsedWithinACallsDeadline(t *testing.T) {
+	t.Parallel()
+	n, cached := nodetest.Start(t), grpcresolver.Options{CacheDir: t.TempDir()}
+	client := dialStore(t, n.NATSURL())
+	put(t, client, "shop.a", serve(t).address)
+	first := dial(t, client, shop, cached)
+	first.mustCall()
+	first.Close()
+	n.Close()
+	wait.Faster(t, "the first call", time.Second, func() time.Duration {
+		began := time.Now()
+		dial(t, client, shop, cached).mustCall()
+		return time.Since(began)
+	})
+}
+
+// TestNoCallFailsWithoutAddresses: when all keys are deleted or overwritten, a running channel keeps its backends, and a new
+// one finds them in the cache file. Both follow the store again once it lists a backend.
+func TestNoCallFailsWithoutAddresses(t *testing.T) {
+	t.Parallel()
+	for name, spoil := range map[string]func(*testing.T, *nats.Client){
+		"emptied":     deleteAll,
+		"overwritten": func(t *testing.T, client *nats.Client) { put(t, client, "shop.a", "garbage") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			client, cached := dialStore(t, nodetest.Cluster(t, 3)[0].NATSURL()), grpcresolver.Options{CacheDir: t.TempDir()}
+			a, b := serve(t), serve(t)
+			put(t, client, "shop.a", a.address)
+			running, earlier := dial(t, client, shop, grpcresolver.Options{}), dial(t, client, shop, cached)
+			running.awaitBackends(a)
+			earlier.awaitBackends(a)
+			running.keepCalling()
+
+			spoil(t, client)
+			for _, c := range []*channel{running, earlier} {
+				c.awaitLog("no backend is registered")
+				c.awaitBackends(a)
+			}
+			earlier.Close() // which finishes any write of the file
+			started := dial(t, client, shop, cached)
+			started.awaitBackends(a)
+
+			put(t, client, "shop.a", b.address)
+			running.awaitBackends(b)
+			started.awaitBackends(b)
+		})
+	}
+}
+
+// TestNoCallFailsWhenTheDataIsLost: all nodes restart with empty disks, and the backends register in the new cluster.
+func TestNoCallFailsWhenTheDataIsLost(t *testing.T) {
+	t.Parallel()
+	store := startCluster(t)
+	client := dialStore(t, store.url())
+	a, b := register(t, client), register(t, client)
+	c := dial(t, client, shop, grpcresolver.Options{CacheDir: t.TempDir()})
+	c.awaitBackends(a, b)
+	c.keepCalling()
+
+	store.kill()
+	for i := range store.layout.Dirs {
+		store.layout.Dirs[i] = t.TempDir()
+	}
+	store.start()
+	added := register(t, client)
+	c.awaitBackends(a, b, added)
+	for _, earlier := range []*backend{a, b} {
+		wait.Eventually(t, "an earlier backend is listed again", func() bool {
+			_, err := client.Get(wait.Bounded(t), earlier.key())
+			return err == nil
+		})
+	}
+	a.unregister()
+	c.awaitBackends(b, added)
+}
+
+// TestCacheFileOfAReplacedCluster: a channel uses the file while the new cluster is empty, but does not keep it once that
+// cluster lists other backends.
+func TestCacheFileOfAReplacedCluster(t *testing.T) {
+	t.Parallel()
+	cached := grpcresolver.Options{CacheDir: t.TempDir()}
+	address := freeport.Address(t) // a file for other servers would be ignored
+	start := func() *node.Node { return nodetest.Start(t, func(c *node.Config) { c.NATS = address }) }
+	n := start()
+	client, old := dialStore(t, n.NATSURL()), []*backend{serve(t), serve(t), serve(t)}
+	for _, b := range old {
+		put(t, client, b.key(), b.address)
+	}
+	c := dial(t, client, shop, cached)
+	c.awaitBackends(old...)
+	c.Close()
+
+	n.Close()
+	client = dialStore(t, start().NATSURL())
+	c = dial(t, client, shop, cached)
+	c.awaitBackends(old...)
+	c.keepCalling()
+	c.awaitBackends(register(t, client))
+}
+
+func TestAllowEmpty(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	o := grpcresolver.Options{AllowEmpty: true, CacheDir: t.TempDir()}
+	a, c := register(t, client), dial(t, client, shop, o)
+	c.awaitBackends(a)
+
+	a.unregister()
+	wait.Eventually(t, "calls fail, although the backend is running", func() bool {
+		_, err := c.call()
+		return err != nil
+	})
+	c.Close()
+	c = dial(t, client, shop, o)
+	c.wantFailure("no backend is registered")
+
+	b := register(t, client)
+	c.awaitRecovery()
+	c.awaitBackends(b)
+}
+
+// TestMalformedAddressesAreIgnored: they never reach gRPC, each is logged once, and an overwritten key keeps its address.
+func TestMalformedAddressesAreIgnored(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	a, b := register(t, client), register(t, client)
+	c := dial(t, client, shop, grpcresolver.Options{})
+	c.awaitBackends(a, b)
+	c.keepCalling()
+
+	malformed := []string{
+		"", "{}", "\x00\xff", "127.0.0.1", "127.0.0.1:0", "127.0.0.1:99999", "127.0.0.1:grpc", "http://127.0.0.1:1", "not a host:1",
+		":1", "0.0.0.0:1", "[::]:1",
+	}
+	for i, value := range malformed {
+		put(t, client, fmt.Sprint("shop.bad", i), value)
+	}
+	put(t, client, a.key(), "garbage")
+	added := serve(t)
+	put(t, client, "shop.added", added.address+"\n") // as echo writes it
+	c.awaitBackends(a, b, added)
+	if got, want := strings.Count(c.log.String(), "ignoring the value"), len(malformed)+1; got != want {
+		t.Errorf("%d warnings, want %d", got, want)
+	}
+}
+
+// TestServiceNameIsNoPath: the cache file is directly in its directory, whatever the service is called.
+func TestServiceNameIsNoPath(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	for service, want := range map[string]string{
+		"svc.shop": "svc.shop.keys", "shop/v1": "shop%2Fv1.keys", "/shop": "%2Fshop.keys", `c:\shop`: "c%3A%5Cshop.keys",
+	} {
+		dir := t.TempDir()
+		put(t, client, service+".a", serve(t).address)
+		c := dial(t, client, "watchcast:///"+service, grpcresolver.Options{CacheDir: dir})
+		c.mustCall()
+		c.Close()
+		if files, err := os.ReadDir(dir); err != nil || len(files) != 1 || files[0].Name() != want {
+			t.Errorf("%s: the directory holds %v (%v), want only %s", service, files, err, want)
+		}
+	}
+}
