@@ -119,6 +119,7 @@ func optionsOf(app *kong.Application) (all []option) {
 
 // guides maps a command to the page that explains it. The reference links there instead of repeating the rest of its help.
 var guides = map[string]string{
+	"watchcast node":    "[Configuration](configuration.md#options) for its flags, and [Running a cluster](cluster.md)",
 	"watchcast history": "[History and undo](history.md)",
 	"watchcast revert":  "[History and undo](history.md#revert-one-key)",
 	"watchcast watch": "[Watch from the command line](nats.md#watch-from-the-command-line) and " +
@@ -128,10 +129,14 @@ var guides = map[string]string{
 	"watchcast rollout": "[Rollouts](rollout.md)",
 	"watchcast hold":    "[Register a service](locks.md#register-a-service)",
 	"watchcast lock":    "[Locks and held keys](locks.md)",
+	"watchcast import":  "[Import and export](import-export.md)",
+	"watchcast backup":  "[Backup and restore](backup.md)",
+	"watchcast restore": "[Backup and restore](backup.md#restore-deleted-keys)",
+	"watchcast certs":   "[Node certificates](security.md#node-certificates)",
 }
 
 // statedAtTop matches the sentences that each command's help needs, but that the top of docs/cli.md states for all.
-var statedAtTop = regexp.MustCompile(`(The node's address comes from|The node need not be the leader,|--http can also be set with) [^.]*\. ?`)
+var statedAtTop = regexp.MustCompile(`(The node's address comes from|The node need not be the leader,|--http can also be set with|Every flag can also be set) [^.]*\. ?`)
 
 // obviousArgument matches the help of an argument that adds nothing to its name, its command's text and the top of docs/cli.md.
 var obviousArgument = regexp.MustCompile(`^(Key, in NATS subject form|Key or pattern|Value|Node ID|Backup file|.* are NATS wildcards)\.$`)
@@ -198,7 +203,9 @@ func commandReference(t *testing.T) string {
 		p.codeBlock(app.Name + usage)
 		description, codes, _ := strings.Cut(app.Help, exitCodes)
 		if guide, ok := guides[app.Name]; ok {
-			p.helpText(strings.Join(strings.Split(description, "\n\n")[:2], "\n\n")) // the summary and the examples
+			summary, _, _ := strings.Cut(description, "\n\n")
+			firstExample := regexp.MustCompile(`(?m)^    ` + app.Name + ` .*`).FindString(description)
+			p.helpText(summary + "\n\n" + firstExample)
 			p.paragraph("See " + guide + ".")
 		} else {
 			p.helpText(statedAtTop.ReplaceAllString(description, ""))
@@ -216,7 +223,7 @@ func commandReference(t *testing.T) string {
 			}
 		}
 		if app.Name == "watchcast node" {
-			own, links = nil, []string{"see [Configuration](configuration.md#options)"}
+			own, links = nil, nil
 		}
 		p.options(own)
 		if len(links) > 0 {
