@@ -172,6 +172,20 @@ func TestFlagsOutlastAnOutage(t *testing.T) {
 	f.wantLimit(2, "STALE")
 }
 
+func TestFlagsOfAnEmbeddedNodeAreStaleWithoutQuorum(t *testing.T) {
+	t.Parallel()
+	nodes := nodetest.Cluster(t, 2)
+	put(t, nodes[0], "app.limit", "1")
+	f := openFlags(t, nodes[0], "")
+	wait.Eventually(t, "the flag has arrived", func() bool {
+		value, d := f.evaluate("limit", int64(-1))
+		return value == int64(1) && d.Reason == openfeature.StaticReason
+	})
+	must(t, nodes[1].Close())
+	f.awaitState(openfeature.StaleState)
+	f.wantLimit(1, "STALE")
+}
+
 func TestFlagsStartFromTheCacheFile(t *testing.T) {
 	t.Parallel()
 	n, cache := nodetest.Start(t), filepath.Join(t.TempDir(), "flags.keys")

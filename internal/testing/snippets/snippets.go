@@ -1,0 +1,114 @@
+// Package snippets builds and runs the Go programs in the documentation.
+package snippets
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/proctest"
+)
+
+// goBlock matches a Go block and, if one follows it, the text block with its output.
+var goBlock = regexp.MustCompile("(?ms)^ *```go\n(.*?)^ *```\n(?:\n```text\n(.*?)^```$)?")
+
+// Program is a Go program in the documentation.
+type Program struct {
+	Page         string
+	code, output string
+	command      []string // set by Build
+}
+
+// Find returns the programs on a page, in order.
+func Find(t *testing.T, page string) (programs []*Program) {
+	t.Helper()
+	text, err := os.ReadFile(page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, block := range goBlock.FindAllStringSubmatch(string(text), -1) {
+		if !strings.HasPrefix(block[1], "package main\n") || block[2] == "" {
+			t.Fatalf("%s: a Go block must be a complete program, followed by a text block with its output:\n%s", page, block[1])
+		}
+		programs = append(programs, &Program{Page: page, code: block[1], output: block[2]})
+	}
+	return programs
+}
+
+// Start runs the program against the node at url, and checks that it prints what the page shows. Most programs then keep
+// running, until the test ends.
+func (p *Program) Start(t *testing.T, url string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	cmd := exec.CommandContext(ctx, p.command[0], p.command[1:]...)
+	cmd.Dir, cmd.Env, cmd.Stderr = t.TempDir(), append(os.Environ(), "NATS_URL="+url), t.Output()
+	stdout, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		cancel()
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		cancel()
+		proctest.Wait(t, cmd)
+	})
+	if got, err := io.ReadAll(io.LimitReader(stdout, int64(len(p.output)))); err != nil || string(got) != p.output {
+		t.Errorf("the program prints %q (%v); the page shows %q", got, err, p.output)
+	}
+}
+
+// Build builds the programs in the module whose root is the current directory. They share one binary, because linking one for
+// each would take seconds apiece.
+func Build(t *testing.T, module string, snippets []*Program) {
+	files := make(map[string]string)
+	var header, mains strings.Builder
+	for i, s := range snippets {
+		files[fmt.Sprintf("s%d/snippet.go", i)] = strings.NewReplacer(
+			"package main", `package snippet; import snippetenv "os"`,
+			"func main()", "func Main()",
+			`"nats://127.0.0.1:4222"`, `snippetenv.Getenv("NATS_URL")`,
+		).Replace(s.code) + "var _ = snippetenv.Getenv\n"
+		fmt.Fprintf(&header, "import s%d \"%s/snippets/s%[1]d\"\n", i, module)
+		fmt.Fprintf(&mains, "\"%d\": s%[1]d.Main, ", i)
+	}
+	files["main.go"] = fmt.Sprintf("package main\nimport \"os\"\n%sfunc main() { map[string]func(){%s}[os.Args[1]]() }\n", &header, &mains)
+
+	// An overlay places the files in this module without writing to the source tree.
+	dir, replace := t.TempDir(), make(map[string]string)
+	write := func(name string, data []byte) string {
+		path := filepath.Join(dir, strings.ReplaceAll(name, "/", "-"))
+		if err := os.WriteFile(path, data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	for name, code := range files {
+		replace[filepath.Join("snippets", name)] = write(name, []byte(code))
+	}
+	overlay, err := json.Marshal(map[string]any{"Replace": replace})
+	if err != nil {
+		t.Fatal(err)
+	}
+	binary := filepath.Join(dir, "snippets.exe")
+	build := exec.CommandContext(t.Context(), "go", "build", "-overlay", write("overlay.json", overlay), "-ldflags=-s -w", "-o", binary, "./snippets")
+	if out, err := proctest.CombinedOutput(build); err != nil {
+		for i, s := range snippets {
+			t.Logf("s%d is in %s", i, s.Page)
+		}
+		t.Fatalf("%v\n%s", err, out)
+	}
+	for i, s := range snippets {
+		s.command = []string{binary, strconv.Itoa(i)}
+	}
+}
