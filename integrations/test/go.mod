@@ -9,8 +9,10 @@ require (
 	github.com/nats-io/nats.go v1.56.0
 	github.com/open-feature/go-sdk v1.20.0
 	github.com/spf13/viper v1.21.0
-	github.com/watchcast/watchcast v0.0.0-20261230093707-cf65b14ea913
+	github.com/watchcast/watchcast v0.0.0-20261230093906-10c9930b9d0a
 	github.com/watchcast/watchcast/integrations/flagprovider v0.0.0
+	github.com/watchcast/watchcast/integrations/grpcresolver v0.0.0
+	google.golang.org/grpc v1.83.2
 )
 
 require (
@@ -67,13 +69,16 @@ require (
 	go.yaml.in/yaml/v3 v3.0.5 // indirect
 	golang.org/x/crypto v0.58.0 // indirect
 	golang.org/x/exp v0.0.0-20220827204233-334a2380cb91 // indirect
+	golang.org/x/net v0.62.0 // indirect
 	golang.org/x/sys v0.50.0 // indirect
 	golang.org/x/text v0.43.0 // indirect
 	golang.org/x/time v0.16.0 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20260803160001-6ac0973c030d // indirect
 	google.golang.org/protobuf v1.36.12 // indirect
 )
 
 replace (
 	github.com/watchcast/watchcast => ../..
 	github.com/watchcast/watchcast/integrations/flagprovider => ../flagprovider
+	github.com/watchcast/watchcast/integrations/grpcresolver => ../grpcresolver
 )
