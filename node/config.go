@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/dedicated"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/broker"
@@ -273,7 +274,16 @@ type Config struct {
 	sharedTLS *transport.TLS // from Certs or the cluster secrets; nil if unused
 
 	peerSecrets *transport.Secrets // set by [Node.secure] if Raft has no TLS
+
+	ownsProcess
+	bootstrapsImmediately
 }
+
+// These aliases keep the embedded fields unexported.
+type (
+	ownsProcess           = dedicated.Flag
+	bootstrapsImmediately = membership.Immediate
+)
 
 // NATSLogin holds the node's credentials for [Config.NATSURL]. Set one of the two files. It is reread for
 // each connection. The URL may also contain a password or token if Creds holds the sentinel of an auth callout.

@@ -1,8 +1,7 @@
 package scan
 
-import "context"
-
-// Pauses is set in a result that yields its pauses. fsm.Listing and fsm.Changes embed it, which keeps it out of their API.
+// Pauses is set in a result that yields its pauses. fsm.Listing, fsm.Changes and a watcher's options embed it, which keeps it
+// out of their API.
 type Pauses bool
 
 func (p *Pauses) set() { *p = true }
@@ -16,12 +15,8 @@ func Pausing[T any, P interface {
 	return result
 }
 
-type pausesKey struct{}
-
-// WithPauses returns a context for a watcher that receives a zero event at each pause of the search for its initial state.
-func WithPauses(ctx context.Context) context.Context {
-	return context.WithValue(ctx, pausesKey{}, true)
+// WithPauses returns a fanout.WatchOption for a watcher that receives a zero event at each pause of the search for its
+// initial state.
+func WithPauses[Option ~func(O) error, O interface{ set() }]() Option {
+	return func(o O) error { o.set(); return nil }
 }
-
-// WantsPauses reports whether ctx comes from [WithPauses].
-func WantsPauses(ctx context.Context) bool { return ctx.Value(pausesKey{}) != nil }

@@ -93,7 +93,8 @@ func config(t testing.TB, adjust []func(*node.Config)) node.Config {
 }
 
 func start(t testing.TB, c node.Config) (*node.Node, error) {
-	ctx, cancel := context.WithTimeout(membership.BootstrapImmediately(context.Background()), startTimeout)
+	membership.BootstrapImmediately(&c)
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
 	n, err := node.Start(ctx, c)
 	if err == nil {

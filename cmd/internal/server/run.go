@@ -101,7 +101,9 @@ func runNode(ctx context.Context, name, text string, how guide, args []string, s
 }
 
 func serve(ctx context.Context, f *flags, log *slog.Logger, stdout io.Writer, how guide) (err error) {
-	n, err := node.Start(dedicated.Process(ctx), f.config(log))
+	config := f.config(log)
+	dedicated.Process(&config)
+	n, err := node.Start(ctx, config)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil // stopped while starting

@@ -184,8 +184,7 @@ func (h *Handler) follow(ctx context.Context, pattern string, initial bool, afte
 		}
 	}
 	if initial {
-		opts = append(opts, fanout.WithInitial())
-		ctx = scan.WithPauses(ctx)
+		opts = append(opts, fanout.WithInitial(), scan.WithPauses[fanout.WatchOption]())
 	}
 	w, err = h.store.Watch(ctx, pattern, opts...)
 	return w, compacted, err

@@ -213,15 +213,11 @@ func (b Bootstrap) Decide(self datadir.Identity, answers map[string]Introduction
 	return decision{Propose: all, Why: "bootstrapping the cluster"}
 }
 
-type bootstrapImmediatelyKey struct{}
+// Immediate is embedded in node.Config, so that [BootstrapImmediately] can set it.
+type Immediate bool
 
-// BootstrapImmediately returns a context for tests. A node started with it bootstraps without first listening for
-// another cluster that uses the same subjects on the same NATS servers. See package nodetest.
-func BootstrapImmediately(ctx context.Context) context.Context {
-	return context.WithValue(ctx, bootstrapImmediatelyKey{}, true)
-}
+func (i *Immediate) set() { *i = true }
 
-// BootstrapsImmediately reports whether ctx comes from [BootstrapImmediately].
-func BootstrapsImmediately(ctx context.Context) bool {
-	return ctx.Value(bootstrapImmediatelyKey{}) != nil
-}
+// BootstrapImmediately changes a *node.Config for package nodetest. The node bootstraps without first listening for
+// another cluster that uses the same subjects on the same NATS servers.
+func BootstrapImmediately(config interface{ set() }) { config.set() }
