@@ -21,7 +21,7 @@ type consensusNode struct{ *Node }
 // Learn records the cluster ID. If that fails, the node is marked as failed before Learn returns, and therefore
 // before it can propose a write as the leader.
 func (n consensusNode) Learn(cluster string) {
-	if err := n.members.Identity.Learn(cluster); err != nil {
+	if err := n.identity.Learn(cluster); err != nil {
 		n.life.Fail(n.dir.WriteFailed(fmt.Errorf("record the cluster ID: %w", err)))
 		return
 	}
@@ -85,14 +85,7 @@ func (c publishingCluster) Cluster() (fsm.Cluster, bool) { return c.n.machine.Cl
 
 func (c publishingCluster) Revision() uint64 { return c.n.machine.Revision() }
 
-func (c publishingCluster) MemberIDs() []string {
-	servers := c.n.servers()
-	ids := make([]string, len(servers))
-	for i, s := range servers {
-		ids[i] = string(s.ID)
-	}
-	return ids
-}
+func (c publishingCluster) MemberIDs() []string { return c.n.memberIDs() }
 
 func (c publishingCluster) Lives(node string, term uint64) bool {
 	_, agreed := c.n.consensus.Heartbeats.Of(raft.ServerID(node), term)
@@ -132,20 +125,9 @@ func (n membersNode) HandOverTime() {
 	}
 }
 
-func (n membersNode) Cluster() (fsm.Cluster, bool) { return n.machine.Cluster() }
-
-func (n membersNode) Format() int { return n.machine.Format() }
-
-func (n membersNode) PublishedCluster() string {
-	known, _ := n.publishing.Record.Get()
-	return known.Cluster
-}
-
 func (n membersNode) MaxPayload() int64 { return n.broker.Service.MaxPayload() }
 
 func (n membersNode) WhyEnded() error { return n.whyEnded() }
-
-func (n membersNode) MembersChanged() { n.publishing.MembersChanged() }
 
 func (n membersNode) Serves() bool { return n.broker.Unready() == "" }
 

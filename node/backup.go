@@ -254,12 +254,7 @@ type backupsNode struct{ *Node }
 
 func (n backupsNode) Linearize(ctx context.Context) error { return n.linearize(ctx) }
 
-func (n backupsNode) MemberIDs() (ids []string) {
-	for _, server := range n.servers() {
-		ids = append(ids, string(server.ID))
-	}
-	return ids
-}
+func (n backupsNode) MemberIDs() []string { return n.memberIDs() }
 
 func (n backupsNode) Capture() (*fsm.Backup, error) {
 	return settled(n.Node, func() (*fsm.Backup, error) { return n.machine.Backup(), nil })

@@ -14,11 +14,11 @@ func (n *Node) serveComparison(w http.ResponseWriter, r *http.Request) {
 // comparer returns the handlers for comparing replicas. Raft must be running.
 func (n *Node) comparer() replicas.Comparer {
 	return replicas.Comparer{
-		Replica: replicas.Replica{Machine: n.machine, Ring: n.ring, Committed: n.consensus.Raft.CommitIndex, Pace: n.reads.pace},
+		Replica: replicas.Replica{Machine: n.machine, Ring: n.ring, Committed: n.consensus.CommitIndex, Pace: n.reads.pace},
 		ID:      n.config.ID,
 		Cluster: n.members.ClusterID,
 		Servers: n.servers,
-		Peers:   n.members.Peers,
+		Peers:   n.consensus.Peers,
 		Linearize: func(ctx context.Context) error {
 			if n.members.Removed.Load() {
 				return ErrRemoved

@@ -279,11 +279,8 @@ type Config struct {
 	bootstrapsImmediately
 }
 
-// These aliases keep the embedded fields unexported.
-type (
-	ownsProcess           = dedicated.Flag
-	bootstrapsImmediately = membership.Immediate
-)
+type ownsProcess = dedicated.Flag // the aliases keep the embedded fields unexported
+type bootstrapsImmediately = membership.Immediate
 
 // NATSLogin holds the node's credentials for [Config.NATSURL]. Set one of the two files. It is reread for
 // each connection. The URL may also contain a password or token if Creds holds the sentinel of an auth callout.

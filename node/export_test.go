@@ -5,7 +5,6 @@ import (
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
 // These are for unit tests that use package clustertest. It imports this package, so they must be in package
@@ -17,7 +16,7 @@ func (c *Config) BrokerOptions() broker.Options { return c.brokerOptions(c.Logge
 
 // LearnCluster does what a node with this participant does when it learns the ID of its cluster.
 func LearnCluster(p *consensus.Participant, cluster string) {
-	consensusNode{&Node{consensus: p, members: &membership.Members{Identity: p.Auth.Self}}}.Learn(cluster)
+	consensusNode{&Node{consensus: p, identity: p.Auth.Self}}.Learn(cluster)
 }
 
 // HasRecoveredWith reports whether n would count as recovered if it had this state machine.

@@ -68,7 +68,7 @@ func (n *Node) verdict() health.Verdict {
 
 // prepareHealth must be called before the node responds to its peers or over HTTP.
 func (n *Node) prepareHealth() {
-	n.health.survey = health.NewSurvey(n.newPeerClient(), n.config.ElectionTimeout, n.warnLater)
+	n.health.survey = health.NewSurvey(n.consensus.NewClient(), n.config.ElectionTimeout, n.warnLater)
 	n.health.lines = make(chan func(), pendingLines)
 	n.health.data = n.dir.Presence()
 	n.health.confirmed.Store(new(time.Time))
@@ -91,7 +91,7 @@ func (n *Node) startHealth() {
 func (n *Node) followHealth(ctx context.Context) {
 	monitor := health.NewMonitor(n.config.ID, n.config.ElectionTimeout)
 	for lifecycle.Tick(ctx, healthPoll) {
-		now, term, before := time.Now(), n.consensus.Raft.CurrentTerm(), n.verdict()
+		now, term, before := time.Now(), n.consensus.CurrentTerm(), n.verdict()
 		facts := n.healthFacts(term)
 		v := monitor.Judge(now, facts, n.health.survey.Peers())
 		if v.Stale != before.Stale || v.Stale && v.Problem != before.Problem {

@@ -123,12 +123,12 @@ func (n *Node) beginTerm(ctx context.Context) *leaderTerm {
 // term, and both would number their beacons from 1. In that case either Leaders holds a message that
 // followLeadership has not read yet, or followLeadership has read it and is ending this leaderTerm.
 func (t *leaderTerm) begin() (leads bool, err error) {
-	r := t.node.consensus.Raft
-	t.term = r.CurrentTerm()
-	if err := t.node.consensus.Barrier(); err != nil {
+	p := t.node.consensus
+	t.term = p.CurrentTerm()
+	if err := p.Barrier(); err != nil {
 		return false, fmt.Errorf("wait for earlier terms: %w", err)
 	}
-	return r.CurrentTerm() == t.term && len(t.node.consensus.Leaders) == 0, nil
+	return p.CurrentTerm() == t.term && len(p.Leaders) == 0, nil
 }
 
 // run runs the leader-only components until ctx is done.
@@ -142,7 +142,7 @@ func (t *leaderTerm) run(ctx context.Context) error {
 		<-ctx.Done() // followLeadership is about to end this term
 		return nil
 	}
-	for n.consensus.Unchecked.Load() { // a sole voter needs no votes
+	for n.consensus.Unchecked() { // a sole voter needs no votes
 		if !timing.Sleep(ctx, consensus.LeaderPoll) {
 			return nil
 		}
@@ -235,7 +235,7 @@ func (t *leaderTerm) initCluster(ctx context.Context) (fsm.Cluster, error) {
 	}
 	cluster := fsm.Cluster{
 		// The ID is not known yet if version 0.1 bootstrapped the cluster.
-		ID:            cmp.Or(n.members.Identity.Get().Cluster, uuid.NewString()),
+		ID:            cmp.Or(n.identity.Get().Cluster, uuid.NewString()),
 		MaxValueBytes: int(maxPayload) - valueHeadroom,
 	}
 	first := n.initCommand(ctx, cluster)

@@ -122,15 +122,16 @@ func (n *Node) Leave(ctx context.Context) error { return n.members.Leave(ctx) }
 // servers returns the members; see [consensus.Participant.Servers].
 func (n *Node) servers() []raft.Server { return n.consensus.Servers() }
 
-func (n *Node) self() raft.ServerID { return raft.ServerID(n.config.ID) }
-
-// peerServer serves HTTP requests from other nodes on the Raft port.
-type peerServer struct {
-	server *http.Server
-	wg     sync.WaitGroup
+func (n *Node) memberIDs() (ids []string) {
+	for _, s := range n.servers() {
+		ids = append(ids, string(s.ID))
+	}
+	return ids
 }
 
-// startPeers starts the peerServer.
+func (n *Node) self() raft.ServerID { return raft.ServerID(n.config.ID) }
+
+// startPeers serves HTTP requests from other nodes on the Raft port.
 func (n *Node) startPeers() {
 	if n.consensus.Port == nil {
 		return
@@ -149,18 +150,19 @@ func (n *Node) startPeers() {
 	})
 	mux.HandleFunc("GET "+replicas.DigestPath, n.comparer().ServeDigest)
 	n.members.RegisterHTTP(mux, n.members.Apply) // the sender has already chosen the leader, so do not forward
-	s := &peerServer{server: &http.Server{
+	server := &http.Server{
 		Handler:           httpapi.BodyInTime(n.config.peerSecrets.Guard(n.withWitnessedQueries(n.withKeys(mux, nil)))),
 		ConnContext:       transport.WithConn,
 		IdleTimeout:       transport.PeerIdle,
 		ReadHeaderTimeout: 5 * time.Second,
 		ErrorLog:          slog.NewLogLogger(n.log.Handler(), slog.LevelDebug),
-	}}
-	s.wg.Go(func() { s.server.Serve(n.consensus.Port.HTTP) }) // returns when the server is closed
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() { server.Serve(n.consensus.Port.HTTP) }) // returns when the server is closed
 	n.life.OnClose("peers", func() error {
-		err := s.server.Close()
-		s.wg.Wait()
-		n.members.Peers.Close()
+		err := server.Close()
+		wg.Wait()
+		n.consensus.Peers.Close()
 		return err
 	})
 }
@@ -168,7 +170,7 @@ func (n *Node) startPeers() {
 // joinClient returns an HTTP client for Config.Join, which is either a Raft address or an HTTP URL.
 func (n *Node) joinClient() (*http.Client, error) {
 	if n.config.joinRaft || len(n.config.AutoJoin) > 0 {
-		return &http.Client{Transport: raftPortTransport{n.members.Peers}}, nil
+		return &http.Client{Transport: raftPortTransport{n.consensus.Peers}}, nil
 	}
 	return n.config.joinClient()
 }

@@ -90,7 +90,7 @@ func (n *Node) missingRoute(leader string) bool {
 		return routes != nil && routes[leader] == 0
 	}
 	others := slices.DeleteFunc(n.servers(), func(s raft.Server) bool {
-		return s.Suffrage != raft.Voter || s.ID == n.self() || !n.consensus.IsResponsive(s.ID, n.consensus.Raft.CurrentTerm())
+		return s.Suffrage != raft.Voter || s.ID == n.self() || !n.consensus.IsResponsive(s.ID, n.consensus.CurrentTerm())
 	})
 	return len(others) > 0 && !slices.ContainsFunc(others, func(s raft.Server) bool { return routes[string(s.ID)] != 0 })
 }

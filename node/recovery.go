@@ -65,10 +65,10 @@ func (n *Node) hasRecovered() bool {
 	if _, bootstrapped := n.machine.Cluster(); !bootstrapped {
 		return false // no state yet: the cluster is about to be bootstrapped, or the disk may not be mounted
 	}
-	if n.consensus.Unchecked.Load() {
+	if n.consensus.Unchecked() {
 		return false // a snapshot may hold the whole state of a cluster that has been replaced
 	}
-	target := min(n.consensus.Store.Last, n.consensus.Raft.LastIndex())
+	target := min(n.consensus.Store.Last, n.consensus.LastIndex())
 	if n.consensus.Joining || n.members.Accepted() { // a joining node also needs what was committed when the leader first contacted it
 		commit := n.consensus.FirstCommit()
 		if commit == 0 {
@@ -81,7 +81,7 @@ func (n *Node) hasRecovered() bool {
 
 // hasApplied reports whether the state machine has applied every command up to a log index.
 func (n *Node) hasApplied(index uint64) bool {
-	if n.consensus.Raft.AppliedIndex() < index {
+	if n.consensus.AppliedIndex() < index {
 		return false
 	}
 	command, err := n.consensus.Store.LastCommand(index) // Raft may have queued it without the state machine having applied it
@@ -102,14 +102,14 @@ func (n *Node) recovering() error {
 	if n.members.Removed.Load() {
 		return errRemovedBehind
 	}
-	if n.consensus.Unchecked.Load() && n.Err() == nil {
+	if n.consensus.Unchecked() && n.Err() == nil {
 		return fmt.Errorf("%w: it has just started, and is checking that its cluster has not been replaced", errs.ErrBehind)
 	}
 	if _, bootstrapped := n.machine.Cluster(); !bootstrapped && n.consensus.Store.Last == 0 {
 		return fmt.Errorf("%w: it has not applied anything yet, so there is nothing to back up or to read", errs.ErrBehind)
 	}
 	last := n.consensus.Store.Last
-	text := fmt.Sprintf("it has applied %d of %d log entries since it started", min(n.consensus.Raft.AppliedIndex(), last), last)
+	text := fmt.Sprintf("it has applied %d of %d log entries since it started", min(n.consensus.AppliedIndex(), last), last)
 	if n.Leader() == "" {
 		text += ", and has no leader; if quorum is permanently lost, watchcast backup --stale still saves what this node has stored"
 	}

@@ -129,7 +129,7 @@ func (n *Node) replace(ctx context.Context, b *fsm.Backup, into fsm.Cluster, his
 	}
 	// The new revision is above the backup's and above anything that a node has applied, so no revision
 	// identifies two states, and reads that are waiting for a revision complete.
-	r.Revision = max(r.Backup.Revision, n.consensus.Raft.LastIndex()) + 1
+	r.Revision = max(r.Backup.Revision, n.consensus.LastIndex()) + 1
 	if err := b.MoveTo(into, r.Revision); err != nil {
 		return Restored{}, err
 	}

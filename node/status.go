@@ -71,7 +71,7 @@ func (n *Node) Status() Status {
 		Version:  n.config.Version,
 		Cluster:  cluster.ID,
 		Leader:   n.Leader(),
-		Term:     n.consensus.Raft.CurrentTerm(),
+		Term:     n.consensus.CurrentTerm(),
 		Revision: n.machine.Revision(),
 		Keys:     n.machine.Len(),
 		Data:     DataSize{Bytes: n.quota.Used(), Reserved: n.machine.HistoryLimits().MaxBytes, Limit: n.config.MaxDataBytes},

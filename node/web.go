@@ -18,11 +18,10 @@ import (
 // startWeb starts the HTTP server. Until serveWeb is called, it responds that the node is starting.
 func (n *Node) startWeb() (err error) {
 	n.life.Spawn("startup", n.reportStartup)
-	options := n.webOptions()
-	if n.admin, err = httpapi.Admin(options, webBackend{n}, n.routeMembers, n.serveComparison); err != nil || n.config.HTTP == Off {
-		return err
+	if n.config.HTTP == Off {
+		return nil
 	}
-	if n.web, err = httpapi.Start(options, webBackend{n}); err != nil {
+	if n.web, err = httpapi.Start(n.webOptions(), webBackend{n}); err != nil {
 		return err
 	}
 	n.life.OnClose("http", n.web.Stop) // only matters if the start fails; see serveWeb

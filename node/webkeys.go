@@ -186,8 +186,8 @@ func elsewhere(err error) error {
 // askLeader forwards a request about keys to the leader. It stops waiting when the leader changes, because a frozen
 // host never closes its connections.
 func (n *Node) askLeader(r *http.Request) (*http.Response, error) {
-	address, id := n.consensus.Raft.LeaderWithID()
-	if address == "" || id == raft.ServerID(n.config.ID) || n.members.Peers == nil {
+	address, id := n.consensus.LeaderWithID()
+	if address == "" || id == raft.ServerID(n.config.ID) {
 		return nil, ErrNotLeader // the leader has just changed
 	}
 	hostPort, _ := transport.CutAddress(address)
@@ -197,13 +197,13 @@ func (n *Node) askLeader(r *http.Request) (*http.Response, error) {
 	var decided atomic.Bool // by the response, or by a change of leader
 	go func() {
 		for range n.members.WatchMembers(waiting) {
-			if _, now := n.consensus.Raft.LeaderWithID(); now != id && decided.CompareAndSwap(false, true) {
+			if _, now := n.consensus.LeaderWithID(); now != id && decided.CompareAndSwap(false, true) {
 				giveUp()
 				return
 			}
 		}
 	}()
-	resp, err := n.members.Peers.Forward(r.WithContext(under), hostPort)
+	resp, err := n.consensus.Peers.Forward(r.WithContext(under), hostPort)
 	if err == nil && !decided.CompareAndSwap(false, true) {
 		resp.Body.Close()
 		return nil, ErrNotLeader

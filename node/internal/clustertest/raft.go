@@ -172,7 +172,10 @@ func Participant(t *testing.T) (*consensus.Participant, raft.Transport) {
 func NewPeerAuthFor(t *testing.T, id string) *transport.PeerAuth {
 	t.Helper()
 	self := datadir.NewIdentityFile(datadir.Identity{Node: id, Directory: uuid.NewString()})
-	return transport.NewPeerAuth(self, transport.MinRecent, wait.Logger(t), func(err error) { t.Errorf("%s stopped with %v", id, err) }, func(string, bool) {})
+	return transport.NewPeerAuth(transport.PeerAuthOptions{
+		Self: self, Recent: transport.MinRecent, Logger: wait.Logger(t),
+		Fail: func(err error) { t.Errorf("%s stopped with %v", id, err) }, Closed: func(string, bool) {},
+	})
 }
 
 // Stranger returns the Raft stream layer of a node from another cluster.
@@ -183,6 +186,9 @@ func Stranger(t *testing.T, id string) *transport.Layer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	auth := transport.NewPeerAuth(self, transport.MinRecent, wait.Logger(t), func(error) {}, func(string, bool) {})
+	auth := transport.NewPeerAuth(transport.PeerAuthOptions{
+		Self: self, Recent: transport.MinRecent, Logger: wait.Logger(t),
+		Fail: func(error) {}, Closed: func(string, bool) {},
+	})
 	return transport.NewLayer(l, transport.LayerOptions{Auth: auth})
 }

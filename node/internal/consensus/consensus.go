@@ -22,6 +22,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/resolver"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
@@ -61,8 +62,19 @@ type Options struct {
 	Logger *slog.Logger
 }
 
+// raftStatus is what other packages may read from Raft, once it has started.
+type raftStatus interface {
+	State() raft.RaftState // still Leader after this node has resigned, unlike [Participant.LeadsIn]
+	CurrentTerm() uint64
+	LastIndex() uint64
+	CommitIndex() uint64
+	AppliedIndex() uint64
+	LeaderWithID() (raft.ServerAddress, raft.ServerID) // without the checks of [Participant.Leader]
+}
+
 // Participant is this node's Raft instance, with its store and transport.
 type Participant struct {
+	raftStatus
 	options Options
 	log     *slog.Logger
 	Store   *raftstore.Store
@@ -70,14 +82,13 @@ type Participant struct {
 
 	Joining       bool // started to join a cluster, and not yet known to be a member
 	Bootstrapping bool // started to bootstrap with other nodes, and has not done so yet
-	// Unchecked is set from a restart until package membership has checked that no other cluster has taken the place of this
-	// one. In the meantime the node asks for no votes, and must not serve.
-	Unchecked atomic.Bool
+	unchecked     atomic.Bool
 
 	Auth           *transport.PeerAuth
 	Names          *resolver.Resolver // for all connections to Raft addresses
+	Peers          *transport.Client  // for HTTP requests to those addresses
 	Compaction     *compaction
-	MembersChanged chan struct{} // one slot; signaled when a membership change is committed
+	MembersChanged chan struct{} // one slot; signaled when the members, the leader or Raft's state may have changed
 
 	// restoring is held while Raft restores a backup, because that call would never return if Raft shut down during it.
 	// The lock is only held until the backup is read or, without a quorum, until leadership is lost.
@@ -88,7 +99,7 @@ type Participant struct {
 	pace      pace
 	restores  atomic.Int64 // a copy of [fsm.FSM.Restores], so that handshakes do not wait for the state's lock
 
-	Raft        *raft.Raft
+	Raft        *raft.Raft     // outside this package, only tests may use it
 	Transport   raft.Transport // as Raft uses it
 	Inflight    inflight
 	Heartbeats  *Heartbeats
@@ -97,7 +108,6 @@ type Participant struct {
 	created     time.Time        // see [Proposal]
 	logRejected chan struct{}    // one slot; see [Transport]
 	closed      chan string      // IDs of nodes that have closed a connection
-	TLS         *transport.TLS   // nil if connections are not encrypted
 	Port        *transport.Port  // nil without a Raft address
 	Layer       *transport.Layer // nil without a Raft address
 	filter      *rpcFilter       // nil without a Raft address
@@ -107,7 +117,7 @@ type Participant struct {
 
 // New returns a Participant that has not been started. [Participant.Stop] closes store.
 func New(store *raftstore.Store, o Options) *Participant {
-	return &Participant{
+	p := &Participant{
 		options:        o,
 		log:            o.Logger.With("node", o.ID),
 		Store:          store,
@@ -115,7 +125,6 @@ func New(store *raftstore.Store, o Options) *Participant {
 		pace:           pace{timeout: o.ElectionTimeout},
 		Auth:           o.Auth,
 		Names:          resolver.New(o.Logger.With("node", o.ID)),
-		TLS:            o.TLS,
 		MembersChanged: make(chan struct{}, 1),
 		Leaders:        make(chan bool, 64),
 		Heartbeats:     NewHeartbeats(),
@@ -125,6 +134,13 @@ func New(store *raftstore.Store, o Options) *Participant {
 		Metrics:        newMetrics(o.ID),
 		created:        time.Now(),
 	}
+	p.Peers = p.NewClient()
+	return p
+}
+
+// NewClient returns a client for HTTP requests to the other nodes' Raft ports.
+func (p *Participant) NewClient() *transport.Client {
+	return transport.NewClient(p.options.TLS, p.Auth.Secrets, p.options.Via, p.Names)
 }
 
 // Start starts Raft with state as its state machine. If the store is empty, it also bootstraps the cluster, unless the
@@ -187,7 +203,7 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	if hasState && p.Store.Last == 0 && !p.Joining {
 		return dir.Unreadable("the Raft log", errors.New("it is empty, although this node has been a member of a cluster"))
 	}
-	p.Unchecked.Store(hasState && p.Port != nil)
+	p.unchecked.Store(hasState && p.Port != nil)
 	p.Store.Lead(leading, func(took time.Duration) { p.Metrics.stored.Observe(took.Seconds()) })
 	err = p.Store.Start(ctx, func(log raft.LogStore, stable raft.StableStore, snapshots raft.SnapshotStore) (err error) {
 		p.Raft, err = raft.NewRaft(conf, machine, log, pacedVotes{stable, &p.pace}, snapshots, transport)
@@ -199,6 +215,8 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 		}
 		return dir.Unreadable("the Raft log or a snapshot", err)
 	}
+	p.raftStatus = p.Raft
+	p.Raft.RegisterObserver(raft.NewObserver(nil, false, p.observe))
 	leading.raft.Store(p.Raft)
 	p.pace.start(p.Raft, conf.LocalID)
 	p.adoptKnownAddress()
@@ -210,6 +228,15 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 		return errors.Join(err, p.Shutdown()) // otherwise Raft would keep running without its store
 	}
 	return nil
+}
+
+// observe is a [raft.FilterFn] that signals MembersChanged itself, so its observer needs no channel.
+func (p *Participant) observe(o *raft.Observation) bool {
+	switch o.Data.(type) {
+	case raft.LeaderObservation, raft.RaftState, raft.PeerObservation:
+		timing.Wake(p.MembersChanged)
+	}
+	return false
 }
 
 // ExpectBackup is called before Start if the node will bootstrap its cluster from a backup. Until that is loaded, its
@@ -420,9 +447,16 @@ func (p *Participant) standsIn(term uint64) bool {
 	return p.Raft.State() == raft.Candidate && p.Raft.CurrentTerm() == term
 }
 
-// awaitChecked waits while Unchecked is set. It returns false if this node stops being a candidate first.
+// Unchecked is true from a restart until package membership has checked that no other cluster has taken the place of this
+// one. In the meantime the node asks for no votes, and must not serve.
+func (p *Participant) Unchecked() bool { return p.unchecked.Load() }
+
+// EndCheck lets the node stand for election and serve; see [Participant.Unchecked].
+func (p *Participant) EndCheck() { p.unchecked.Store(false) }
+
+// awaitChecked waits while the node is unchecked. It returns false if this node stops being a candidate first.
 func (p *Participant) awaitChecked() bool {
-	for p.Unchecked.Load() {
+	for p.Unchecked() {
 		if r := p.filter.raft.Load(); r == nil || r.State() != raft.Candidate {
 			return false
 		}

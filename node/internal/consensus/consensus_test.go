@@ -52,7 +52,7 @@ func TestStartRejectsTermWithoutEntries(t *testing.T) {
 // startedIn starts a node in a data directory that prepare has changed.
 func startedIn(t *testing.T, prepare func(*datadir.Dir) error) (*Participant, error) {
 	t.Helper()
-	dir, err := datadir.Open(t.TempDir())
+	dir, err := datadir.Open(t.TempDir(), false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +69,10 @@ func startedIn(t *testing.T, prepare func(*datadir.Dir) error) (*Participant, er
 	if err != nil {
 		t.Fatal(err)
 	}
-	auth := transport.NewPeerAuth(self, time.Second, log, func(err error) { t.Error(err) }, func(string, bool) {})
+	auth := transport.NewPeerAuth(transport.PeerAuthOptions{
+		Self: self, Recent: time.Second, Logger: log,
+		Fail: func(err error) { t.Error(err) }, Closed: func(string, bool) {},
+	})
 	p := New(store, Options{ID: "n1", ElectionTimeout: time.Second, MaxLogBytes: MinLogBytes, Auth: auth, Logger: log})
 	t.Cleanup(func() {
 		if err := p.Stop(); err != nil {

@@ -63,9 +63,9 @@ func (p *Participant) Barrier() error {
 	return p.Raft.Barrier(0).Error()
 }
 
-// Change calls start, which changes Raft's configuration, and waits until the change is committed.
+// Change changes Raft's configuration, and waits until the change is committed. Only an addition needs an address.
 // If Raft has shut down already, it changes nothing, and ended is true.
-func (p *Participant) Change(start func(timeout time.Duration) raft.IndexFuture) (err error, ended bool) {
+func (p *Participant) Change(command raft.ConfigurationChangeCommand, id raft.ServerID, address raft.ServerAddress) (err error, ended bool) {
 	if _, ok := p.Inflight.Enter(); !ok {
 		return nil, true
 	}
@@ -74,7 +74,18 @@ func (p *Participant) Change(start func(timeout time.Duration) raft.IndexFuture)
 	// without that voter, Raft would never complete the proof.
 	p.proving.Lock()
 	defer p.proving.Unlock()
-	return errs.FromRaft(start(enqueueTimeout).Error(), errs.ErrUnknownChange), false
+	var change raft.IndexFuture
+	switch command {
+	case raft.AddVoter:
+		change = p.Raft.AddVoter(id, address, 0, enqueueTimeout)
+	case raft.AddNonvoter:
+		change = p.Raft.AddNonvoter(id, address, 0, enqueueTimeout)
+	case raft.DemoteVoter:
+		change = p.Raft.DemoteVoter(id, 0, enqueueTimeout)
+	case raft.RemoveServer:
+		change = p.Raft.RemoveServer(id, 0, enqueueTimeout)
+	}
+	return errs.FromRaft(change.Error(), errs.ErrUnknownChange), false
 }
 
 const (

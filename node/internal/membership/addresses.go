@@ -27,10 +27,10 @@ func (m *Members) maintainAddresses(ctx context.Context) {
 		}
 		asking, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout)
 		var err error
-		switch leader, id := m.Consensus.Raft.LeaderWithID(); {
+		switch leader, id := m.consensus.LeaderWithID(); {
 		case id != m.self():
 			if id != "" && m.hasOtherAddress() {
-				err = m.reportAddress(asking, string(leader), m.Consensus.Address())
+				err = m.reportAddress(asking, string(leader), m.consensus.Address())
 			}
 		case len(m.servers()) == 1: // nobody dials this node
 		case m.mayHaveMoved(asking):
@@ -51,7 +51,7 @@ func (m *Members) resolveMembers(ctx context.Context) {
 	for ; ctx.Err() == nil; lifecycle.Tick(ctx, addressPeriod) {
 		for _, s := range m.configuration() {
 			for _, hostPort := range m.addressesOf(s) {
-				m.Consensus.Names.Refresh(hostPort)
+				m.consensus.Names.Refresh(hostPort)
 			}
 		}
 	}
@@ -61,10 +61,10 @@ func (m *Members) resolveMembers(ctx context.Context) {
 // addresses, the first one does not reach this process, and no leader has contacted it since it started. Only another
 // leader can confirm that the first address is wrong; see [Members.checkExpectedAddress].
 func (m *Members) mayHaveMoved(ctx context.Context) bool {
-	if m.Consensus.Elsewhere() == "" || m.Consensus.FirstCommit() != 0 || !m.Consensus.HasOtherVoter() {
+	if m.consensus.Elsewhere() == "" || m.consensus.FirstCommit() != 0 || !m.consensus.HasOtherVoter() {
 		return false
 	}
-	return m.queryMember(ctx, m.options.ID, string(m.Consensus.Address())).Run != m.Consensus.Auth.Run
+	return m.queryMember(ctx, m.options.ID, string(m.consensus.Address())).Run != m.consensus.Auth.Run
 }
 
 // correctAddresses applies the changes that [Members.WrongAddresses] returns. This node must be the leader.
@@ -88,7 +88,7 @@ func (m *Members) WrongAddresses(ctx context.Context) map[raft.ServerID]raft.Ser
 		p := place{}
 		p.hostPort, p.directory = transport.CutAddress(s.Address)
 		if s.ID == m.self() {
-			p = place{string(m.Consensus.Address()), m.Identity.Get().Directory}
+			p = place{string(m.consensus.Address()), m.consensus.Auth.Self.Get().Directory}
 		} else if p.directory == "" {
 			for _, hostPort := range m.addressesOf(s) {
 				if directory := m.queryDirectory(ctx, string(s.ID), hostPort); directory != "" {
@@ -129,19 +129,19 @@ func (m *Members) queryDirectory(ctx context.Context, id, hostPort string) strin
 	return m.queryMember(ctx, id, hostPort).Directory
 }
 
-// FindOther implements [transport.FindOther]. It queries the member's address in Raft's configuration. If a process
-// other than p responds there, FindOther sends it the address of p, so that it can log the conflict.
-func (m *Members) FindOther(ctx context.Context, p transport.Process) string {
+// findOther implements [transport.FindOther]. It queries the member's address in Raft's configuration. If a process
+// other than p responds there, it sends that process the address of p, so that it can log the conflict.
+func (m *Members) findOther(ctx context.Context, p transport.Process) string {
 	at, _ := transport.CutAddress(m.AddressOf(p.Node))
 	if at == "" {
 		return ""
 	}
 	var member Introduction
-	if err := m.Peers.Get(ctx, at, IdentityPath, &member); err != nil ||
+	if err := m.consensus.Peers.Get(ctx, at, IdentityPath, &member); err != nil ||
 		member.ID != p.Node || member.Directory != p.Directory || member.Run == p.Run {
 		return ""
 	}
-	if err := m.Peers.Get(ctx, at, IdentityPath+"?copy="+url.QueryEscape(p.At), nil); err != nil {
+	if err := m.consensus.Peers.Get(ctx, at, IdentityPath+"?copy="+url.QueryEscape(p.At), nil); err != nil {
 		m.log.Debug("cannot notify a member that a copy of its data directory is in use", "member", p.Node, "error", err)
 	}
 	return at
@@ -159,9 +159,7 @@ func (m *Members) setAddress(ctx context.Context, id string, address raft.Server
 	if hostPort, _ := transport.CutAddress(address); hostPort != before {
 		what = "moved to " + hostPort
 	}
-	return m.configure(ctx, what, id, func(timeout time.Duration) raft.IndexFuture {
-		return m.Consensus.Raft.AddNonvoter(raft.ServerID(id), address, 0, timeout)
-	})
+	return m.configure(ctx, what, raft.AddNonvoter, id, address)
 }
 
 // allHaveDirectories reports whether every address in Raft's configuration includes a data directory ID.
@@ -185,20 +183,20 @@ func (m *Members) hasMoved(ctx context.Context, id, hostPort string) (directory 
 	asking, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	p := transport.Process{Identity: datadir.Identity{Node: id, Directory: directory}, Run: there.Run, At: hostPort}
-	return directory, there.Run == "" || m.FindOther(asking, p) == ""
+	return directory, there.Run == "" || m.findOther(asking, p) == ""
 }
 
 // hasOtherAddress reports whether this node's address differs from the one in Raft's configuration.
 func (m *Members) hasOtherAddress() bool {
 	hostPort, directory := transport.CutAddress(m.AddressOf(m.options.ID))
-	return directory != "" && hostPort != string(m.Consensus.Address()) && transport.Dialable(string(m.Consensus.Address()))
+	return directory != "" && hostPort != string(m.consensus.Address()) && transport.Dialable(string(m.consensus.Address()))
 }
 
 // reportAddress sends an address of this node to the leader at hostPort. The leader accepts it if it can reach this
 // node there.
 func (m *Members) reportAddress(ctx context.Context, hostPort string, address raft.ServerAddress) error {
 	self := newMember{ID: m.options.ID, Raft: string(address)}
-	if err := m.Peers.Call(ctx, hostPort, http.MethodPost, membersPath, self, nil); err != nil {
+	if err := m.consensus.Peers.Call(ctx, hostPort, http.MethodPost, membersPath, self, nil); err != nil {
 		return fmt.Errorf("notify the leader at %s that this node is at %s: %w", hostPort, self.Raft, err)
 	}
 	return nil
@@ -208,7 +206,7 @@ func (m *Members) reportAddress(ctx context.Context, hostPort string, address ra
 // leader is the leader's own. This node reports each of its other possible addresses. If the leader accepts none and at
 // is wrong, the node sets Misplaced.
 func (m *Members) checkExpectedAddress(ctx context.Context, at, leader string) {
-	own, elsewhere := m.Consensus.Address(), m.Consensus.Elsewhere()
+	own, elsewhere := m.consensus.Address(), m.consensus.Elsewhere()
 	for _, address := range []raft.ServerAddress{own, elsewhere} {
 		if string(address) == at || !transport.Dialable(string(address)) {
 			continue
@@ -218,7 +216,7 @@ func (m *Members) checkExpectedAddress(ctx context.Context, at, leader string) {
 		cancel()
 		if err == nil {
 			if address != own {
-				m.Consensus.Move(address)
+				m.consensus.Move(address)
 			}
 			m.Misplaced.Store(nil)
 			return
@@ -235,7 +233,7 @@ func (m *Members) checkExpectedAddress(ctx context.Context, at, leader string) {
 // checkExpectedDirectory handles a leader that this node does not hear from. It reports whether this node is running on
 // a different data directory than it joined with, in which case the other nodes reject it.
 func (m *Members) checkExpectedDirectory(directory string) bool {
-	own := m.Identity.Get().Directory
+	own := m.consensus.Auth.Self.Get().Directory
 	if directory == "" || directory == own {
 		return false
 	}

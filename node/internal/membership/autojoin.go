@@ -21,9 +21,9 @@ const autoJoinRetry = time.Second
 // resumeAutoJoin is [Members.Join] for Options.AutoJoin. It does not wait for the cluster.
 func (m *Members) resumeAutoJoin() error {
 	switch {
-	case !m.Consensus.Joining: // it has data, or may yet bootstrap
+	case !m.consensus.Joining: // it has data, or may yet bootstrap
 		return nil
-	case m.Consensus.Store.Last != 0 && m.Dir.Admitted(): // asking again could undo a removal
+	case m.consensus.Store.Last != 0 && m.options.Dir.Admitted(): // asking again could undo a removal
 		return m.participate()
 	}
 	why := "waiting to join: looking for the cluster"
@@ -37,7 +37,7 @@ func (m *Members) resumeAutoJoin() error {
 //
 // The leader decides as for any other join. In particular, it rejects an empty node whose ID still has a vote.
 func (m *Members) autoJoin(ctx context.Context) {
-	if err := m.Dir.BeginJoin(); err != nil {
+	if err := m.options.Dir.BeginJoin(); err != nil {
 		m.life.Fail(err)
 		return
 	}
@@ -59,9 +59,9 @@ func (m *Members) autoJoin(ctx context.Context) {
 	m.Waiting.Store(nil)
 	m.log.Info("accepted by the cluster")
 	m.accepted.Store(true)
-	err := m.Dir.RecordAdmitted()
+	err := m.options.Dir.RecordAdmitted()
 	if err == nil {
-		err = m.Consensus.Participate()
+		err = m.consensus.Participate()
 	}
 	if err != nil {
 		m.life.Fail(err)
@@ -134,7 +134,7 @@ func (m *Members) survey(ctx context.Context) survey {
 	}
 	query := func(address string) {
 		var peer Introduction
-		err := m.Peers.Get(ctx, address, IdentityPath, &peer)
+		err := m.consensus.Peers.Get(ctx, address, IdentityPath, &peer)
 		record(address, peer, err)
 	}
 	for _, address := range m.options.Peers {

@@ -33,17 +33,17 @@ func (m *Members) bootstrap(ctx context.Context) {
 	for {
 		own := *m.Bootstrapping.Load()
 		answers, failed := m.queryInitialMembers(ctx)
-		d := own.Decide(m.Identity.Get(), answers, failed)
+		d := own.Decide(m.consensus.Auth.Self.Get(), answers, failed)
 		if ctx.Err() != nil {
 			return
 		}
-		if self := answers[m.options.ID]; self.ID == m.options.ID && self.Directory != m.Identity.Get().Directory {
+		if self := answers[m.options.ID]; self.ID == m.options.ID && self.Directory != m.consensus.Auth.Self.Get().Directory {
 			m.life.Fail(fmt.Errorf("%w, %s, at %s; stop one of the two, or assign it a unique ID", errs.ErrSameID, self.ID, m.options.Peers[self.ID]))
 			return
 		}
 		if len(m.options.AutoJoin) > 0 {
 			s := m.survey(ctx)
-			if s.mustJoin(m.Identity.Get()) {
+			if s.mustJoin(m.consensus.Auth.Self.Get()) {
 				m.autoJoin(ctx)
 				return
 			}
@@ -51,7 +51,7 @@ func (m *Members) bootstrap(ctx context.Context) {
 				d = decision{Why: why}
 			}
 		}
-		if d.ignores(m.Consensus.Auth.Caller.Load()) {
+		if d.ignores(m.consensus.Auth.Caller.Load()) {
 			d = decision{NeedsOperator: true, Why: m.Expected() + "; to bootstrap a new cluster, stop all nodes of that one, and restart this node"}
 		}
 		if d.InitialMembers != nil {
@@ -80,7 +80,7 @@ func (m *Members) bootstrap(ctx context.Context) {
 // servers. Once there is a route to that leader's server, its beacon arrives within three fifths of that time, so a late
 // route extends the wait.
 func (m *Members) listenFirst(ctx context.Context) {
-	heard := func() bool { return m.OtherLeader.Load() != nil || m.Consensus.Auth.Caller.Load() != nil }
+	heard := func() bool { return m.OtherLeader.Load() != nil || m.consensus.Auth.Caller.Load() != nil }
 	listen(ctx, m.options.ListenFirst, heard)
 	if newest := m.host.NewestRoute(); !newest.IsZero() {
 		listen(ctx, time.Until(newest.Add(m.options.ListenFirst*3/5)), heard)
@@ -98,7 +98,7 @@ func (m *Members) queryInitialMembers(ctx context.Context) (answers map[string]I
 	for id, address := range m.options.Peers {
 		wg.Go(func() {
 			var peer Introduction
-			err := m.Peers.Get(ctx, address, IdentityPath, &peer)
+			err := m.consensus.Peers.Get(ctx, address, IdentityPath, &peer)
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
@@ -116,11 +116,11 @@ func (m *Members) queryInitialMembers(ctx context.Context) (answers map[string]I
 }
 
 func (m *Members) createCluster(initial map[string]string) {
-	switch err := m.Consensus.Bootstrap(initial); {
+	switch err := m.consensus.Bootstrap(initial); {
 	case errors.Is(err, raft.ErrRaftShutdown):
 		return // the caller that shut Raft down knows the reason
 	case err != nil:
-		m.life.Fail(m.Dir.WriteFailed(err))
+		m.life.Fail(m.options.Dir.WriteFailed(err))
 		return
 	}
 	m.warnIfTwoVoters(len(initial))

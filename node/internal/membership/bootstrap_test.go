@@ -40,8 +40,8 @@ func TestListenFirstWaitsForLateRoute(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
-			n := New(Options{ListenFirst: first}, routed{start: start, after: c.route}, nil, nil)
-			n.Consensus = &consensus.Participant{Auth: new(transport.PeerAuth)}
+			p := &consensus.Participant{Auth: new(transport.PeerAuth)}
+			n := New(Options{Consensus: p, ListenFirst: first}, routed{start: start, after: c.route}, nil, nil)
 			n.listenFirst(context.Background())
 			if got := time.Since(start); got != c.want {
 				t.Errorf("with a route after %v, the node listened for %v; want %v", c.route, got, c.want)
@@ -66,7 +66,10 @@ func TestShutdownDuringBootstrapIsNotADiskFailure(t *testing.T) {
 	}
 	c := consensus.New(store, consensus.Options{
 		ID: "n1", Wait: true, ElectionTimeout: time.Second, Logger: log,
-		Auth: transport.NewPeerAuth(identity, time.Minute, log, life.Fail, func(string, bool) {}),
+		Auth: transport.NewPeerAuth(transport.PeerAuthOptions{
+			Self: identity, Recent: time.Minute, Logger: log,
+			Fail: life.Fail, Closed: func(string, bool) {},
+		}),
 	})
 	if err := c.Start(t.Context(), nil, fsm.New(fsm.Options{}), silent{}); err != nil {
 		t.Fatal(err)
@@ -74,8 +77,7 @@ func TestShutdownDuringBootstrapIsNotADiskFailure(t *testing.T) {
 	if err := c.Shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	n := New(Options{ID: "n1"}, nil, log, life)
-	n.Identity, n.Consensus = identity, c
+	n := New(Options{Consensus: c, ID: "n1"}, nil, log, life)
 	n.createCluster(map[string]string{"n1": "d"})
 	if err := life.Err(); err != nil {
 		t.Errorf("the node failed: %v", err)

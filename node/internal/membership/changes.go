@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -55,9 +54,7 @@ func (m *Members) addNonvoter(ctx context.Context, id, address string) error {
 			return fmt.Errorf("%w: %s runs an older version than this cluster; start it with the same version as the other nodes", errs.ErrBadMember, id)
 		}
 	}
-	return m.configure(ctx, "added as a non-voter", id, func(timeout time.Duration) raft.IndexFuture {
-		return m.Consensus.Raft.AddNonvoter(raft.ServerID(id), transport.MemberAddress(address, directory), 0, timeout)
-	})
+	return m.configure(ctx, "added as a non-voter", raft.AddNonvoter, id, transport.MemberAddress(address, directory))
 }
 
 // AddVoter adds a member and promotes it once it has caught up; see node.Node.AddVoter.
@@ -91,9 +88,7 @@ func (m *Members) Promote(ctx context.Context, id string) error {
 		if err := m.checkCaughtUp(ctx, lead, s); err != nil {
 			return err
 		}
-		return m.configure(ctx, "promoted to voter", id, func(timeout time.Duration) raft.IndexFuture {
-			return m.Consensus.Raft.AddVoter(s.ID, m.AddressOf(id), 0, timeout)
-		})
+		return m.configure(ctx, "promoted to voter", raft.AddVoter, id, m.AddressOf(id))
 	})
 }
 
@@ -109,9 +104,7 @@ func (m *Members) Demote(ctx context.Context, id string) error {
 		if err := m.checkQuorumWithout(ctx, lead, id); err != nil {
 			return err
 		}
-		return m.configure(ctx, "demoted to non-voter", id, func(timeout time.Duration) raft.IndexFuture {
-			return m.Consensus.Raft.DemoteVoter(raft.ServerID(id), 0, timeout)
-		})
+		return m.configure(ctx, "demoted to non-voter", raft.DemoteVoter, id, "")
 	})
 }
 
@@ -124,9 +117,7 @@ func (m *Members) Remove(ctx context.Context, id string) error {
 		if err := m.checkQuorumWithout(ctx, lead, id); err != nil {
 			return err
 		}
-		return m.configure(ctx, "removed", id, func(timeout time.Duration) raft.IndexFuture {
-			return m.Consensus.Raft.RemoveServer(raft.ServerID(id), 0, timeout)
-		})
+		return m.configure(ctx, "removed", raft.RemoveServer, id, "")
 	})
 }
 
@@ -183,10 +174,10 @@ func (m *Members) Transfer(ctx context.Context, id string) error {
 			if err := m.checkResponsive(ctx, lead, id); err != nil {
 				return err
 			}
-			if why := m.Consensus.Unfit(id); why != "" {
+			if why := m.consensus.Unfit(id); why != "" {
 				return fmt.Errorf("%w: clients here would get no replies, because %s; the log of %s shows why", errs.ErrNoTransfer, why, id)
 			}
-		} else if !m.Consensus.HasOtherVoter() {
+		} else if !m.consensus.HasOtherVoter() {
 			return fmt.Errorf("%w: no other node can become the leader", errs.ErrLastVoter)
 		}
 		if err := m.handOver(ctx, lead, id); err != nil {
@@ -200,7 +191,7 @@ func (m *Members) Transfer(ctx context.Context, id string) error {
 // over.
 func (m *Members) handOver(ctx context.Context, lead leadership, id string) error {
 	m.host.HandOverTime()
-	if err := m.Consensus.TransferLeadership(ctx, id); err != nil {
+	if err := m.consensus.TransferLeadership(ctx, id); err != nil {
 		return err
 	}
 	select {
@@ -214,7 +205,7 @@ func (m *Members) handOver(ctx context.Context, lead leadership, id string) erro
 // awaitLeader waits until this node knows the new leader. It fails if id is set and a different node was elected.
 func (m *Members) awaitLeader(ctx context.Context, id string) error {
 	for ctx.Err() == nil {
-		if leader := m.Consensus.Leader(); leader != "" && (id == "" || leader == id) {
+		if leader := m.consensus.Leader(); leader != "" && (id == "" || leader == id) {
 			return nil
 		} else if leader != "" {
 			return fmt.Errorf("%w: %s was elected instead of %s", errs.ErrNoTransfer, leader, id)
@@ -259,7 +250,7 @@ func (m *Members) awaitSettled(ctx context.Context) (leadership, error) {
 	}
 	// The node learns that its term is over slightly later than Raft, whose configuration may still contain the change
 	// that it abandoned.
-	if !m.Consensus.LeadsIn(term) {
+	if !m.consensus.LeadsIn(term) {
 		return leadership{}, errs.ErrNotLeader
 	}
 	return leadership{term, over}, nil
@@ -268,7 +259,7 @@ func (m *Members) awaitSettled(ctx context.Context) (leadership, error) {
 // configure changes Raft's configuration and waits until the change is committed or ctx ends. The caller's checks may
 // be stale by then, if another node was the leader in between. Raft itself rejects duplicate addresses and a
 // configuration without voters.
-func (m *Members) configure(ctx context.Context, what, id string, start func(timeout time.Duration) raft.IndexFuture) error {
+func (m *Members) configure(ctx context.Context, what string, command raft.ConfigurationChangeCommand, id string, address raft.ServerAddress) error {
 	if err := m.life.StayOpen(); err != nil {
 		return err
 	}
@@ -277,7 +268,7 @@ func (m *Members) configure(ctx context.Context, what, id string, start func(tim
 	m.uncommitted.Take(context.Background()) // does not block: whileLeading has waited for it
 	go func() {                              // a Raft future cannot be cancelled
 		defer m.life.Done()
-		err, ended := m.Consensus.Change(start)
+		err, ended := m.consensus.Change(command, raft.ServerID(id), address)
 		m.uncommitted.Release()
 		if ended {
 			err = m.host.WhyEnded()

@@ -36,14 +36,16 @@ func TestChangeFailsAfterTermEnds(t *testing.T) {
 	identity := datadir.NewIdentityFile(datadir.Identity{Node: "n1", Directory: "d"})
 	c := consensus.New(store, consensus.Options{
 		ID: "n1", ElectionTimeout: time.Second, Logger: log,
-		Auth: transport.NewPeerAuth(identity, time.Minute, log, life.Fail, func(string, bool) {}),
+		Auth: transport.NewPeerAuth(transport.PeerAuthOptions{
+			Self: identity, Recent: time.Minute, Logger: log,
+			Fail: life.Fail, Closed: func(string, bool) {},
+		}),
 	})
 	if err := c.Start(t.Context(), nil, fsm.New(fsm.Options{}), silent{}); err != nil {
 		t.Fatal(err)
 	}
 	wait.Eventually(t, "the node is the leader", func() bool { return c.LeadsIn(c.Raft.CurrentTerm()) })
-	n := New(Options{ID: "n1"}, leading{term: c.Raft.CurrentTerm()}, log, life)
-	n.Consensus = c
+	n := New(Options{Consensus: c, ID: "n1"}, leading{term: c.Raft.CurrentTerm()}, log, life)
 	if err := n.Promote(t.Context(), "n1"); err != nil {
 		t.Errorf("Promote on the leader: %v", err)
 	}

@@ -52,23 +52,23 @@ func (m *Members) checkTaken(id, address string) (known bool, err error) {
 // checkCandidate queries the node at a Raft address and checks that it can be added as id. A wrong address in Raft's
 // configuration would cost the cluster at least one vote.
 func (m *Members) checkCandidate(ctx context.Context, id, address string) (peer Introduction, err error) {
-	if m.Consensus.Port == nil || !transport.Dialable(string(m.Consensus.Address())) {
+	if m.consensus.Port == nil || !transport.Dialable(string(m.consensus.Address())) {
 		return peer, fmt.Errorf("%w: the leader, %s, has no Raft address that other nodes can reach; restart it with --raft or --raft-advertise (--raft is %q)", errs.ErrUnreachable, m.options.ID, m.options.Raft)
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if err := m.Peers.Get(ctx, address, IdentityPath, &peer); errors.Is(err, errs.ErrBadMember) {
+	if err := m.consensus.Peers.Get(ctx, address, IdentityPath, &peer); errors.Is(err, errs.ErrBadMember) {
 		return peer, fmt.Errorf("%w: %s at %s: %v", errs.ErrBadMember, id, address, err)
 	} else if err != nil {
 		return peer, fmt.Errorf("%w: %s at %s: %w; is it running there, and is this its Raft address as seen from %s?", errs.ErrUnreachable, id, address, err, m.options.ID)
 	}
-	cluster, _ := m.host.Cluster()
+	cluster, _ := m.options.Machine.Cluster()
 	switch {
 	case peer.ID != id:
 		return peer, fmt.Errorf("%w: the node at %[3]s is %[4]s, not %[2]s; pass the Raft address of %[2]s", errs.ErrUnreachable, id, address, peer.ID)
 	case peer.Cluster == "" && peer.InCluster, peer.Cluster != "" && peer.Cluster != cluster.ID:
 		return peer, fmt.Errorf("%w: %s has data from cluster %s, and this is cluster %s; start it with a new data directory", errs.ErrOtherCluster, id, orUnknown(peer.Cluster), cluster.ID)
-	case m.host.Format() > max(peer.Format, fsm.FirstFormat):
+	case m.options.Machine.Format() > max(peer.Format, fsm.FirstFormat):
 		return peer, fmt.Errorf("%w: %s runs an older version than this cluster, and cannot read its log; start it with the same version as the other nodes", errs.ErrBadMember, id)
 	case peer.Bootstrap != nil:
 		return peer, fmt.Errorf("%w: %s is waiting to bootstrap its own cluster; start it with --raft and --join instead of --peers", errs.ErrOtherCluster, id)
@@ -83,7 +83,7 @@ func (m *Members) checkCandidate(ctx context.Context, id, address string) (peer 
 // has already refused to introduce itself.
 func (m *Members) checkSecret(peer Introduction) error {
 	switch {
-	case !m.Consensus.Auth.Secrets.Any():
+	case !m.consensus.Auth.Secrets.Any():
 	case peer.ChecksSecret == nil:
 		m.log.Warn("cannot verify the cluster secret of a joining node, because it runs an older version; upgrade it", "member", peer.ID)
 	case !*peer.ChecksSecret:
@@ -106,7 +106,7 @@ const PromoteLag = 1024
 // checkCaughtUp fails with [errs.ErrNotCaughtUp] unless the member responds to heartbeats and is at most [PromoteLag]
 // entries behind the commit index. Promoting it earlier would enlarge the quorum without helping to reach it.
 func (m *Members) checkCaughtUp(ctx context.Context, lead leadership, s raft.Server) error {
-	err := m.awaitHeartbeats(ctx, lead, func() bool { return m.Consensus.IsResponsive(s.ID, lead.term) })
+	err := m.awaitHeartbeats(ctx, lead, func() bool { return m.consensus.IsResponsive(s.ID, lead.term) })
 	if errors.Is(err, errNoHeartbeat) {
 		return fmt.Errorf("%w: %s does not respond at %s; is it running? If it was removed and added again, restart it",
 			errs.ErrNotCaughtUp, s.ID, s.Address)
@@ -114,8 +114,8 @@ func (m *Members) checkCaughtUp(ctx context.Context, lead leadership, s raft.Ser
 	if err != nil {
 		return err
 	}
-	committed := m.Consensus.Raft.CommitIndex()
-	if k, _ := m.Consensus.Heartbeats.Of(s.ID, lead.term); k.LastIndex+PromoteLag < committed {
+	committed := m.consensus.CommitIndex()
+	if k, _ := m.consensus.Heartbeats.Of(s.ID, lead.term); k.LastIndex+PromoteLag < committed {
 		return fmt.Errorf("%w: %s has log entries up to %d of %d; try again when it has caught up", errs.ErrNotCaughtUp, s.ID, k.LastIndex, committed)
 	}
 	return nil
@@ -132,7 +132,7 @@ func (m *Members) checkQuorumWithout(ctx context.Context, lead leadership, id st
 		return fmt.Errorf("%w: without %s the cluster would have no voters; add or promote another node first", errs.ErrLastVoter, id)
 	}
 	err := m.awaitHeartbeats(ctx, lead, func() bool {
-		return consensus.Majority(left, func(voter raft.ServerID) bool { return m.Consensus.IsResponsive(voter, lead.term) })
+		return consensus.Majority(left, func(voter raft.ServerID) bool { return m.consensus.IsResponsive(voter, lead.term) })
 	})
 	if errors.Is(err, errNoHeartbeat) {
 		return fmt.Errorf("%w: too few of the voters other than %s are responding; first restart one, or remove one that is permanently lost", errs.ErrNoQuorum, id)
@@ -143,7 +143,7 @@ func (m *Members) checkQuorumWithout(ctx context.Context, lead leadership, id st
 // checkResponsive fails with [errs.ErrUnreachable] unless the member responds to heartbeats. The error is not
 // [errs.ErrNoTransfer], which [Members.Ask] would retry immediately and in vain.
 func (m *Members) checkResponsive(ctx context.Context, lead leadership, id string) error {
-	err := m.awaitHeartbeats(ctx, lead, func() bool { return m.Consensus.IsResponsive(raft.ServerID(id), lead.term) })
+	err := m.awaitHeartbeats(ctx, lead, func() bool { return m.consensus.IsResponsive(raft.ServerID(id), lead.term) })
 	if errors.Is(err, errNoHeartbeat) {
 		at, _ := transport.CutAddress(m.AddressOf(id))
 		return fmt.Errorf("%w: %s does not respond at %s, so it cannot become the leader; check that it is running and not paused, "+
@@ -161,7 +161,7 @@ func (m *Members) awaitHeartbeats(ctx context.Context, lead leadership, ok func(
 	timeout := time.NewTimer(m.options.ElectionTimeout)
 	defer timeout.Stop()
 	for {
-		next := m.Consensus.Heartbeats.Next()
+		next := m.consensus.Heartbeats.Next()
 		if ok() {
 			return nil
 		}

@@ -60,7 +60,7 @@ func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 		}
 		list := m.membership()
 		list.Members = m.Members()
-		if address, id := m.Consensus.Raft.LeaderWithID(); r.URL.Query().Has("leader") && string(id) != m.options.ID {
+		if address, id := m.consensus.LeaderWithID(); r.URL.Query().Has("leader") && string(id) != m.options.ID {
 			hostPort, _ := transport.CutAddress(address)
 			ctx, cancel := context.WithTimeout(r.Context(), transport.Timeout)
 			defer cancel()
@@ -68,7 +68,7 @@ func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 				refuse(w, errs.ErrNoLeader)
 				return
 			}
-			if err := m.Peers.Get(ctx, hostPort, membersPath, &list); err != nil {
+			if err := m.consensus.Peers.Get(ctx, hostPort, membersPath, &list); err != nil {
 				refuse(w, fmt.Errorf("%w: %w", errs.ErrNoLeader, err))
 				return
 			}
@@ -78,7 +78,7 @@ func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 	answer := func(w http.ResponseWriter, r *http.Request, c change) {
 		ctx, cancel := context.WithTimeout(r.Context(), m.options.ChangeTimeout)
 		defer cancel()
-		before := m.Consensus.Leader()
+		before := m.consensus.Leader()
 		if err := m.AwaitCluster(ctx); err != nil {
 			if c.verb == verbAdd && m.Joining.Load() { // its reason may quote the caller, which would quote this one
 				err = fmt.Errorf("%w: %s is itself waiting to join a cluster; pass a member's address as --join", errs.ErrNoLeader, m.options.ID)
@@ -152,7 +152,7 @@ func (m *Members) awaitLeaderChange(ctx context.Context, id, before string) {
 	ctx, cancel := context.WithTimeout(ctx, consensus.TransferTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
-		if leader := m.Consensus.Leader(); leader != "" && (leader == id || id == "" && leader != before) {
+		if leader := m.consensus.Leader(); leader != "" && (leader == id || id == "" && leader != before) {
 			return
 		}
 		timing.Sleep(ctx, consensus.LeaderPoll)
@@ -216,12 +216,12 @@ func (m *Members) askOnce(ctx context.Context, c change) error {
 	if !errors.Is(err, errs.ErrNotLeader) {
 		return err
 	}
-	address, id := m.Consensus.Raft.LeaderWithID()
+	address, id := m.consensus.LeaderWithID()
 	if address == "" || id == raft.ServerID(m.options.ID) {
 		return errs.ErrNotLeader // the leader has changed since Lead
 	}
 	method, path, body := c.request()
-	err = m.Peers.Call(ctx, string(address), method, path, body, nil)
+	err = m.consensus.Peers.Call(ctx, string(address), method, path, body, nil)
 	if remote := (*errs.Remote)(nil); err != nil && !errors.As(err, &remote) {
 		return fmt.Errorf("%w: no response from the leader, %s at %s: %w", errs.ErrUnknownChange, id, address, err)
 	}

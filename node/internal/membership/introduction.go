@@ -80,38 +80,39 @@ func (m *Members) Introduce() Introduction {
 		Cluster:        m.ClusterID(),
 		InCluster:      !m.Joining.Load() && len(members) > 0,
 		MaxPayload:     m.host.MaxPayload(),
-		Directory:      m.Identity.Get().Directory,
+		Directory:      m.consensus.Auth.Self.Get().Directory,
 		Bootstrap:      bootstrap,
-		InitialMembers: m.Identity.InitialMembers(),
+		InitialMembers: m.consensus.Auth.Self.InitialMembers(),
 		Members:        ids,
 		Routes:         m.host.RoutesAddress(),
 		Format:         fsm.LatestFormat,
-		Run:            m.Consensus.Auth.Run,
+		Run:            m.consensus.Auth.Run,
 		Joined:         directories,
 		Left:           m.HasLeft(),
 		Serves:         m.host.Serves(),
 
-		ChecksSecret: new(m.Consensus.Auth.Secrets.Any()),
-		Standing:     m.Consensus.Auth.Describe().Standing,
+		ChecksSecret: new(m.consensus.Auth.Secrets.Any()),
+		Standing:     m.consensus.Auth.Describe().Standing,
 	}
 }
 
 // ClusterID returns the ID of the cluster that this node's data belongs to, or "" if it is not known yet.
 func (m *Members) ClusterID() string {
-	if cluster, ok := m.host.Cluster(); ok {
+	if cluster, ok := m.options.Machine.Cluster(); ok {
 		return cluster.ID
 	}
-	if own := m.Identity.Get().Cluster; own != "" { // the state machine may not have applied the entry with the ID yet
+	if own := m.consensus.Auth.Self.Get().Cluster; own != "" { // the state machine may not have applied the entry with the ID yet
 		return own
 	}
-	return m.host.PublishedCluster()
+	known, _ := m.options.Publishing.Record.Get()
+	return known.Cluster
 }
 
 // queryMember returns a member's introduction, or an empty one if the node at hostPort is not that member.
 func (m *Members) queryMember(ctx context.Context, id, hostPort string) (peer Introduction) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if err := m.Peers.Get(ctx, hostPort, IdentityPath, &peer); err != nil || peer.ID != id || peer.Cluster != m.ClusterID() {
+	if err := m.consensus.Peers.Get(ctx, hostPort, IdentityPath, &peer); err != nil || peer.ID != id || peer.Cluster != m.ClusterID() {
 		return Introduction{}
 	}
 	return peer
@@ -119,7 +120,7 @@ func (m *Members) queryMember(ctx context.Context, id, hostPort string) (peer In
 
 // queryAndRecordFormat returns a member's introduction and records the log format that it supports.
 func (m *Members) queryAndRecordFormat(ctx context.Context, s raft.Server) (peer Introduction, err error) {
-	if err := m.Peers.Get(ctx, string(s.Address), IdentityPath, &peer); err != nil {
+	if err := m.consensus.Peers.Get(ctx, string(s.Address), IdentityPath, &peer); err != nil {
 		return peer, err
 	}
 	if peer.ID != string(s.ID) {
@@ -159,11 +160,11 @@ const routesPeriod = 10 * time.Second
 // members in the flags have been replaced. As a side effect, it records the log format of each member; see
 // [Members.AllKnow].
 func (m *Members) followRoutes(ctx context.Context) {
-	recorded := m.Dir.Routes()
+	recorded := m.options.Dir.Routes()
 	for {
 		_, changed := m.Roster.Get()
 		if found := m.queryRoutes(ctx, recorded); len(found) > 0 && !maps.Equal(found, recorded) {
-			if err := m.Dir.RecordRoutes(found); err != nil {
+			if err := m.options.Dir.RecordRoutes(found); err != nil {
 				m.log.Warn("cannot record the addresses of the other NATS servers", "error", err)
 			} else {
 				recorded = found

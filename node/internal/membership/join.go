@@ -46,14 +46,14 @@ func (m *Members) Join(ctx context.Context) error {
 	if !m.Joining.Load() {
 		return m.checkCluster(ctx, client, join)
 	}
-	if m.Consensus.Store.Last != 0 && m.Dir.Admitted() {
+	if m.consensus.Store.Last != 0 && m.options.Dir.Admitted() {
 		// The node may already be a voter, or may have been removed, so it must not request membership again.
 		if err := m.checkCluster(ctx, client, join); err != nil {
 			return err
 		}
 		return m.participate()
 	}
-	if err := m.Dir.BeginJoin(); err != nil {
+	if err := m.options.Dir.BeginJoin(); err != nil {
 		return err
 	}
 	began, joining := time.Now(), "joining a cluster; not a member yet"
@@ -87,7 +87,7 @@ func (m *Members) Join(ctx context.Context) error {
 	}
 	m.Waiting.Store(nil)
 	m.log.Info("admitted to the cluster", "join", redactURL(join))
-	if err := m.Dir.RecordAdmitted(); err != nil {
+	if err := m.options.Dir.RecordAdmitted(); err != nil {
 		return err
 	}
 	return m.participate()
@@ -101,7 +101,7 @@ func (m *Members) requestMembership(ctx context.Context, client *http.Client, jo
 	// The connection may have failed silently. A node without a leader responds only after ChangeTimeout.
 	ctx, cancel := context.WithTimeout(ctx, m.options.ChangeTimeout+transport.Timeout)
 	defer cancel()
-	self := newMember{ID: m.options.ID, Raft: string(m.Consensus.Address())}
+	self := newMember{ID: m.options.ID, Raft: string(m.consensus.Address())}
 	err := transport.Call(ctx, client, http.MethodPost, join+membersPath, self, nil)
 	if errors.Is(err, errs.ErrUnauthorized) {
 		return fmt.Errorf("%w; pass its token file as --http-token-file", err)
@@ -118,12 +118,12 @@ func (m *Members) requestMembership(ctx context.Context, client *http.Client, jo
 // forgetJoin undoes BeginJoin after a rejected join. If the directory never belonged to a member, it also removes the
 // identity file, so that the directory can be reused with a different ID.
 func (m *Members) forgetJoin() error {
-	if m.Dir == nil {
+	if m.options.Dir == nil {
 		return nil
 	}
-	err := m.Dir.EndJoin()
-	if m.Consensus.Store.Last == 0 {
-		err = errors.Join(err, os.Remove(m.Dir.Identity()))
+	err := m.options.Dir.EndJoin()
+	if m.consensus.Store.Last == 0 {
+		err = errors.Join(err, os.Remove(m.options.Dir.Identity()))
 	}
 	return err
 }
@@ -131,7 +131,7 @@ func (m *Members) forgetJoin() error {
 // participate lets Raft receive requests now that the node is a member, and finishes the join in the background.
 func (m *Members) participate() error {
 	m.accepted.Store(true)
-	if err := m.Consensus.Participate(); err != nil {
+	if err := m.consensus.Participate(); err != nil {
 		return err
 	}
 	m.life.Spawn("join", m.finishJoin)
@@ -152,7 +152,7 @@ func (m *Members) finishJoin(ctx context.Context) {
 		removed := m.Removed.Load() // it stays removed until an operator adds it again
 		if removed || m.hasOwnMembership() && (m.options.Nonvoter || m.requestPromotion(ctx)) {
 			m.Joining.Store(false)
-			if err := m.Dir.EndJoin(); err != nil {
+			if err := m.options.Dir.EndJoin(); err != nil {
 				m.log.Warn("cannot record that the join completed; the next start repeats it, which is harmless", "error", err)
 			}
 			if !removed {
@@ -167,12 +167,12 @@ func (m *Members) finishJoin(ctx context.Context) {
 // hasOwnMembership reports whether this node has received the log up to the change that added it. The leader committed
 // that change before it first contacted this node. A leader is always a member.
 func (m *Members) hasOwnMembership() bool {
-	if m.Consensus.Raft.State() == raft.Leader {
+	if m.consensus.State() == raft.Leader {
 		return true
 	}
-	committed := m.Consensus.FirstCommit()
+	committed := m.consensus.FirstCommit()
 	_, member := m.Member(m.options.ID)
-	return member && committed != 0 && m.Consensus.Raft.AppliedIndex() >= committed
+	return member && committed != 0 && m.consensus.AppliedIndex() >= committed
 }
 
 // requestPromotion sends the leader one promotion request, and reports whether this node is now a voter.
@@ -220,7 +220,7 @@ func (m *Members) checkCluster(ctx context.Context, client *http.Client, join st
 	// A member may itself have the wrong directory. It may also have stopped for that reason since the first query.
 	if s, member := m.Member(there.ID); member && s.ID != m.self() {
 		peer := m.describePeer(ctx, string(s.Address))
-		if peer.Cluster == there.Cluster && m.Consensus.Auth.Describe().Standing.Outnumbers(peer.Standing) || query().Leader == "" {
+		if peer.Cluster == there.Cluster && m.consensus.Auth.Describe().Standing.Outnumbers(peer.Standing) || query().Leader == "" {
 			return nil
 		}
 	}

@@ -36,8 +36,8 @@ func (m *Members) ServeMeet(w http.ResponseWriter, r *http.Request) {
 		httpapi.WriteJSON(w, status, body)
 		return
 	}
-	httpapi.WriteJSON(w, http.StatusOK, m.Consensus.Auth.Describe())
-	m.Consensus.Auth.Meet(peer, transport.QueriedByPeer)
+	httpapi.WriteJSON(w, http.StatusOK, m.consensus.Auth.Describe())
+	m.consensus.Auth.Meet(peer, transport.QueriedByPeer)
 }
 
 // meetMembers checks that the members still belong to this node's cluster: all of them at the start, and later the voters
@@ -51,8 +51,8 @@ func (m *Members) meetMembers(ctx context.Context) {
 	m.meet(ctx, m.servers())
 	close(met)
 	for lifecycle.Tick(ctx, meetPeriod) {
-		if m.Consensus.Leader() != "" {
-			m.Consensus.Auth.Caller.Store(nil)
+		if m.consensus.Leader() != "" {
+			m.consensus.Auth.Caller.Store(nil)
 			continue
 		}
 		m.meet(ctx, slices.DeleteFunc(m.servers(), func(s raft.Server) bool { return s.Suffrage != raft.Voter }))
@@ -71,12 +71,12 @@ func (m *Members) endFirstCheck(ctx context.Context, met <-chan struct{}) {
 		case <-met:
 			over = true
 		case <-time.After(consensus.LeaderPoll):
-			leader := m.Consensus.Leader()
+			leader := m.consensus.Leader()
 			over = leader != "" && leader != m.options.ID
 		}
 	}
 	if m.life.Err() == nil && ctx.Err() == nil {
-		m.Consensus.Unchecked.Store(false)
+		m.consensus.EndCheck()
 	}
 }
 
@@ -84,7 +84,7 @@ func (m *Members) endFirstCheck(ctx context.Context, met <-chan struct{}) {
 // to query, and has to wait for the cluster that expects a member here.
 func (m *Members) mayBeOnWrongHost() bool {
 	servers := m.servers()
-	return m.Consensus.Unchecked.Load() && len(servers) == 1 && servers[0].Address != m.Consensus.Address()
+	return m.consensus.Unchecked() && len(servers) == 1 && servers[0].Address != m.consensus.Address()
 }
 
 // meet queries the other servers concurrently. A removed node must not affect what now runs at their addresses.
@@ -99,8 +99,8 @@ func (m *Members) meet(ctx context.Context, servers []raft.Server) {
 		}
 		for _, at := range m.addressesOf(s) {
 			wg.Go(func() {
-				for m.Consensus.Auth.Meet(m.describePeer(ctx, at), transport.QueriedPeer) &&
-					m.Consensus.Unchecked.Load() && m.life.Err() == nil && timing.Sleep(ctx, joinPoll) {
+				for m.consensus.Auth.Meet(m.describePeer(ctx, at), transport.QueriedPeer) &&
+					m.consensus.Unchecked() && m.life.Err() == nil && timing.Sleep(ctx, joinPoll) {
 				}
 			})
 		}
@@ -113,9 +113,9 @@ func (m *Members) meet(ctx context.Context, servers []raft.Server) {
 func (m *Members) describePeer(ctx context.Context, at string) (peer transport.Process) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	self := m.Consensus.Auth.Describe()
-	self.At = string(m.Consensus.Address())
-	if err := m.Peers.Call(ctx, at, http.MethodPost, MeetPath, self, &peer); err != nil {
+	self := m.consensus.Auth.Describe()
+	self.At = string(m.consensus.Address())
+	if err := m.consensus.Peers.Call(ctx, at, http.MethodPost, MeetPath, self, &peer); err != nil {
 		return transport.Process{}
 	}
 	peer.At = at
@@ -125,7 +125,7 @@ func (m *Members) describePeer(ctx context.Context, at string) (peer transport.P
 // Expected returns which cluster expects a member at this node's address, and what to do. It returns "" if none has dialed
 // this node, or if that cluster has no better claim than the one in the data directory.
 func (m *Members) Expected() string {
-	caller := m.Consensus.Auth.Caller.Load()
+	caller := m.consensus.Auth.Caller.Load()
 	if caller == nil {
 		return ""
 	}

@@ -47,14 +47,14 @@ func (m Membership) equal(other Membership) bool {
 // Problem.
 func (m *Members) Members() []Member {
 	members := m.membership().Members
-	term := m.Consensus.Raft.CurrentTerm()
-	if m.Consensus.Raft.State() != raft.Leader {
+	term := m.consensus.CurrentTerm()
+	if m.consensus.State() != raft.Leader {
 		return members
 	}
 	for i := range members {
 		member := &members[i]
 		member.Problem = m.host.ProblemOf(member.ID)
-		if k, ok := m.Consensus.Heartbeats.Of(raft.ServerID(member.ID), term); ok && member.ID != m.options.ID {
+		if k, ok := m.consensus.Heartbeats.Of(raft.ServerID(member.ID), term); ok && member.ID != m.options.ID {
 			member.Contact = &Contact{AgoMS: time.Since(k.Heard).Milliseconds(), LastIndex: k.LastIndex}
 		}
 	}
@@ -89,7 +89,7 @@ func (m *Members) AddressOf(id string) raft.ServerAddress {
 
 // membership returns the current membership, without contacts.
 func (m *Members) membership() Membership {
-	current := Membership{Leader: m.Consensus.Leader(), Term: m.Consensus.Raft.CurrentTerm(), Format: m.host.Format()}
+	current := Membership{Leader: m.consensus.Leader(), Term: m.consensus.CurrentTerm(), Format: m.options.Machine.Format()}
 	current.Members = membersOf(m.servers(), current.Leader)
 	return current
 }
@@ -141,16 +141,6 @@ const rosterPeriod = time.Second
 // followMembers keeps the roster current. Raft and the state machine only signal that something changed, because they
 // must not block on a reader.
 func (m *Members) followMembers(ctx context.Context) {
-	observed := make(chan raft.Observation, 1)
-	observer := raft.NewObserver(observed, false, func(o *raft.Observation) bool {
-		switch o.Data.(type) {
-		case raft.LeaderObservation, raft.RaftState, raft.PeerObservation:
-			return true
-		}
-		return false
-	})
-	m.Consensus.Raft.RegisterObserver(observer)
-	defer m.Consensus.Raft.DeregisterObserver(observer)
 	warned, exposed := false, m.options.Join == "" && len(m.options.AutoJoin) == 0 && len(m.options.Peers) <= 1
 	for {
 		if exposed && len(m.servers()) > 1 {
@@ -162,12 +152,11 @@ func (m *Members) followMembers(ctx context.Context) {
 			m.warnUnrouted()
 		}
 		m.Roster.Set(m.membership())
-		m.Consensus.Heartbeats.Retain(func(id raft.ServerID) bool { _, ok := m.Member(string(id)); return ok })
-		m.host.MembersChanged()
+		m.consensus.Heartbeats.Retain(func(id raft.ServerID) bool { _, ok := m.Member(string(id)); return ok })
+		m.options.Publishing.MembersChanged()
 		m.NoteRemoval()
 		select {
-		case <-observed:
-		case <-m.Consensus.MembersChanged:
+		case <-m.consensus.MembersChanged:
 		case <-time.After(lifecycle.UntilTick(rosterPeriod)):
 		case <-ctx.Done():
 			return

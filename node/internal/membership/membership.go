@@ -19,11 +19,15 @@ import (
 	"github.com/watchcast/watchcast/node/internal/consensus"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
-	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/publishing"
 )
 
 // Options configures [Members].
 type Options struct {
+	Consensus       *consensus.Participant
+	Machine         *fsm.FSM
+	Publishing      *publishing.Publishing
+	Dir             *datadir.Dir // nil if the node keeps its data in memory
 	ID              string
 	Raft            string // Raft address, as configured
 	DataDir         string
@@ -47,13 +51,8 @@ type Host interface {
 	Lead(ctx context.Context) (term uint64, over <-chan struct{}, err error)
 	// HandOverTime writes the cluster's time to the log, so that the next leader continues from it.
 	HandOverTime()
-	Cluster() (fsm.Cluster, bool)
-	Format() int              // the cluster's log format; see [fsm.LatestFormat]
-	PublishedCluster() string // cluster ID in this node's record of published events, if any
-	MaxPayload() int64        // maximum payload of the node's NATS server, in bytes
-	WhyEnded() error          // why Raft has shut down, or is about to
-	// MembersChanged is called whenever the members or the leader may have changed.
-	MembersChanged()
+	MaxPayload() int64              // maximum payload of the node's NATS server, in bytes
+	WhyEnded() error                // why Raft has shut down, or is about to
 	Serves() bool                   // the node's NATS server permits it to reply to requests and publish events
 	ProblemOf(member string) string // what that member reports as wrong, or ""
 	Unrouted() bool                 // the node's NATS server has no routes to the other nodes' servers
@@ -67,11 +66,8 @@ type Members struct {
 	host      Host
 	log       *slog.Logger
 	life      *lifecycle.Life
-	Dir       *datadir.Dir // nil if the node keeps its data in memory
-	Identity  *datadir.IdentityFile
-	Consensus *consensus.Participant
+	consensus *consensus.Participant
 
-	Peers         *transport.Client
 	Roster        *roster
 	formats       sync.Map       // latest log format that each member supports, by [raft.ServerID]
 	changes       consensus.Turn // serializes changes
@@ -90,13 +86,14 @@ type Members struct {
 	rejectFrom atomic.Pointer[time.Time]
 }
 
-// New returns the membership of a node. Set its exported fields before Start.
+// New returns the membership of a node.
 func New(o Options, host Host, log *slog.Logger, life *lifecycle.Life) *Members {
 	return &Members{
 		options:     o,
 		host:        host,
 		log:         log,
 		life:        life,
+		consensus:   o.Consensus,
 		Roster:      newRoster(),
 		changes:     consensus.NewTurn(),
 		uncommitted: consensus.NewTurn(),
@@ -105,15 +102,16 @@ func New(o Options, host Host, log *slog.Logger, life *lifecycle.Life) *Members 
 
 // Start must be called after Raft has started. On an initial member, bootstrapping continues in the background.
 func (m *Members) Start() {
-	m.Joining.Store(m.Consensus.Joining)
-	if m.Consensus.Bootstrapping {
+	m.consensus.Auth.SetFindOther(m.findOther)
+	m.Joining.Store(m.consensus.Joining)
+	if m.consensus.Bootstrapping {
 		m.Bootstrapping.Store(&Bootstrap{Peers: slices.Sorted(maps.Keys(m.options.Peers))})
 		listening := "bootstrapping the cluster"
 		m.Waiting.Store(&listening)
 		m.life.Spawn("bootstrap", m.bootstrap)
 	}
 	if len(m.servers()) <= 1 && !m.mayBeOnWrongHost() { // there is nothing to check
-		m.Consensus.Unchecked.Store(false)
+		m.consensus.EndCheck()
 	}
 	m.Roster.Set(m.membership())
 }
@@ -122,7 +120,7 @@ func (m *Members) Start() {
 func (m *Members) Run() {
 	m.life.Spawn("removal", m.watchRemoval)
 	m.life.Spawn("members", m.followMembers)
-	if m.Consensus.Port != nil {
+	if m.consensus.Port != nil {
 		m.life.Spawn("meet", m.meetMembers)
 		m.life.Spawn("addresses", m.maintainAddresses)
 		m.life.Spawn("names", m.resolveMembers)
@@ -130,8 +128,8 @@ func (m *Members) Run() {
 	}
 }
 
-func (m *Members) servers() []raft.Server { return m.Consensus.Servers() }
+func (m *Members) servers() []raft.Server { return m.consensus.Servers() }
 
-func (m *Members) configuration() []raft.Server { return m.Consensus.Configuration() }
+func (m *Members) configuration() []raft.Server { return m.consensus.Configuration() }
 
 func (m *Members) self() raft.ServerID { return raft.ServerID(m.options.ID) }

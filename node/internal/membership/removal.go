@@ -17,7 +17,7 @@ func (m *Members) NoteRemoval() {
 	m.removalMu.Lock()
 	defer m.removalMu.Unlock()
 	servers := m.servers()
-	if m.Joining.Load() || m.removalKnown || m.Consensus.Raft.State() == raft.Shutdown || len(servers) == 0 {
+	if m.Joining.Load() || m.removalKnown || m.consensus.State() == raft.Shutdown || len(servers) == 0 {
 		return
 	}
 	_, ok := m.Member(m.options.ID)
@@ -37,7 +37,7 @@ func (m *Members) Left() {
 	m.removalKnown = true // keeps NoteRemoval from clearing Removed while the local log still lists this node
 	m.setRemoved(true)
 	m.removalMu.Unlock()
-	if err := m.Consensus.Shutdown(); err != nil {
+	if err := m.consensus.Shutdown(); err != nil {
 		m.log.Warn("cannot shut down Raft", "error", err)
 	}
 }
@@ -75,7 +75,7 @@ func (m *Members) watchRemoval(ctx context.Context) {
 	none := time.Time{}
 	for lifecycle.Tick(ctx, removalPoll) {
 		switch {
-		case m.Consensus.Leader() != "" || m.Joining.Load() && !m.accepted.Load() || m.Removed.Load():
+		case m.consensus.Leader() != "" || m.Joining.Load() && !m.accepted.Load() || m.Removed.Load():
 			since, asked = none, none
 		case since.IsZero():
 			since = time.Now()
@@ -141,10 +141,10 @@ func (m *Members) queryLeader(ctx context.Context) (e leaderView, ok bool) {
 func (m *Members) queryIfLeader(ctx context.Context, id, at string) (list Membership, directory string, ok bool) {
 	var there Introduction
 	own := m.ClusterID()
-	if err := m.Peers.Get(ctx, at, IdentityPath, &there); err != nil || own == "" || there.Cluster != own {
+	if err := m.consensus.Peers.Get(ctx, at, IdentityPath, &there); err != nil || own == "" || there.Cluster != own {
 		return list, "", false
 	}
-	err := m.Peers.Get(ctx, at, membersPath+"?"+committedOnly, &list)
+	err := m.consensus.Peers.Get(ctx, at, membersPath+"?"+committedOnly, &list)
 	return list, there.Joined[m.options.ID], err == nil && list.Leader == id && len(list.Members) > 0
 }
 
@@ -154,7 +154,7 @@ func (m *Members) queryIfLeader(ctx context.Context, id, at string) (list Member
 const committedOnly = "committed"
 
 func (m *Members) awaitCommitted(ctx context.Context) error {
-	if m.Consensus.Raft.State() != raft.Leader {
+	if m.consensus.State() != raft.Leader {
 		return errs.ErrNotLeader // without waiting, so that the caller can try the next member
 	}
 	_, err := m.awaitSettled(ctx)

@@ -74,7 +74,7 @@ func TestPlaceholderOnlyAfterTheStart(t *testing.T) {
 // receiveSnapshot opens a new store, and starts to receive a snapshot at entry 100.
 func receiveSnapshot(t *testing.T, failed func(error)) (*datadir.Dir, *Store, raft.SnapshotSink) {
 	t.Helper()
-	dir, err := datadir.Open(t.TempDir())
+	dir, err := datadir.Open(t.TempDir(), false)
 	must(t, err)
 	s, err := Open(dir, hclog.NewNullLogger(), failed)
 	must(t, err)

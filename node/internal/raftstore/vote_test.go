@@ -54,7 +54,7 @@ func requestVote(t *testing.T, dir *datadir.Dir, candidate string, request raft.
 // A complete vote still survives a restart.
 func TestTornVoteIsNotGranted(t *testing.T) {
 	t.Parallel()
-	dir, err := datadir.Open(t.TempDir())
+	dir, err := datadir.Open(t.TempDir(), false)
 	must(t, err)
 	defer dir.Close()
 	for _, step := range []struct {

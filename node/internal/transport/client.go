@@ -25,10 +25,6 @@ const PeerIdle = 10 * time.Second
 
 // Client sends HTTP requests to the Raft addresses of other nodes.
 type Client struct {
-	Secrets *Secrets           // a proof is sent with each request; set this before the first one
-	Via     Detours            // likewise
-	Names   *resolver.Resolver // likewise; if nil, every dial depends on DNS
-
 	client *http.Client
 	pooled *http.Client // reuses connections
 
@@ -38,8 +34,9 @@ type Client struct {
 	dials   sync.RWMutex // read-locked during each dial; Close locks it permanently
 }
 
-// NewClient returns a client whose connections are encrypted if secure is not nil.
-func NewClient(secure *TLS) *Client {
+// NewClient returns a client that sends a proof of secrets with each request. Its connections are encrypted if secure is
+// not nil. If names is nil, every dial depends on DNS.
+func NewClient(secure *TLS, secrets *Secrets, via Detours, names *resolver.Resolver) *Client {
 	c := &Client{}
 	c.running, c.end = context.WithCancel(context.Background())
 	once := &http.Transport{ // ignores proxies from the environment
@@ -51,7 +48,7 @@ func NewClient(secure *TLS) *Client {
 			ctx, cancel := context.WithTimeout(ctx, Timeout)
 			defer cancel()
 			defer context.AfterFunc(c.running, cancel)()
-			conn, err := c.Names.Dial(ctx, c.Via.to(address))
+			conn, err := names.Dial(ctx, via.to(address))
 			if err != nil || secure == nil {
 				return conn, err
 			}
@@ -65,7 +62,7 @@ func NewClient(secure *TLS) *Client {
 	}
 	pooled := once.Clone()
 	pooled.DisableKeepAlives, pooled.MaxIdleConnsPerHost, pooled.IdleConnTimeout = false, 64, PeerIdle/2
-	c.client, c.pooled = &http.Client{Transport: proofTransport{once, c}}, &http.Client{Transport: proofTransport{pooled, c}}
+	c.client, c.pooled = &http.Client{Transport: proofTransport{once, secrets}}, &http.Client{Transport: proofTransport{pooled, secrets}}
 	return c
 }
 

@@ -36,7 +36,7 @@ func (a *PeerAuth) Meet(peer Process, contact Contact) (undecided bool) {
 	defer a.mu.Unlock()
 	e.foreign = maps.Clone(a.foreign)
 	for id, known := range a.peers {
-		if time.Since(known.heard) < a.recent {
+		if time.Since(known.heard) < a.Recent {
 			e.heard = append(e.heard, id)
 		}
 	}
@@ -50,9 +50,9 @@ func (a *PeerAuth) Meet(peer Process, contact Contact) (undecided bool) {
 			a.Caller.Store(&peer)
 		}
 	case stopDeserted:
-		a.fail(fmt.Errorf("%w: %s", errs.ErrOtherCluster, e.explain(v)))
+		a.Fail(fmt.Errorf("%w: %s", errs.ErrOtherCluster, e.explain(v)))
 	case stopOutnumbered, stopReplaced:
-		a.stopOnce.Do(func() { a.fail(a.Dir.RecordStop(e.explain(v))) })
+		a.stopOnce.Do(func() { a.Fail(a.Dir.RecordStop(e.explain(v))) })
 	}
 	return v == askAgain
 }
@@ -64,7 +64,7 @@ func (a *PeerAuth) MeetEarlierLeader(cluster string) {
 
 // rejectOtherCluster rejects a node from another cluster. One of the two nodes has the wrong data directory.
 func (a *PeerAuth) rejectOtherCluster(conn *streamConn, peer Process, contact Contact) error {
-	a.log.With("peer", peer.Node).Warn("rejected a node from another cluster; start it with its data directory for this cluster, or with a new one",
+	a.Logger.With("peer", peer.Node).Warn("rejected a node from another cluster; start it with its data directory for this cluster, or with a new one",
 		"address", conn.RemoteAddr().String(), "cluster", peer.Cluster, "own_cluster", a.Self.Get().Cluster)
 	a.Meet(peer, contact)
 	return fmt.Errorf("%w: %s belongs to cluster %s", errs.ErrOtherCluster, peer.Node, peer.Cluster)

@@ -22,20 +22,11 @@ import (
 // A peer is rejected if it has another cluster's data, a different data directory than it joined with, or a copy of a
 // running member's data, or if it is found at another member's address.
 type PeerAuth struct {
-	Self *datadir.IdentityFile
-	Run  string // see [Process]
-	// Secrets is nil if TLS authenticates the peers. Set it before the first connection.
-	Secrets *Secrets
-	// Dir records why the node has stopped. It is nil for an in-memory node. Set it before the first connection.
-	Dir *datadir.Dir
+	PeerAuthOptions
+	Run string // see [Process]
 	// Caller is the last node of another cluster that has dialed this one and may have the better claim to its address.
 	Caller atomic.Pointer[Process]
 
-	log    *slog.Logger
-	fail   func(error)
-	closed func(id string, last bool) // see [NewPeerAuth]
-	// recent is how long after its last message a connected process counts as running.
-	recent   time.Duration
 	cluster  atomic.Pointer[Cluster] // nil before Raft runs
 	stopOnce sync.Once
 
@@ -54,18 +45,26 @@ type knownPeer struct {
 	heard     time.Time
 }
 
-// MinRecent is the smallest useful value for recent in [NewPeerAuth].
+// MinRecent is the smallest useful value for PeerAuthOptions.Recent.
 const MinRecent = 3 * time.Second
 
-// NewPeerAuth returns a PeerAuth for the node self. While a process is connected and was heard from within recent, no
-// other process may connect under its node ID. fail is called when this node must stop. closed is called when a peer
-// closes a connection, with the peer's ID and whether that was its last connection; it must not block.
-func NewPeerAuth(
-	self *datadir.IdentityFile, recent time.Duration, log *slog.Logger, fail func(error),
-	closed func(id string, last bool),
-) *PeerAuth {
+// PeerAuthOptions configures a [PeerAuth].
+type PeerAuthOptions struct {
+	Self    *datadir.IdentityFile
+	Secrets *Secrets     // nil if TLS authenticates the peers
+	Dir     *datadir.Dir // records why the node has stopped; nil for an in-memory node
+	// Recent is how long after its last message a connected process counts as running, so that no other may use its node ID.
+	Recent time.Duration
+	Logger *slog.Logger
+	Fail   func(error) // called when this node must stop
+	// Closed is called when a peer closes a connection, with its ID and whether that was its last one. It must not block.
+	Closed func(id string, last bool)
+}
+
+// NewPeerAuth returns a PeerAuth for the node o.Self.
+func NewPeerAuth(o PeerAuthOptions) *PeerAuth {
 	return &PeerAuth{
-		Self: self, Run: uuid.NewString(), log: log, fail: fail, closed: closed, recent: recent,
+		PeerAuthOptions: o, Run: uuid.NewString(),
 		peers: make(map[string]knownPeer), foreign: make(map[string]string), runs: make(map[string]run),
 	}
 }
@@ -112,7 +111,7 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 	known, ok := a.peers[peer.Node]
 	other := ok && known.directory != peer.Directory
 	refuse := peer.Node == self.Node && peer.Directory != self.Directory ||
-		other && !dialed && now.Sub(known.heard) < a.recent
+		other && !dialed && now.Sub(known.heard) < a.Recent
 	if !refuse {
 		other = other || ok && known.run != shown.Run
 		a.peers[peer.Node] = knownPeer{peer.Directory, shown.Run, now}
@@ -122,7 +121,7 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 	}
 	a.mu.Unlock()
 	if refuse {
-		a.log.With("peer", peer.Node).Warn("rejected a second process with the same node ID; stop it, or assign it a unique ID",
+		a.Logger.With("peer", peer.Node).Warn("rejected a second process with the same node ID; stop it, or assign it a unique ID",
 			"address", conn.RemoteAddr().String())
 		return fmt.Errorf("%w: %s", errs.ErrSameID, peer.Node)
 	}
@@ -137,7 +136,7 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 // rejectOtherNode rejects a node found at another member's address. Raft sends requests to addresses, not IDs, so it
 // would also credit that node's vote and stored entries to the other member.
 func (a *PeerAuth) rejectOtherNode(member raft.ServerID, at raft.ServerAddress, peer datadir.Identity) error {
-	a.log.With("member", string(member)).Warn("rejected a different node found at a member's address; check where the address points, or remove the member and let it rejoin with the right address",
+	a.Logger.With("member", string(member)).Warn("rejected a different node found at a member's address; check where the address points, or remove the member and let it rejoin with the right address",
 		"address", string(at), "found", peer.Node)
 	return fmt.Errorf("%s was found at %s, the address of %s", peer.Node, at, member)
 }
@@ -145,7 +144,7 @@ func (a *PeerAuth) rejectOtherNode(member raft.ServerID, at raft.ServerAddress, 
 // rejectOtherDirectory rejects a member that runs on a different data directory than it joined with. Its vote belongs
 // to the original directory, which holds the votes and entries that the member must never forget.
 func (a *PeerAuth) rejectOtherDirectory(peer datadir.Identity, directory string) error {
-	a.log.With("member", peer.Node).Warn("rejected a member that is running on a different data directory than it joined with; start it with the original, or remove the member and let it rejoin",
+	a.Logger.With("member", peer.Node).Warn("rejected a member that is running on a different data directory than it joined with; start it with the original, or remove the member and let it rejoin",
 		"directory", peer.Directory, "expected", directory)
 	return fmt.Errorf("%s is running on data directory %s instead of %s", peer.Node, peer.Directory, directory)
 }
@@ -153,7 +152,7 @@ func (a *PeerAuth) rejectOtherDirectory(peer datadir.Identity, directory string)
 // rejectCopy rejects the process at from, which runs on a copy of a running member's data directory. It would vote and
 // acknowledge entries in the member's name, without the member's knowledge.
 func (a *PeerAuth) rejectCopy(peer handshake, from, member string) error {
-	a.log.With("peer", peer.Node).Warn("rejected a process that is running on a copy of a running member's data directory; stop one of the two",
+	a.Logger.With("peer", peer.Node).Warn("rejected a process that is running on a copy of a running member's data directory; stop one of the two",
 		"address", from, "member", member)
 	return fmt.Errorf("%w: %s at %s, and at %s", errs.ErrSameID, peer.Node, from, member)
 }
@@ -164,11 +163,11 @@ func (a *PeerAuth) failSameID(by string, at net.Addr, other string) error {
 	if other != "" {
 		err := fmt.Errorf("%w, %s, at %s, and one of the two data directories is a copy of the other, as %s at %v reports; stop one of the two; a new node needs a unique ID and an empty directory",
 			errs.ErrSameID, a.Self.Get().Node, other, by, at)
-		a.fail(err)
+		a.Fail(err)
 		return err
 	}
 	err := fmt.Errorf("%w, %s, as %s at %v reports; stop one of the two, or assign it a unique ID", errs.ErrSameID, a.Self.Get().Node, by, at)
-	a.fail(err)
+	a.Fail(err)
 	return err
 }
 

@@ -22,7 +22,10 @@ import (
 func newLayer(t *testing.T, self datadir.Identity, failed *error) *Layer {
 	t.Helper()
 	log := wait.Logger(t)
-	a := NewPeerAuth(datadir.NewIdentityFile(self), MinRecent, log, func(err error) { *failed = err }, func(string, bool) {})
+	a := NewPeerAuth(PeerAuthOptions{
+		Self: datadir.NewIdentityFile(self), Recent: MinRecent, Logger: log,
+		Fail: func(err error) { *failed = err }, Closed: func(string, bool) {},
+	})
 	a.SetCluster(Cluster{
 		Members:   func() []raft.Server { return []raft.Server{{ID: "n1"}, {ID: "n2"}, {ID: "n3"}} },
 		HasLeader: func() bool { return false },
@@ -271,7 +274,7 @@ func TestPeerExitIsDetected(t *testing.T) {
 	var none error
 	self := newLayer(t, datadir.Identity{Node: "n1", Directory: "d1", Cluster: "A"}, &none)
 	var left []string
-	self.Auth.closed = func(id string, last bool) {
+	self.Auth.Closed = func(id string, last bool) {
 		if last {
 			left = append(left, id)
 		}
@@ -407,8 +410,10 @@ func TestCopyIsRefused(t *testing.T) {
 // first connection waits for the timeout.
 func TestCopyCheckIsCached(t *testing.T) {
 	t.Parallel()
-	a := NewPeerAuth(datadir.NewIdentityFile(datadir.Identity{Node: "n1"}), MinRecent, wait.Logger(t),
-		func(err error) { t.Error(err) }, func(string, bool) {})
+	a := NewPeerAuth(PeerAuthOptions{
+		Self: datadir.NewIdentityFile(datadir.Identity{Node: "n1"}), Recent: MinRecent, Logger: wait.Logger(t),
+		Fail: func(err error) { t.Error(err) }, Closed: func(string, bool) {},
+	})
 	asked := 0
 	a.SetFindOther(func(_ context.Context, p Process) string {
 		asked++

@@ -105,12 +105,12 @@ func (s *Secrets) Guard(next http.Handler) http.Handler {
 // proofTransport adds the proof of a client's secrets to each request.
 type proofTransport struct {
 	*http.Transport
-	client *Client
+	secrets *Secrets
 }
 
 // RoundTrip implements [http.RoundTripper].
 func (p proofTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if proof := p.client.Secrets.proof(); proof != "" {
+	if proof := p.secrets.proof(); proof != "" {
 		r = r.Clone(r.Context())
 		r.Header.Set(proofHeader, proof)
 	}

@@ -154,10 +154,10 @@ func TestRaftPort(t *testing.T) {
 	n := clustertest.StartReady(t, c)
 	addr := clustertest.ConfigOf(n).Raft
 	var who membership.Introduction
-	if err := clustertest.Inside(n).Members.Peers.Get(wait.Bounded(t), addr, membership.IdentityPath, &who); err != nil || who.ID != "n1" || who.Cluster != n.Status().Cluster || !who.InCluster || who.MaxPayload != 1<<20 {
+	if err := clustertest.Inside(n).Consensus.Peers.Get(wait.Bounded(t), addr, membership.IdentityPath, &who); err != nil || who.ID != "n1" || who.Cluster != n.Status().Cluster || !who.InCluster || who.MaxPayload != 1<<20 {
 		t.Errorf("identity: %+v, %v", who, err)
 	}
-	if err := clustertest.Inside(n).Members.Peers.Call(wait.Bounded(t), addr, "GET", "/metrics", nil, nil); err == nil || !strings.Contains(err.Error(), "404") {
+	if err := clustertest.Inside(n).Consensus.Peers.Call(wait.Bounded(t), addr, "GET", "/metrics", nil, nil); err == nil || !strings.Contains(err.Error(), "404") {
 		t.Errorf("metrics on the Raft port = %v, want 404", err)
 	}
 	for _, garbage := range []string{"\xff\xfe garbage", "\x07 no call of Raft's", "\r\n\r\n", "BLAH", "GET / HTTP/9\r\n\r\n", strings.Repeat("G", 1<<16)} {

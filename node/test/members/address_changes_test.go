@@ -37,7 +37,7 @@ func wantAddresses(t *testing.T, nodes ...*node.Node) {
 	t.Helper()
 	for _, n := range nodes {
 		for _, m := range nodes {
-			want := transport.MemberAddress(clustertest.ConfigOf(m).Raft, clustertest.Inside(m).Members.Identity.Get().Directory)
+			want := transport.MemberAddress(clustertest.ConfigOf(m).Raft, clustertest.Inside(m).Consensus.Auth.Self.Get().Directory)
 			wait.Eventually(t, n.ID()+" has "+m.ID()+" at "+string(want), func() bool {
 				return clustertest.Inside(n).Members.AddressOf(m.ID()) == want
 			})
@@ -99,7 +99,7 @@ func bootstrapOld(t *testing.T, c node.Config) {
 // withRaftLog calls f with the data directory and Raft log of a stopped node.
 func withRaftLog(t *testing.T, c node.Config, f func(*datadir.Dir, *wal.WAL) error) {
 	t.Helper()
-	dir, err := datadir.Open(c.DataDir)
+	dir, err := datadir.Open(c.DataDir, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,7 +191,7 @@ func TestLostIdentityIsRecoveredFromLog(t *testing.T) {
 	nodes := clustertest.StartCluster(t, 3)
 	leader, others := clustertest.Split(t, nodes)
 	revision := clustertest.Put(t, leader, "k", "v")
-	was := clustertest.Inside(others[0]).Members.Identity.Get()
+	was := clustertest.Inside(others[0]).Consensus.Auth.Self.Get()
 	clustertest.Stop(t, others[0])
 	clustertest.Stop(t, others[1])
 	if err := os.Remove(filepath.Join(clustertest.ConfigOf(others[0]).DataDir, "identity")); err != nil {
@@ -202,7 +202,7 @@ func TestLostIdentityIsRecoveredFromLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := clustertest.Start(t, clustertest.ConfigOf(others[0]))
-	if now := clustertest.Inside(again).Members.Identity.Get(); now.Directory != was.Directory {
+	if now := clustertest.Inside(again).Consensus.Auth.Self.Get(); now.Directory != was.Directory {
 		t.Errorf("the directory ID is %s, want still %s", now.Directory, was.Directory)
 	}
 	clustertest.WantValue(t, clustertest.AwaitLeader(t, []*node.Node{leader, again}), "k", "v", revision)

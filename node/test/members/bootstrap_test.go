@@ -52,8 +52,8 @@ func TestBootstrapWaitsForAllInitialMembers(t *testing.T) {
 	clustertest.Put(t, clustertest.AwaitLeader(t, nodes), "k", "v")
 	for _, n := range nodes {
 		clustertest.WaitReady(t, n)
-		if got := clustertest.Inside(n).Members.Identity.InitialMembers(); len(got) != 3 ||
-			!maps.Equal(got, clustertest.Inside(first).Members.Identity.InitialMembers()) ||
+		if got := clustertest.Inside(n).Consensus.Auth.Self.InitialMembers(); len(got) != 3 ||
+			!maps.Equal(got, clustertest.Inside(first).Consensus.Auth.Self.InitialMembers()) ||
 			clustertest.Inside(n).Members.ClusterID() != datadir.DeriveClusterID(got) {
 			t.Errorf("%s bootstrapped cluster %s, want the ID derived from %v", n.ID(), clustertest.Inside(n).Members.ClusterID(), got)
 		}
@@ -131,7 +131,7 @@ func TestInterruptedBootstrapResumes(t *testing.T) {
 					initial[config.ID] = i.Get().Directory
 				}
 				cut := configs[0] // the other initial members have recorded nothing yet
-				dir, err := datadir.Open(cut.DataDir)
+				dir, err := datadir.Open(cut.DataDir, false)
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -136,7 +136,7 @@ func TestOtherClusterCannotStopNodeWithQuorum(t *testing.T) {
 			leader, _ := clustertest.Split(t, nodes)
 			clustertest.Put(t, leader, "k", "v")
 			for _, n := range nodes { // until then the node belongs to no cluster
-				wait.Eventually(t, n.ID()+" knows its cluster", func() bool { return clustertest.Inside(n).Members.Identity.Get().Cluster != "" })
+				wait.Eventually(t, n.ID()+" knows its cluster", func() bool { return clustertest.Inside(n).Consensus.Auth.Self.Get().Cluster != "" })
 			}
 			for _, n := range nodes {
 				for _, other := range nodes {
