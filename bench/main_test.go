@@ -32,7 +32,7 @@ func runBench(t *testing.T, all []*measure, args ...string) (code int, stdout, s
 func TestEveryMeasure(t *testing.T) {
 	for _, m := range measures {
 		t.Run(m.name, func(t *testing.T) {
-			if m.group == "fleet" || m == degraded || m == everyday {
+			if m.group == "fleet" || m == degraded || m == everyday || m == grpcFaults {
 				t.Parallel() // most of its time is for starting servers and waiting
 			}
 			code, stdout, stderr := runBench(t, measures, "--tiny", "--json", "--dir", t.TempDir(), m.name)
@@ -89,7 +89,7 @@ func checkLine(t *testing.T, line string, f figure, samples int) {
 		t.Errorf("value %v of samples %v; want %d around it", r.Value, r.Samples, samples)
 	}
 	positive := r.Samples
-	if f.unit == incidents || strings.Contains(f.name, "-idle-") { // normally zero, or too small to measure
+	if f.unit == incidents || f.unit == failedCalls || strings.Contains(f.name, "-idle-") { // normally zero, or too small to measure
 		positive = nil
 	}
 	if slices.ContainsFunc(positive, func(v float64) bool { return v <= 0 }) {

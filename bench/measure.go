@@ -35,6 +35,7 @@ var measures = []*measure{
 	keyMemory,
 	failover,
 	degraded,
+	grpcFaults,
 	region,
 	crowdPuts,
 }
