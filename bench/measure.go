@@ -17,6 +17,7 @@ var measures = []*measure{
 	inprocFanout,
 	slowTax,
 	watcherMemory,
+	flagEvaluation,
 	putOverhead,
 	historyCost,
 	peersThree,
