@@ -276,11 +276,9 @@ type Config struct {
 	peerSecrets *transport.Secrets // set by [Node.secure] if Raft has no TLS
 
 	ownsProcess
-	bootstrapsImmediately
 }
 
 type ownsProcess = dedicated.Flag // the aliases keep the embedded fields unexported
-type bootstrapsImmediately = membership.Immediate
 
 // NATSLogin holds the node's credentials for [Config.NATSURL]. Set one of the two files. It is reread for
 // each connection. The URL may also contain a password or token if Creds holds the sentinel of an auth callout.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/node"
-	"github.com/watchcast/watchcast/node/internal/membership"
+	"github.com/watchcast/watchcast/node/internal/inside"
 )
 
 // startTimeout limits the start of a node or a cluster. Both take a fraction of a second on an idle host.
@@ -93,7 +93,7 @@ func config(t testing.TB, adjust []func(*node.Config)) node.Config {
 }
 
 func start(t testing.TB, c node.Config) (*node.Node, error) {
-	membership.BootstrapImmediately(&c)
+	inside.TuningOf(&c).Listen = time.Nanosecond // do not listen for another cluster first
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
 	n, err := node.Start(ctx, c)

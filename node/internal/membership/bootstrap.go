@@ -212,12 +212,3 @@ func (b Bootstrap) Decide(self datadir.Identity, answers map[string]Introduction
 	}
 	return decision{Propose: all, Why: "bootstrapping the cluster"}
 }
-
-// Immediate is embedded in node.Config, so that [BootstrapImmediately] can set it.
-type Immediate bool
-
-func (i *Immediate) set() { *i = true }
-
-// BootstrapImmediately changes a *node.Config for package nodetest. The node bootstraps without first listening for
-// another cluster that uses the same subjects on the same NATS servers.
-func BootstrapImmediately(config interface{ set() }) { config.set() }
