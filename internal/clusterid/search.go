@@ -21,9 +21,12 @@ type Search struct {
 // Reset records that the cluster is the right one.
 func (s *Search) Reset() { *s = Search{FirstStay: s.FirstStay} }
 
-// Due records that the cluster is the wrong one, and reports whether to try another server now.
-func (s *Search) Due(now time.Time) bool {
-	if now.Before(s.leaveAt) {
+// Due records whether the cluster is the wrong one, and reports whether to try another server now.
+func (s *Search) Due(now time.Time, wrong bool) bool {
+	if !wrong {
+		s.Reset()
+	}
+	if !wrong || now.Before(s.leaveAt) {
 		return false
 	}
 	due := !s.leaveAt.IsZero()

@@ -17,14 +17,16 @@ func TestWrongClusterBackoff(t *testing.T) {
 		for range 2 {
 			var stays []float64
 			for began := now; len(stays) < len(want) && now.Sub(began) < time.Hour; now = now.Add(time.Second) {
-				if s.Due(now) {
+				if s.Due(now, true) {
 					stays, began = append(stays, now.Sub(began).Seconds()), now
 				}
 			}
 			if !slices.Equal(stays, want) {
 				t.Errorf("the client stayed for %v seconds, want %v", stays, want)
 			}
-			s.Reset()
+			if now = now.Add(time.Hour); s.Due(now, false) {
+				t.Error("the client leaves a node that has its keys")
+			}
 		}
 	}
 }

@@ -310,7 +310,7 @@ func (m *Mirror) relay(ctx context.Context, w *fanout.MirrorWriter, live *fanout
 		if ctx.Err() != nil || live.Err() != nil || err == ErrOtherCluster {
 			return cmp.Or(live.Err(), err)
 		}
-		if search.Due(time.Now()) && m.source.Reconnect != nil {
+		if search.Due(time.Now(), true) && m.source.Reconnect != nil {
 			m.source.Reconnect()
 		}
 		pause := RetryPause

@@ -194,3 +194,22 @@ func TestSyncKeepsFilesOfItsCluster(t *testing.T) {
 	clitest.Put(t, n, "app.a", "3")
 	s.Await("a change of the first cluster", func() bool { return files(t, dir) == "a=3 b=1 " })
 }
+
+// TestSyncLeavesTheWrongCluster: sync starts at a node of another cluster, which keeps running, and moves to the right one.
+func TestSyncLeavesTheWrongCluster(t *testing.T) {
+	t.Parallel()
+	start, stop := nodeWithData(t)
+	data, dir := t.TempDir(), filepath.Join(t.TempDir(), "conf")+"/"
+	right, wrong := start(data), nodetest.Start(t)
+	clitest.Put(t, right, "app.a", "1")
+	mustSync(t, right, "app.>", dir)
+	clitest.Put(t, right, "app.a", "2")
+	servers := wrong.NATSURL() + "," + right.NATSURL()
+	stop(right)
+
+	s := startSync(t, servers, "app.>", dir, "--settle", "10ms")
+	s.AwaitStderr("are from another cluster")
+	start(data)
+	s.Await("the right cluster's keys", func() bool { return files(t, dir) == "a=2 " })
+	s.Stop()
+}

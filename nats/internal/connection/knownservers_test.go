@@ -201,3 +201,15 @@ func TestRestoringKeepsTLSNames(t *testing.T) {
 		t.Error("an address is not restored although its name stays the same")
 	}
 }
+
+// TestNewRemembersServers: a client can be partitioned before any node has replied to it.
+func TestNewRemembersServers(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	c := New(natstest.Dial(t, broker.ClientURL(), dial.Options()...), Options{})
+	wait.Eventually(t, "the client remembers its server", func() bool {
+		c.servers.mu.Lock()
+		defer c.servers.mu.Unlock()
+		return len(c.servers.byHost) == 1
+	})
+}

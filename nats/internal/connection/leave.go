@@ -14,27 +14,27 @@ import (
 // reason is why a client leaves a NATS server that has not closed the connection. nats.go then tries the other servers, and
 // this one last.
 //
-// Two mechanisms below this package also drop a connection. Each closes only the socket that it has judged, so it needs no lock:
-// resolver.Tracker after a late DNS answer without the address in use, at most once per name in two minutes, and
-// protocol.FailStopDialer after a failed write.
+// Three mechanisms below this package also drop a connection. Each closes only the socket that it has judged, so it needs no lock:
+// resolver.Tracker after a late DNS answer without the address in use, at most once per name in two minutes;
+// protocol.FailStopDialer after a failed write; and nats.go after a minute without a pong.
 type reason uint8
 
 const (
 	// silent: the server is frozen, or its host has vanished.
 	//   - Condition: the ping of [Conn.probe] times out, and nothing else arrives. A late reply or missing beacons cause it.
-	//   - Limit: only the connection that was pinged is left. The timeout is at least 2 s, and grows with congestion.
+	//   - Limit: only the connection that was pinged is left. The whole wait is at least 2 s, and grows with congestion.
 	//   - End: the server sends anything.
 	silent reason = iota
 
 	// partitioned: the server seems to be on the minority side of a partition.
-	//   - Condition: a request fails or beacons are missing, and most of the known servers are no longer advertised.
+	//   - Condition: an attempt fails or beacons are missing, and most of the known servers are no longer advertised.
 	//   - Limit: once per partition, because leaving puts them back into the pool. Never if that would break their TLS check.
 	//   - End: the servers are in the pool again, or the cluster has worked without them for a minute.
 	partitioned
 
 	// deadEnd: the server is embedded in a node that reaches no leader. Such a node cannot tell whether the others are down, so
 	// it disconnects its clients only at long intervals, and one that connects in between would wait for the next.
-	//   - Condition: two requests at least 1.5 s apart find no responder, with no reply between, and there is another server.
+	//   - Condition: two attempts at least 1.5 s apart find no responder, with no reply between, and there is another server.
 	//   - Limit: after enough moves to get past a minority of the servers, the wait doubles from 30 s to 10 min. Never at external
 	//     NATS, where another server would be no better and the application may share the connection.
 	//   - End: any reply, which also resets the wait.

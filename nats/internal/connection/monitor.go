@@ -87,9 +87,7 @@ func (m *Monitor) Run(ctx context.Context, wake chan struct{}) error {
 		} else {
 			m.checkRevoked(ctx)
 			m.watches.Connected(!m.noBundles)
-			if !m.watches.KeepsKeys() {
-				search.Reset()
-			} else if search.Due(time.Now()) {
+			if search.Due(time.Now(), m.watches.KeepsKeys()) {
 				c.maybeLeave(wrongCluster, 0)
 			}
 		}
