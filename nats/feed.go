@@ -65,13 +65,16 @@ func newSubscription(w *Watch) subscription {
 
 // start subscribes to events and waits until the NATS server has the subscription. before is the connection's last
 // error before the call, and connected is whether the client was connected when the watch was requested.
-func (s *subscription) start(ctx context.Context, before error, connected bool) (err error) {
+func (s *subscription) start(ctx context.Context, before error, connected bool) error {
 	c := s.w.client
 	subject := c.o.Subjects.Events(s.w.pattern)
-	s.events, err = s.open(subject, s.receive)
+	events, err := s.open(subject, s.receive)
 	if err != nil {
 		return connection.SubscribeError(subject, err)
 	}
+	s.w.mu.Lock() // an event may already be arriving
+	s.events = events
+	s.w.mu.Unlock()
 	if err = c.conn.ConfirmSubscriptions(ctx, before, connected, subject); err != nil {
 		s.close()
 	}
