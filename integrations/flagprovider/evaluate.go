@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"math"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/open-feature/go-sdk/openfeature"
@@ -23,7 +25,7 @@ func (p *Provider) BooleanEvaluation(_ context.Context, flag string, fallback bo
 // StringEvaluation accepts a JSON string, and any value that is not JSON.
 func (p *Provider) StringEvaluation(_ context.Context, flag, fallback string, _ openfeature.FlattenedContext) openfeature.StringResolutionDetail {
 	return evaluate(p, flag, fallback, "a string; store it as a JSON string, in double quotes", func(raw []byte) (string, bool) {
-		if !json.Valid(raw) || !utf8.Valid(raw) {
+		if !isJSON(raw) {
 			return string(raw), true
 		}
 		return decode[string](raw)
@@ -41,14 +43,33 @@ func (p *Provider) FloatEvaluation(_ context.Context, flag string, fallback floa
 }
 
 // ObjectEvaluation accepts a JSON object or list in a single key. It returns a new map[string]any or []any, which the caller
-// may modify.
+// may modify. A number in it is a float64, except that an integer from ±2^53 on, which that might round, is a [json.Number].
 func (p *Provider) ObjectEvaluation(_ context.Context, flag string, fallback any, _ openfeature.FlattenedContext) openfeature.InterfaceResolutionDetail {
 	return evaluate(p, flag, fallback, "an object or a list; store one as JSON", func(raw []byte) (any, bool) {
-		if !opensStructure(raw) {
-			return nil, false
-		}
-		return decode[any](raw)
+		var value any
+		d := json.NewDecoder(bytes.NewReader(raw))
+		d.UseNumber()
+		ok := opensStructure(raw) && isJSON(raw) && d.Decode(&value) == nil
+		return convertNumbers(value), ok
 	})
+}
+
+func convertNumbers(v any) any {
+	switch v := v.(type) {
+	case map[string]any:
+		for name, member := range v {
+			v[name] = convertNumbers(member)
+		}
+	case []any:
+		for i, element := range v {
+			v[i] = convertNumbers(element)
+		}
+	case json.Number:
+		if f, err := v.Float64(); err == nil && (math.Abs(f) < 1<<53 || strings.ContainsAny(v.String(), ".eE")) {
+			return f
+		}
+	}
+	return v
 }
 
 // evaluate returns the value of a flag, or fallback with the reason. Its errors omit the value, which may be secret.
@@ -59,9 +80,9 @@ func evaluate[T any](p *Provider, flag string, fallback T, want string, parse fu
 		d.ResolutionError = openfeature.NewProviderNotReadyResolutionError("the flags have not been loaded")
 		return d
 	}
-	stale := f.stale.Load() // first, so that a value from before a recovery never counts as current
-	key := p.prefix + flag
-	e := f.mirror.Load().State().Entry(key)
+	m, key := f.mirror.Load(), p.prefix+flag
+	stale := m.Stale() != nil // first, so that a value from before a recovery never counts as current
+	e := m.State().Entry(key)
 	if e == nil {
 		d.ResolutionError = openfeature.NewFlagNotFoundResolutionError("there is no key " + key)
 		return d
@@ -75,7 +96,7 @@ func evaluate[T any](p *Provider, flag string, fallback T, want string, parse fu
 		d.Value, d.Reason = value, staleReason
 	case ok:
 		d.Value, d.Reason = value, openfeature.StaticReason
-	case opensStructure(e.Value) && !json.Valid(e.Value):
+	case opensStructure(e.Value) && !isJSON(e.Value):
 		d.ResolutionError = openfeature.NewParseErrorResolutionError("the value of " + key + " is not valid JSON; check whether it is complete")
 	default:
 		d.ResolutionError = openfeature.NewTypeMismatchResolutionError("the value of " + key + " is not " + want)
@@ -84,6 +105,8 @@ func evaluate[T any](p *Provider, flag string, fallback T, want string, parse fu
 }
 
 const jsonSpace = " \t\r\n"
+
+func isJSON(raw []byte) bool { return json.Valid(raw) && utf8.Valid(raw) }
 
 func opensStructure(raw []byte) bool {
 	text := bytes.TrimLeft(raw, jsonSpace)

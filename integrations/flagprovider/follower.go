@@ -35,7 +35,6 @@ type follower struct {
 	goroutines sync.WaitGroup
 
 	mirror  atomic.Pointer[nats.ReportingMirror] // nil until the flags are loaded
-	stale   atomic.Bool                          // spares evaluations the locks of the mirror's Stale
 	failure atomic.Pointer[error]                // of the last attempt to load them
 	tried   chan struct{}                        // closed once mirror or failure is set
 
@@ -113,7 +112,6 @@ func (f *follower) run(deadline time.Time) {
 func (f *follower) followChanges(m *nats.ReportingMirror, loaded func()) {
 	for changes := range m.Changes(f.running) {
 		if f.mirror.Load() == nil {
-			f.stale.Store(m.Stale() != nil)
 			f.mirror.Store(m)
 			loaded()
 			f.goroutines.Go(func() { f.followStatus(m) })
@@ -129,7 +127,6 @@ func (f *follower) followChanges(m *nats.ReportingMirror, loaded func()) {
 
 func (f *follower) followStatus(m *nats.ReportingMirror) {
 	for why := range m.Staleness(f.running) {
-		f.stale.Store(why != nil)
 		if why == nil {
 			send(f.running, f.status, event(openfeature.ProviderReady, nil))
 		} else if m.Err() == nil {

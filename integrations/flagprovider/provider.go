@@ -98,7 +98,8 @@ func fatal(err error) error {
 	return &openfeature.ProviderInitError{ErrorCode: openfeature.ProviderFatalCode, Message: err.Error()}
 }
 
-// Shutdown stops following the flags, and saves the cache file. It is idempotent, and Init may follow it.
+// Shutdown stops following the flags, and saves the cache file. It is idempotent, and Init may follow it. The SDK shuts down a
+// replaced provider in the background, possibly after its next Init, so use a new one to switch back.
 func (p *Provider) Shutdown() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -106,3 +106,36 @@ func TestShutdownAndInitAgain(t *testing.T) {
 		}
 	})
 }
+
+// fedSource is a source whose mirrors the function feeds.
+type fedSource func(context.Context, *fanout.MirrorWriter) error
+
+func (s fedSource) Mirror(ctx context.Context, _ string) (*fanout.Mirror, error) {
+	return fanout.NewMirror(ctx, s)
+}
+
+// TestFirstEvaluationAfterAFreezeIsStale: the request that wakes a suspended process evaluates its flags before the client's
+// goroutines have run. The client then has a reason only for those who ask.
+func TestFirstEvaluationAfterAFreezeIsStale(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		thawed := make(chan struct{})
+		p := flagprovider.New(fedSource(func(ctx context.Context, w *fanout.MirrorWriter) error {
+			w.Apply(&fanout.Event{Op: fanout.Put, Key: "flags.checkout", Value: []byte("true"), Revision: 1})
+			w.Commit(1)
+			<-thawed
+			w.OnStale(func() error { return errors.New("the process was suspended") })
+			<-ctx.Done()
+			return nil
+		}), "flags", nats.MirrorOptions{})
+		defer p.Shutdown()
+		if err := p.Init(openfeature.EvaluationContext{}); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		close(thawed)
+		synctest.Wait()
+		if d := p.BooleanEvaluation(t.Context(), "checkout", false, nil); !d.Value || d.Reason != "STALE" {
+			t.Errorf("the evaluation returned %+v, want true with the reason STALE", d)
+		}
+	})
+}

@@ -2,6 +2,7 @@ package test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -100,7 +101,10 @@ func TestFlagsHaveTypesAndErrorCodes(t *testing.T) {
 		{"99999999999999999999", int64(7), mismatch},
 		{"0.25", 1.0, 0.25}, {"3", 1.0, 3.0}, {"many", 1.0, mismatch},
 		{` {"a": [1]}`, object, map[string]any{"a": []any{1.0}}}, {"[]", object, []any{}}, {"3", object, mismatch},
-		{`{"a": [1`, object, unparsable},
+		{`[{"id": 9007199254740993}, -9007199254740993, 1e20]`, object, []any{
+			map[string]any{"id": json.Number("9007199254740993")}, json.Number("-9007199254740993"), 1e20,
+		}},
+		{`{"a": [1`, object, unparsable}, {"[1] 2", object, unparsable}, {"[\"\xff\"]", object, unparsable},
 	}
 	n := nodetest.Start(t)
 	pairs := []string{"app.blank", "null", "apple", "true"}
