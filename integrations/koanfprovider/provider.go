@@ -16,7 +16,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"sync"
 
 	natsgo "github.com/nats-io/nats.go"
 
@@ -30,10 +29,8 @@ type Provider struct {
 	settings *nats.Settings[*json.RawMessage] // each version has its own pointer
 	first    *json.RawMessage                 // the version at the end of Open
 
-	mu      sync.Mutex // keeps Watch from starting a goroutine while Close waits
-	open    context.Context
-	close   context.CancelFunc
-	watches sync.WaitGroup
+	open  context.Context
+	close context.CancelFunc
 }
 
 // Open returns a provider once it has keys that validate accepts, from source or else from [nats.MirrorOptions.Cache]. Keys
@@ -70,17 +67,15 @@ func (p *Provider) ReadBytes() ([]byte, error) {
 // between Read and Watch is missed. Changes that arrive during a call cause one more call.
 //
 // event is always nil. An outage is not an error; see [Provider.Stale]. err is set only in a last call, if the source
-// closes before the provider does.
+// closes before the provider does. A panic in changed is not recovered.
 func (p *Provider) Watch(changed func(event any, err error)) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	switch {
 	case changed == nil:
 		return fmt.Errorf("koanfprovider: %w: Watch needs a function to call", fanout.ErrBadOption)
 	case p.open.Err() != nil:
 		return fmt.Errorf("koanfprovider: %w", fanout.ErrClosed)
 	}
-	p.watches.Go(func() {
+	go func() {
 		for version := range p.settings.Changes(p.open) {
 			if version != p.first {
 				changed(nil, nil)
@@ -89,20 +84,17 @@ func (p *Provider) Watch(changed func(event any, err error)) error {
 		if p.open.Err() == nil {
 			changed(nil, fmt.Errorf("koanfprovider: no longer receiving changes: %w", p.Stale()))
 		}
-	})
+	}()
 	return nil
 }
 
 // Stale returns nil if Read is up to date, and otherwise the reason; see [nats.Settings.Stale].
 func (p *Provider) Stale() error { return p.settings.Stale() }
 
-// Close ends the watches, waits for their functions to return, and saves the cache file. It does not close the source. It is
-// idempotent, but neither validate nor the function of a watch may call it.
+// Close ends the watches and saves the cache file. It does not close the source, or wait for a call that a watch has started.
+// It is idempotent, but validate must not call it.
 func (p *Provider) Close() {
-	p.mu.Lock()
 	p.close()
-	p.mu.Unlock()
-	p.watches.Wait()
 	p.settings.Close()
 }
 

@@ -146,6 +146,20 @@ func TestKoanfKeepsTheSpellingOfNumbers(t *testing.T) {
 	}
 }
 
+func TestKoanfRejectsKeysThatAreNoTree(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t)
+	put(t, n, "app.db.port", "1")
+	p := openKoanf(t, dial(t, n.NATSURL()), nil, "")
+	for key, value := range map[string]string{"app.db": "postgres", "app.logo": "\xff"} {
+		put(t, n, "app.db.port", "2", key, value)
+		wait.Eventually(t, key+" is rejected", func() bool { return strings.Contains(fmt.Sprint(p.Stale()), `"`+key+`"`) })
+		wantPort(t, load(t, p), 1)
+		put(t, n, "app.db.port", "1")
+		remove(t, n, key)
+	}
+}
+
 func TestKoanfForgetsADeletedKey(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -194,12 +208,17 @@ func TestKoanfWatchReportsAClosedSource(t *testing.T) {
 	client := dial(t, nodetest.Start(t).NATSURL())
 	p := openKoanf(t, client, nil, "")
 	ended := make(chan error, 1)
-	must(t, p.Watch(func(_ any, err error) { ended <- err }))
+	must(t, p.Watch(func(_ any, err error) {
+		if p.Stale() == nil {
+			t.Error("the keys count as current after the source has closed")
+		}
+		p.Close() // must not wait for its caller
+		ended <- err
+	}))
 	client.Close()
-	if err := receive(t, "the last call", ended); err == nil || p.Stale() == nil {
-		t.Errorf("the watch received %v, and Stale = %v; want errors", err, p.Stale())
+	if receive(t, "the last call", ended) == nil {
+		t.Error("the last call has no error")
 	}
-	p.Close()
 	if err := p.Watch(func(any, error) {}); !errors.Is(err, fanout.ErrClosed) {
 		t.Errorf("Watch after Close = %v", err)
 	}
