@@ -739,6 +739,7 @@ func TestDocumentedNumbers(t *testing.T) {
 	protocol.Says("Up to 128 keys that expire together", MaxBatch, 128)
 	protocol.Says("five minutes", RequestLifetime, 5*time.Minute)
 	protocol.Says("until 131,072 newer IDs", keptRequests, 131_072)
-	protocol.Says("the last 65,536 deletes", keptTombstones, 65_536)
-	documented.Open(t, "../docs/limits.md").Says("87600h", MaxTTL, 87_600*time.Hour)
+	limits := documented.Open(t, "../docs/limits.md")
+	limits.Says("remembers | The last 65,536", keptTombstones, 65_536)
+	limits.Says("87600h", MaxTTL, 87_600*time.Hour)
 }
