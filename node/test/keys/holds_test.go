@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	stdlog "log"
 	"log/slog"
 	"strings"
 	"testing"
@@ -231,12 +232,12 @@ func TestHoldIsRejected(t *testing.T) {
 }
 
 // TestRegister: the key exists when Register returns, outlives the context, returns after another client has overwritten
-// and deleted it, and is gone when unregister returns.
-func TestRegister(t *testing.T) {
-	t.Parallel()
+// and deleted it, and is gone when unregister returns. The conflict is logged even if the client has no logger.
+func TestRegister(t *testing.T) { // not parallel, because it redirects the default logger
 	n, log := startForHolds(t), &clustertest.Log{}
-	conn := clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...)
-	c := clustertest.ClientOn(t, conn, func(o *nats.ClientOptions) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+	defer stdlog.SetOutput(stdlog.Writer())
+	stdlog.SetOutput(log)
+	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), nats.ClientConn()...), func(o *nats.ClientOptions) { o.Logger = nil })
 	value := func() string {
 		e, err := n.Get(wait.Bounded(t), "svc.a")
 		if err != nil && !errors.Is(err, fsm.ErrNotFound) {
