@@ -22,7 +22,8 @@ const ttl = 15 * time.Second // the default of watchcast hold
 // backend is listed, and waits for a node if necessary. The context limits only that wait.
 //
 // Call unregister before the server's GracefulStop, so that clients choose other backends while this one drains. It returns
-// once the key is deleted, or after 2 s if no node replies.
+// once the key is deleted, or after 2 s if no node replies, and does not wait for clients. Register a successor a moment before
+// you stop the last backend.
 //
 // The key is SERVICE.ADDRESS, and expires 15 s after the process dies. For another key or TTL, call [nats.Client.Register],
 // which also describes how the key is kept. An embedded node provides a client with Node.Client.

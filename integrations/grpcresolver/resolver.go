@@ -51,9 +51,9 @@ const (
 type Options struct {
 	// CacheDir is an existing directory for one cache file per service; see [nats.MirrorOptions.Cache]. A channel that starts,
 	// or wakes from idle mode, uses the file if the store lists no backend or does not respond within 250 ms. Also pass
-	// [nats.AllowOffline] to [nats.Dial].
+	// [nats.AllowOffline] to [nats.Dial]. If all backends in the file are gone, calls then fail until the store responds.
 	CacheDir string
-	// AllowEmpty makes calls fail once the service has no keys. By default the last addresses stay in use, because the
+	// AllowEmpty makes calls fail once the service has no backends. By default the last addresses stay in use, because the
 	// backends are usually still running.
 	AllowEmpty bool
 	// Logger receives warnings about outages, ignored values and cache files. Default: [slog.Default].
@@ -61,7 +61,8 @@ type Options struct {
 }
 
 // NewBuilder returns a builder for targets such as "watchcast:///shop", whose backends are the values of all keys under
-// "shop.". It needs only the right to read those keys. Close the channels before source.
+// "shop.", except those of [Register] for a name such as "shop.admin". It needs only the right to read those keys. Close the
+// channels before source.
 func NewBuilder(source fanout.Source, o Options) resolver.Builder {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	return &builder{source, o}
@@ -139,7 +140,8 @@ func (s *service) run(ctx context.Context) {
 //
 // A mirror keeps its cached keys if another cluster lacks most of them, in case a node has the wrong data directory. Backends get
 // new keys with each deployment, however, so the channel would dial dead addresses until someone deleted the file. If the
-// directory is wrong, the channel now gets the same backends as one without a cache file.
+// directory is wrong, the channel now gets the same backends as one without a cache file, and the right ones once their cluster
+// is back. A resolver does this at most once.
 func (s *service) clusterReplaced(ctx context.Context, cached *nats.ReportingMirror) bool {
 	live, err := s.source.Mirror(ctx, s.name+".>")
 	if err != nil {
@@ -150,7 +152,7 @@ func (s *service) clusterReplaced(ctx context.Context, cached *nats.ReportingMir
 		if id := live.State().ClusterID(); id == "" || id == cached.State().ClusterID() { // only a client's states have an ID
 			return false
 		}
-		if slices.ContainsFunc(changes, func(e *fanout.Event) bool { return checkAddress(addressIn(e)) == nil }) {
+		if slices.ContainsFunc(changes, func(e *fanout.Event) bool { _, err := s.addressIn(e); return err == nil }) {
 			return true
 		}
 	}
@@ -207,8 +209,7 @@ func (s *service) explain(err error) error {
 // removes the last backend on purpose must therefore stop it, or set AllowEmpty. The next valid address ends the rejection.
 func (s *service) apply(state *fanout.State) error {
 	addresses, anyValid := s.parse(state)
-	emptied := s.AllowEmpty && state.Len() == 0
-	if len(addresses) > 0 || emptied {
+	if len(addresses) > 0 || s.AllowEmpty {
 		s.publish(addresses)
 	}
 	if anyValid {
@@ -227,8 +228,8 @@ func (s *service) apply(state *fanout.State) error {
 func (s *service) parse(state *fanout.State) (addresses []string, anyValid bool) {
 	backends := make(map[string]backend, state.Len())
 	for e := range state.All() {
-		address, last := addressIn(e), s.backends[e.Key]
-		if err := checkAddress(address); err == nil {
+		address, err := s.addressIn(e)
+		if last := s.backends[e.Key]; err == nil {
 			anyValid = true
 		} else if address = last.address; e.Revision != last.revision {
 			// The value may be a secret that was stored under the wrong prefix, so it is not logged.
@@ -244,7 +245,14 @@ func (s *service) parse(state *fanout.State) (addresses []string, anyValid bool)
 	return slices.Compact(addresses), anyValid
 }
 
-func addressIn(e *fanout.Event) string { return strings.TrimSpace(string(e.Value)) }
+// addressIn returns the address in a key, unless [Register] has written it for a longer name, such as shop.admin under shop.
+func (s *service) addressIn(e *fanout.Event) (string, error) {
+	address := strings.TrimSpace(string(e.Value))
+	if other, ok := strings.CutSuffix(e.Key, "."+address); ok && len(other) > len(s.name) && checkAddress(address) == nil {
+		return "", fmt.Errorf("it is a backend of the service %s", other)
+	}
+	return address, checkAddress(address)
+}
 
 func (s *service) publish(addresses []string) {
 	if slices.Equal(addresses, s.published) {

@@ -89,6 +89,40 @@ func TestUnregisterBeforeDraining(t *testing.T) {
 	c.awaitBackends(successor)
 }
 
+// TestSuccessorAtTheSameAddress: a process that is still draining does not delete the key of its successor.
+func TestSuccessorAtTheSameAddress(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	old := register(t, client)
+	if _, err := grpcresolver.Register(wait.Bounded(t), client, "shop", old.address); err != nil {
+		t.Fatal(err)
+	}
+	old.unregister()
+	if _, err := client.Get(wait.Bounded(t), old.key()); err != nil {
+		t.Errorf("Get() = %v, want the successor's key", err)
+	}
+}
+
+// TestNestedService: a backend of shop.admin gets no calls for shop, although its key has that prefix.
+func TestNestedService(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	admin := serve(t)
+	if _, err := grpcresolver.Register(wait.Bounded(t), client, "shop.admin", admin.address); err != nil {
+		t.Fatal(err)
+	}
+	b := register(t, client)
+	dial(t, client, "watchcast:///shop.admin", grpcresolver.Options{}).awaitBackends(admin)
+	c := dial(t, client, shop, grpcresolver.Options{AllowEmpty: true})
+	c.awaitBackends(b)
+
+	b.unregister()
+	wait.Eventually(t, "calls fail, although a key has the prefix", func() bool {
+		_, err := c.call()
+		return err != nil
+	})
+}
+
 func TestBackendUnderHold(t *testing.T) {
 	t.Parallel()
 	url := nodetest.Start(t).NATSURL()

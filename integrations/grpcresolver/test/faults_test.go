@@ -159,15 +159,19 @@ func TestNoCallFailsWhenTheDataIsLost(t *testing.T) {
 	c.awaitBackends(b, added)
 }
 
-// TestCacheFileOfAReplacedCluster: a channel uses the file while the new cluster is empty, but does not keep it once that
-// cluster lists other backends.
+// TestCacheFileOfAReplacedCluster: a channel that starts in an outage uses its file, also while the cluster that follows is
+// empty, but not once that lists other backends. If that was a node with the wrong directory, the channel returns to the
+// backends of the right one. No call fails.
 func TestCacheFileOfAReplacedCluster(t *testing.T) {
 	t.Parallel()
-	cached := grpcresolver.Options{CacheDir: t.TempDir()}
-	address := freeport.Address(t) // a file for other servers would be ignored
-	start := func() *node.Node { return nodetest.Start(t, func(c *node.Config) { c.NATS = address }) }
-	n := start()
-	client, old := dialStore(t, n.NATSURL()), []*backend{serve(t), serve(t), serve(t)}
+	cached, right := grpcresolver.Options{CacheDir: t.TempDir()}, t.TempDir()
+	address, raft := freeport.Address(t), freeport.Address(t) // a file for other servers would be ignored
+	start := func(dir string) (*node.Node, *nats.Client) {
+		n := nodetest.Start(t, func(c *node.Config) { c.NATS, c.Raft, c.InMemory, c.DataDir = address, raft, false, dir })
+		return n, dialStore(t, n.NATSURL())
+	}
+	n, client := start(right)
+	old := []*backend{serve(t), serve(t), serve(t)}
 	for _, b := range old {
 		put(t, client, b.key(), b.address)
 	}
@@ -176,11 +180,19 @@ func TestCacheFileOfAReplacedCluster(t *testing.T) {
 	c.Close()
 
 	n.Close()
-	client = dialStore(t, start().NATSURL())
 	c = dial(t, client, shop, cached)
 	c.awaitBackends(old...)
 	c.keepCalling()
-	c.awaitBackends(register(t, client))
+	n, client = start(t.TempDir())
+	c.awaitLog("from another cluster")
+	c.awaitBackends(old...)
+	other := serve(t)
+	put(t, client, other.key(), other.address)
+	c.awaitBackends(other)
+
+	n.Close()
+	start(right)
+	c.awaitBackends(old...)
 }
 
 func TestAllowEmpty(t *testing.T) {
