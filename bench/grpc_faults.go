@@ -68,6 +68,9 @@ func grpcFigures() (all []figure) {
 }
 
 func runGRPCFaults(ctx context.Context, e env, s size) ([]finding, error) {
+	if _, err := watchcastBinary(); err != nil { // now, or etcd's scenarios would compete with the compiler
+		return nil, err
+	}
 	// A cluster has one scenario, except that a tiny run saves the time of starting many.
 	var groups [][]int
 	for i, f := range grpcFigures() {
@@ -116,7 +119,7 @@ func runScenarios(ctx context.Context, r *registry, indexes []int, dir string, s
 		return nil, err
 	}
 	defer servers.stop()
-	d := &deployment{registry: r, servers: servers, url: failoverURLs(servers.members)[0].url, second: second}
+	d := &deployment{registry: r, servers: servers, url: allURLs(servers.members), second: second}
 	defer d.stop()
 	defer cancel() // first, for calls that wait for a store that a failed step has left down
 	for i := range d.backends {
