@@ -7,7 +7,7 @@ replace github.com/watchcast/watchcast => ../..
 
 require (
 	github.com/nats-io/nats.go v1.56.0
-	github.com/watchcast/watchcast v0.0.0-20261230093906-10c9930b9d0a
+	github.com/watchcast/watchcast v0.0.0-20261230101304-05086ed45248
 	google.golang.org/grpc v1.83.2
 )
 
