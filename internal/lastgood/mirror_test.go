@@ -148,6 +148,8 @@ func TestErrorAfterTheStartIsRetried(t *testing.T) {
 		time.Sleep(time.Minute)
 		wantMirror(t, m, 11, false)
 		m.Close()
+		mu.Lock() // Close does not wait for the goroutine that logs
+		defer mu.Unlock()
 		if want := []string{
 			"may be out of date: denied", "may be out of date: the last keys are from anoth", "may be out of date: denied",
 			"up to date again, at revision 11",
