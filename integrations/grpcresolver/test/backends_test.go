@@ -79,7 +79,7 @@ func TestUnregisterBeforeDraining(t *testing.T) {
 	natstest.Receive(t, wait.Bounded(t), "the slow call arrives", arrived)
 	successor := register(t, client)
 	c.awaitBackends(old, successor)
-	c.keepCalling()
+	defer c.keepCalling()()
 
 	old.unregister()
 	if _, err := client.Get(wait.Bounded(t), old.key()); !errors.Is(err, nats.ErrNotFound) {
@@ -129,7 +129,7 @@ func TestBackendUnderHold(t *testing.T) {
 	client := dialStore(t, url)
 	registered, held := register(t, client), serve(t)
 	c := dial(t, client, shop, grpcresolver.Options{})
-	c.keepCalling()
+	defer c.keepCalling()()
 	hold := proctest.Start(t, exec.Command(binary, "hold", "-s", url, "shop.a", held.address, "--check", "tcp://"+held.address))
 	c.awaitBackends(registered, held)
 	hold.Stop()

@@ -38,7 +38,7 @@ func TestNoCallFailsInAnOutage(t *testing.T) {
 			a, b := register(t, client), register(t, client)
 			c := dial(t, client, shop, grpcresolver.Options{})
 			c.awaitBackends(a, b)
-			c.keepCalling()
+			defer c.keepCalling()()
 
 			outage.start(store)
 			c.awaitLog("may be out of date")
@@ -114,7 +114,7 @@ func TestNoCallFailsWithoutAddresses(t *testing.T) {
 			running, earlier := dial(t, client, shop, grpcresolver.Options{}), dial(t, client, shop, cached)
 			running.awaitBackends(a)
 			earlier.awaitBackends(a)
-			running.keepCalling()
+			defer running.keepCalling()()
 
 			spoil(t, client)
 			for _, c := range []*channel{running, earlier} {
@@ -140,7 +140,7 @@ func TestNoCallFailsWhenTheDataIsLost(t *testing.T) {
 	a, b := register(t, client), register(t, client)
 	c := dial(t, client, shop, grpcresolver.Options{CacheDir: t.TempDir()})
 	c.awaitBackends(a, b)
-	c.keepCalling()
+	defer c.keepCalling()()
 
 	store.kill()
 	for i := range store.layout.Dirs {
@@ -182,7 +182,7 @@ func TestCacheFileOfAReplacedCluster(t *testing.T) {
 	n.Close()
 	c = dial(t, client, shop, cached)
 	c.awaitBackends(old...)
-	c.keepCalling()
+	defer c.keepCalling()()
 	n, client = start(t.TempDir())
 	c.awaitLog("from another cluster")
 	c.awaitBackends(old...)
@@ -223,7 +223,7 @@ func TestMalformedAddressesAreIgnored(t *testing.T) {
 	a, b := register(t, client), register(t, client)
 	c := dial(t, client, shop, grpcresolver.Options{})
 	c.awaitBackends(a, b)
-	c.keepCalling()
+	defer c.keepCalling()()
 
 	malformed := []string{
 		"", "{}", "\x00\xff", "127.0.0.1", "127.0.0.1:0", "127.0.0.1:99999", "127.0.0.1:grpc", "http://127.0.0.1:1", "not a host:1",

@@ -236,18 +236,25 @@ func (c *channel) mustCall() (address string) {
 	return address
 }
 
-// keepCalling makes calls in the background until the test ends. A failed call fails the test.
-func (c *channel) keepCalling() {
+// keepCalling makes calls in the background until stop is called. A failed call fails the test.
+//
+// Defer stop. As a cleanup it would run too late: a backend that was started later would be stopped first, and fail the call in
+// flight.
+func (c *channel) keepCalling() (stop func()) {
+	ctx, cancel := context.WithCancel(c.t.Context())
 	var wg sync.WaitGroup
-	c.t.Cleanup(wg.Wait)
 	wg.Go(func() {
-		for tick := time.Tick(5 * time.Millisecond); c.t.Context().Err() == nil; <-tick {
+		for tick := time.Tick(5 * time.Millisecond); ctx.Err() == nil; <-tick {
 			if _, err := c.call(); err != nil {
 				c.t.Errorf("a call failed: %v", err)
 				return
 			}
 		}
 	})
+	return func() {
+		cancel()
+		wg.Wait()
+	}
 }
 
 // awaitBackends makes calls until the channel has exactly these backends, and each has served one. No call may fail.
