@@ -148,22 +148,24 @@ func TestListAfterAKey(t *testing.T) {
 	}
 }
 
-// TestReplaced: Replaced grows with replaced and deleted entries, not with new keys.
+// TestReplaced: Replaced grows with replaced and deleted entries, not with new keys, whether or not events are enabled.
 func TestReplaced(t *testing.T) {
-	m := newMachine(t, 8)
-	m.init()
-	for _, step := range []struct {
-		c    Command
-		adds uint64
-	}{
-		{put("a", "12345"), 0}, {put("b", ""), 0}, {put("a", "1"), entryBytes + 5}, {del("b"), entryBytes}, {put("b", "x"), 0}, {del("a"), entryBytes + 1},
-	} {
-		before := m.Replaced()
-		if r := m.do(step.c); r.Err != nil {
-			t.Fatal(r.Err)
-		}
-		if got := m.Replaced() - before; got != step.adds {
-			t.Errorf("command %+v increased Replaced by %d, want %d", step.c, got, step.adds)
+	for name, m := range map[string]*machine{"with a ring": newMachine(t, 8), "without a ring": {FSM: New(Options{})}} {
+		m.init()
+		for _, step := range []struct {
+			c    Command
+			adds uint64
+		}{
+			{put("a", "12345"), 0}, {put("b", ""), 0}, {put("a", "1"), entryBytes + 5}, {del("b"), entryBytes}, {put("b", "x"), 0},
+			{batchOf(del("a"), put("b", "y")), 2 * (entryBytes + 1)},
+		} {
+			before := m.Replaced()
+			if r := m.do(step.c); r.Err != nil {
+				t.Fatal(r.Err)
+			}
+			if got := m.Replaced() - before; got != step.adds {
+				t.Errorf("%s, command %+v increased Replaced by %d, want %d", name, step.c, got, step.adds)
+			}
 		}
 	}
 }
