@@ -303,8 +303,7 @@ func cacheSlowLoad(t *testing.T, s service) {
 
 // cacheNoQuorum: a node without a quorum provides the keys only if they are at least as new as the file's.
 func cacheNoQuorum(t *testing.T, s service) {
-	nodes := nodetest.Cluster(t, 3)
-	put(t, nodes[0], "app.a", "node")
+	nodes := clusterWith(t, "app.a", "node")
 	url := nodes[0].HTTPURL()
 	s.prime(values{"app.a": "node"}, url)
 	id := s.load().Cluster

@@ -20,7 +20,6 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
-	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 // lastGoodRules are the rules of docs/cache.md. A scenario may branch on the client only for a difference that the page lists.
@@ -235,8 +234,7 @@ func rejectedLogin(t *testing.T, s service) {
 }
 
 func nodeWithoutQuorum(t *testing.T, s service) {
-	nodes, stored := nodetest.Cluster(t, 3), values{"app.a": "stored"}
-	put(t, nodes[0], "app.a", "stored")
+	nodes, stored := clusterWith(t, "app.a", "stored"), values{"app.a": "stored"}
 	url := nodes[0].NATSURL()
 	if s.language.usesHTTP() {
 		url = nodes[0].HTTPURL()

@@ -218,8 +218,7 @@ func TestMirrorLeavesNodeWithoutLeader(t *testing.T) {
 // TestMirrorWithoutLeader: while the only node that a mirror knows has no leader, the mirror says so.
 func TestMirrorWithoutLeader(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
-		nodes := nodetest.Cluster(t, 3)
-		put(t, nodes[0], "app.a", "1")
+		nodes := clusterWith(t, "app.a", "1")
 		p := start(t, nil, l.script("ask"), nodes[0].HTTPURL(), "60000")
 		ask(t, p, "", "1 at ")
 		for _, n := range nodes[1:] {

@@ -26,6 +26,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 // language is the language of a client.
@@ -283,6 +284,23 @@ func put(t *testing.T, n *node.Node, key, value string) {
 	if _, err := n.Put(t.Context(), key, []byte(value)); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// clusterWith starts three nodes, and returns once the first has applied a put. Any of them may be the leader.
+func clusterWith(t *testing.T, key, value string) []*node.Node {
+	t.Helper()
+	nodes := nodetest.Cluster(t, 3)
+	client, err := nodes[0].Client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	revision, err := client.Put(wait.Bounded(t), key, []byte(value))
+	if err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "the first node has applied the put", func() bool { return nodes[0].Revision() >= revision })
+	return nodes
 }
 
 func batch(t *testing.T, n *node.Node, ops ...node.Op) {

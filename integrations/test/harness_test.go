@@ -36,14 +36,17 @@ func dial(t *testing.T, url string, options ...natsgo.Option) *nats.Client {
 	return c
 }
 
-// put writes pairs of a key and its value in one batch.
+// put writes pairs of a key and its value in one batch. It uses a client, because n need not be the leader.
 func put(t *testing.T, n *node.Node, pairs ...string) {
 	t.Helper()
-	var ops []node.Op
+	var ops []nats.Operation
 	for i := 0; i < len(pairs); i += 2 {
-		ops = append(ops, node.OpPut(pairs[i], []byte(pairs[i+1])))
+		ops = append(ops, nats.Operation{Key: pairs[i], Value: []byte(pairs[i+1])})
 	}
-	_, err := n.Batch(wait.Bounded(t), ops)
+	client, err := n.Client()
+	must(t, err)
+	defer client.Close()
+	_, err = client.Batch(wait.Bounded(t), ops)
 	must(t, err)
 }
 
