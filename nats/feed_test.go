@@ -56,6 +56,15 @@ func (l *fakeLeader) changes(events, bundles bool) {
 	}
 }
 
+// awaitBundleSubscription publishes only beacons, because a change would let the watch drop its other subscription.
+func (l *fakeLeader) awaitBundleSubscription() {
+	l.t.Helper()
+	wait.Eventually(l.t, "the watch subscribes to bundles", func() bool {
+		l.beacon()
+		return l.Broker.GlobalAccount().SubscriptionInterest("_watch_bundles.all")
+	})
+}
+
 // TestWatchSwitchesToBundles checks that a watch switches to bundles while the leader publishes them, and back to
 // events afterwards, without missing a change.
 func TestWatchSwitchesToBundles(t *testing.T) {
@@ -65,7 +74,10 @@ func TestWatchSwitchesToBundles(t *testing.T) {
 	l.watch()
 	l.until(Synced)
 	l.bundles = true
-	l.changes(true, true)
+	l.awaitBundleSubscription()
+	if !l.Broker.GlobalAccount().SubscriptionInterest("watch.k") {
+		t.Error("the watch unsubscribed from events before a bundle arrived")
+	}
 	l.changes(false, true)
 	if s := l.w.Stats(); s.Losses > 0 || s.Healed > 0 {
 		t.Errorf("Stats() = %+v, want no losses and no healed changes", s)
@@ -88,10 +100,7 @@ func TestBundleOvertakesEvents(t *testing.T) {
 	l.beacon()
 	l.watch()
 	l.until(Synced)
-	wait.Eventually(t, "the watch subscribes to bundles", func() bool {
-		l.beacon()
-		return l.Broker.GlobalAccount().SubscriptionInterest("_watch_bundles.all")
-	})
+	l.awaitBundleSubscription()
 	const early, all = 50, 100
 	l.w.mu.Lock() // the program is busy
 	for n := range all {
