@@ -1,6 +1,7 @@
 package service_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -71,40 +72,70 @@ func TestReplicaReads(t *testing.T) {
 	}
 }
 
-// TestReplicaAwaits checks that a read of a later revision is served when the state has
-// reached it, or rejected after some time. Other reads must not wait for it, and the number of
-// waiting reads is limited.
-func TestReplicaAwaits(t *testing.T) {
-	t.Parallel()
-	k := kvtest.Start(t, kvtest.NewBackend())
-	b := kvtest.NewReplicaBackend()
-	r := kvtest.StartReplica(t, k.Broker, b)
-	send := func(in *kvtest.Inbox, i int, revision string) {
-		t.Helper()
-		m := &nats.Msg{Subject: "kv.stale.get.k", Reply: fmt.Sprintf("%s.%d", in.Prefix, i), Header: nats.Header{protocol.HeaderMinRev: {revision}}}
-		if err := k.Client.PublishMsg(m); err != nil {
-			t.Fatal(err)
+// patientBackend keeps reads waiting beyond [service.AwaitTime] until release is called, so that a busy host cannot make them
+// expire while a test sets them up.
+type patientBackend struct {
+	*kvtest.ReplicaBackend
+	released context.Context
+	release  context.CancelFunc
+}
+
+func newPatientBackend(t *testing.T) patientBackend {
+	released, release := context.WithCancel(t.Context())
+	return patientBackend{kvtest.NewReplicaBackend(), released, release}
+}
+
+func (b patientBackend) Await(ctx context.Context, revision uint64) error {
+	err := b.ReplicaBackend.Await(ctx, revision)
+	if errors.Is(err, context.DeadlineExceeded) {
+		if <-b.released.Done(); b.Revision() >= revision {
+			return nil
 		}
 	}
-	in := k.Inbox(2 * service.MaxAwaiting)
-	send(in, 0, "7")
+	return err
+}
+
+// getAt sends request i of an inbox, which reads the key k once the replica has reached revision.
+func getAt(t *testing.T, client *nats.Conn, in *kvtest.Inbox, i int, revision string) {
+	t.Helper()
+	m := &nats.Msg{Subject: "kv.stale.get.k", Reply: fmt.Sprintf("%s.%d", in.Prefix, i), Header: nats.Header{protocol.HeaderMinRev: {revision}}}
+	if err := client.PublishMsg(m); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestReplicaAwaits checks that a read of a later revision is served when the state has
+// reached it, or rejected after some time. Other reads must not wait for it.
+func TestReplicaAwaits(t *testing.T) {
+	t.Parallel()
+	k, b := kvtest.Start(t, kvtest.NewBackend()), newPatientBackend(t)
+	kvtest.StartReplica(t, k.Broker, b)
+	in := k.Inbox(2)
+	getAt(t, k.Client, in, 0, "7")
 	natstest.Receive(t, k.Ctx, "the read waits", b.Waiting)
 	if got := k.Request("kv.stale.get.k", "", nil); got.Value != "v" {
 		t.Fatalf("a read while another one waits = %+v, want the value v", got)
 	}
 	b.Reach(7)
+	b.release()
 	if i, got := k.Next(in); i != 0 || got != (kvtest.Answer{Value: "v", Revision: 1}) {
 		t.Fatalf("read %d got %+v, want read 0 to get v at revision 1", i, got)
 	}
 
-	send(in, 1, "8")
+	getAt(t, k.Client, in, 1, "8")
 	if _, got := k.Next(in); got.Code != protocol.CodeUnavailable || !strings.Contains(got.Text, "revision 8") {
 		t.Fatalf("a read of an unreached revision = %+v, want a 503 that mentions revision 8", got)
 	}
-	<-b.Waiting
+}
 
+// TestReplicaLimitsWaitingReads also checks that Stop rejects the reads that are waiting.
+func TestReplicaLimitsWaitingReads(t *testing.T) {
+	t.Parallel()
+	k, b := kvtest.Start(t, kvtest.NewBackend()), newPatientBackend(t)
+	r := kvtest.StartReplica(t, k.Broker, b)
+	in := k.Inbox(2 * service.MaxAwaiting)
 	for i := range service.MaxAwaiting + 1 {
-		send(in, i, "9")
+		getAt(t, k.Client, in, i, "9")
 	}
 	if i, got := k.Next(in); got.Code != protocol.CodeBusy || i != service.MaxAwaiting {
 		t.Fatalf("read %d, with %d others waiting, got %+v; want 429 for the last read only", i, service.MaxAwaiting, got)
@@ -112,6 +143,7 @@ func TestReplicaAwaits(t *testing.T) {
 	for range service.MaxAwaiting {
 		natstest.Receive(t, k.Ctx, "all reads wait", b.Waiting)
 	}
+	b.release()
 	stopped := make(chan struct{})
 	go func() { defer close(stopped); r.Stop() }()
 	for range service.MaxAwaiting {
@@ -157,8 +189,7 @@ func TestReplicasShareRequests(t *testing.T) {
 func TestReplicaAwaitsForMany(t *testing.T) {
 	t.Parallel()
 	const requests = service.MaxAwaiting
-	k := kvtest.Start(t, kvtest.NewBackend())
-	b := kvtest.NewReplicaBackend()
+	k, b := kvtest.Start(t, kvtest.NewBackend()), newPatientBackend(t)
 	b.Backend.Newest = 9
 	kvtest.StartReplica(t, k.Broker, b)
 	in := k.Inbox(requests)
@@ -175,6 +206,7 @@ func TestReplicaAwaitsForMany(t *testing.T) {
 	}
 	reached := time.Now()
 	b.Reach(9)
+	b.release()
 	for range requests {
 		i, got := k.Next(in)
 		timedOut := got.Code == protocol.CodeBusy && time.Since(reached) >= time.Second // a list waits that long for a slot
