@@ -3,6 +3,8 @@ package consensus
 import (
 	"context"
 	"sync"
+
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // Gate holds back writes while it is closed: during a restore, a leadership transfer or Raft's shutdown.
@@ -89,12 +91,7 @@ func (t Turn) Take(ctx context.Context) bool {
 	case t <- struct{}{}:
 		return true
 	default:
-	}
-	select {
-	case t <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
+		return timing.Acquire(ctx, t)
 	}
 }
 

@@ -77,13 +77,13 @@ func (p *Password) Check(ctx context.Context, password string) error {
 	}
 	shown := sha256.Sum256(key)
 	before, err := p.recall(shown)
-	if !errors.Is(err, ErrUnchecked) || !acquire(ctx, p.turn) {
+	if !errors.Is(err, ErrUnchecked) || !timing.Acquire(ctx, p.turn) {
 		return err
 	}
 	defer func() { <-p.turn }()
 	// Without a limit, the queue could grow forever, because nats-server does not report that a waiting client has left.
 	failures, err := p.recall(shown)
-	if !errors.Is(err, ErrUnchecked) || failures-before >= maxAhead || !acquire(ctx, bcryptSlots) {
+	if !errors.Is(err, ErrUnchecked) || failures-before >= maxAhead || !timing.Acquire(ctx, bcryptSlots) {
 		return err
 	}
 	err = bcrypt.CompareHashAndPassword([]byte(p.stored), key)
@@ -114,16 +114,6 @@ func (p *Password) recall(shown digest) (failures int, verdict error) {
 		verdict = ErrWrongPassword
 	}
 	return p.failures, verdict
-}
-
-// acquire takes a slot of a semaphore, unless ctx ends first.
-func acquire(ctx context.Context, slots chan<- struct{}) bool {
-	select {
-	case slots <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // bcryptKey returns the 72 bytes that bcrypt uses of a password: it appends a zero byte, and repeats or truncates the

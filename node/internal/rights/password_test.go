@@ -44,7 +44,7 @@ func awaitWaiting(t *testing.T, want int) {
 	t.Helper()
 	stacks := make([]byte, 4<<20)
 	wait.Eventually(t, "the logins are waiting", func() bool {
-		return strings.Count(string(stacks[:runtime.Stack(stacks, true)]), "rights.acquire(") == want
+		return strings.Count(string(stacks[:runtime.Stack(stacks, true)]), "timing.Acquire(") == want
 	})
 }
 
