@@ -53,7 +53,10 @@ type Conn struct {
 // New returns the Conn for nc.
 func New(nc *nats.Conn, o Options) *Conn {
 	c := &Conn{nc: nc, o: o, permissionCheck: make(chan struct{}, 1)}
-	c.replies = replyMux{nc: nc, subject: nc.NewInbox() + ".*", ackPrefix: o.Subjects.KV + ".ack."}
+	c.replies = replyMux{
+		nc: nc, ackPrefix: o.Subjects.KV + ".ack.", connClosed: make(chan struct{}),
+		subject: nc.NewInbox() + ".*", open: make(map[string]*Reply),
+	}
 	go func() { c.rememberServers(time.Now()) }() // would block while the connection is being established
 	return c
 }

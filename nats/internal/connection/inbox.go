@@ -25,18 +25,18 @@ const chunkBuffer = 4 * protocol.MaxOpenChunks
 // one message per request, and a subscription per request would have to be propagated to every NATS server of the
 // cluster, and withdrawn again.
 type replyMux struct {
-	nc        *nats.Conn
-	ackPrefix string // of the subjects on which chunks are acknowledged
+	nc         *nats.Conn
+	ackPrefix  string        // of the subjects on which chunks are acknowledged
+	connClosed chan struct{} // see [Reply.ConnClosed]
+	closeOnce  sync.Once     // of connClosed
 
-	mu             sync.Mutex
-	sub            *nats.Subscription // nil before the first request
-	before         error              // the connection's last error before sub was created
-	subject        string             // of the subscription
-	last           uint64             // number of the last request
-	open           map[string]*Reply  // by Reply.id
-	connClosed     chan struct{}      // closed by markConnClosed
-	markConnClosed func()
-	closing        bool // the subscription ends with the last open request
+	mu      sync.Mutex
+	sub     *nats.Subscription // nil before the first request
+	before  error              // the connection's last error before sub was created
+	subject string             // of the subscription
+	last    uint64             // number of the last request
+	open    map[string]*Reply  // by Reply.id
+	closing bool               // the subscription ends with the last open request
 }
 
 // Reply receives the reply to one request. Each attempt has its own reply subject. Only one goroutine uses a Reply.
@@ -68,10 +68,6 @@ func (c *Conn) Expect() (*Reply, error) {
 }
 
 func (a *replyMux) subscribe() error {
-	if a.open == nil {
-		a.open, a.connClosed = make(map[string]*Reply), make(chan struct{})
-		a.markConnClosed = sync.OnceFunc(func() { close(a.connClosed) })
-	}
 	before := a.nc.LastError()
 	sub, err := a.nc.Subscribe(a.subject, a.receive)
 	if err != nil {
@@ -79,7 +75,7 @@ func (a *replyMux) subscribe() error {
 	}
 	sub.SetClosedHandler(func(string) {
 		if a.nc.IsClosed() {
-			a.markConnClosed()
+			a.closeOnce.Do(func() { close(a.connClosed) })
 		}
 	})
 	if a.sub != nil {
@@ -262,14 +258,13 @@ func (c *Conn) probeInbox(ctx context.Context, inbox string) (denied bool, err e
 // otherInboxes returns a subject in each of the user's private inboxes and in the default one, except for the inbox of
 // current. It returns none if the application has chosen a prefix.
 func (c *Conn) otherInboxes(current string) (subjects []string) {
-	conn := c.nc
-	if prefix := conn.Opts.InboxPrefix; prefix != "" && prefix+"." != nats.InboxPrefix {
+	if prefix := c.nc.Opts.InboxPrefix; prefix != "" && prefix+"." != nats.InboxPrefix {
 		return nil
 	}
 	// With an auth callout, a connection has both a user and a JWT. Either may determine its permissions.
-	name, key := jwtUserOf(conn)
+	name, key := jwtUserOf(c.nc)
 	var prefixes []string
-	for _, user := range []string{userOf(conn), conn.Opts.Nkey, name, key} {
+	for _, user := range []string{userOf(c.nc), c.nc.Opts.Nkey, name, key} {
 		if user != "" {
 			prefixes = append(prefixes, protocol.PrivateInbox(user)+".")
 		}

@@ -196,9 +196,8 @@ func (c *Conn) rememberServers(now time.Time) {
 
 // prefetchPool returns the server pool, and has the dialer look up the names that it has not needed yet.
 func (c *Conn) prefetchPool() []nats.Server {
-	conn := c.nc
-	pool := conn.ServerPool()
-	if dialer := dial.DialerOf(&conn.Opts); dialer != nil && conn.Opts.SkipHostLookup && conn.Opts.InProcessServer == nil {
+	pool := c.nc.ServerPool()
+	if dialer := dial.DialerOf(&c.nc.Opts); dialer != nil && c.nc.Opts.SkipHostLookup && c.nc.Opts.InProcessServer == nil {
 		for _, s := range pool {
 			dialer.Names.Prefetch(s.URL.Host)
 		}
