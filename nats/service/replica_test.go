@@ -12,6 +12,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -155,6 +156,23 @@ func TestReplicaLimitsWaitingReads(t *testing.T) {
 	if _, err := k.Client.RequestWithContext(k.Ctx, "kv.stale.get.k", nil); !errors.Is(err, nats.ErrNoResponders) {
 		t.Errorf("after Stop: %v; want no responders", err)
 	}
+}
+
+// TestReplicaStopInterruptsWaitingReads: Stop does not wait for reads to expire, which also results in a 503. On a busy host a read
+// can expire first, so the test retries.
+func TestReplicaStopInterruptsWaitingReads(t *testing.T) {
+	t.Parallel()
+	k := kvtest.Start(t, kvtest.NewBackend())
+	in := k.Inbox(1)
+	wait.Eventually(t, "Stop interrupts a waiting read", func() bool {
+		b := kvtest.NewReplicaBackend()
+		r := kvtest.StartReplica(t, k.Broker, b)
+		getAt(t, k.Client, in, 0, "9")
+		natstest.Receive(t, k.Ctx, "the read waits", b.Waiting)
+		r.Stop()
+		_, got := k.Next(in)
+		return got.Code == protocol.CodeUnavailable && strings.Contains(got.Text, "shutting down")
+	})
 }
 
 // TestReplicasShareRequests checks that exactly one of several replicas serves a request, and
