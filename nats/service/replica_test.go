@@ -158,20 +158,22 @@ func TestReplicaLimitsWaitingReads(t *testing.T) {
 	}
 }
 
-// TestReplicaStopInterruptsWaitingReads: Stop does not wait for reads to expire, which also results in a 503. On a busy host a read
-// can expire first, so the test retries.
+// TestReplicaStopInterruptsWaitingReads: Stop does not wait for reads to expire, which also results in a 503.
 func TestReplicaStopInterruptsWaitingReads(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
 	in := k.Inbox(1)
-	wait.Eventually(t, "Stop interrupts a waiting read", func() bool {
+	wait.InTime(t, "the read", service.AwaitTime, func() (time.Duration, error) {
 		b := kvtest.NewReplicaBackend()
 		r := kvtest.StartReplica(t, k.Broker, b)
+		sent := time.Now()
 		getAt(t, k.Client, in, 0, "9")
 		natstest.Receive(t, k.Ctx, "the read waits", b.Waiting)
 		r.Stop()
-		_, got := k.Next(in)
-		return got.Code == protocol.CodeUnavailable && strings.Contains(got.Text, "shutting down")
+		if _, got := k.Next(in); got.Code != protocol.CodeUnavailable || !strings.Contains(got.Text, "shutting down") {
+			return time.Since(sent), fmt.Errorf("the read got %+v, want a 503 that mentions the shutdown", got)
+		}
+		return time.Since(sent), nil
 	})
 }
 
