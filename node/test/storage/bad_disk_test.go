@@ -17,6 +17,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 
 	"github.com/watchcast/watchcast/fsm"
@@ -276,13 +277,19 @@ func TestLeaderPassesOnNoCorruptEntry(t *testing.T) {
 				clustertest.Stop(t, others[0])
 				value := "limit=1000" + strings.Repeat(" ", size)
 				clustertest.Put(t, leader, "k", value)
-				last := clustertest.Put(t, leader, "next", strings.Repeat("x", 200<<10))
+				clustertest.Put(t, leader, "next", strings.Repeat("x", 200<<10))
+				last := clustertest.Put(t, leader, "last", strings.Repeat("x", 8<<10))
 				if covered {
 					if err := clustertest.Inside(leader).Consensus.Compact(1000); err != nil {
 						t.Fatal(err)
 					}
 				}
 				flipInLog(t, leader, "1000    ")
+				// The log caches the last 64 KiB that it has read. If a failed attempt to replicate has left the intact entry
+				// there, a read of a distant one evicts it.
+				if err := clustertest.Inside(leader).Consensus.Store.Log.GetLog(last, new(raft.Log)); err != nil && leader.Err() == nil {
+					t.Fatal(err)
+				}
 				lagging := clustertest.Restart(t, others[0])
 				if !covered {
 					wait.Eventually(t, "the leader stops", func() bool { return leader.Err() != nil })
