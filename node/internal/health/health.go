@@ -254,7 +254,8 @@ func (m *Monitor) judgeTransfer(now time.Time, f Facts, peers []Peer, unfit bool
 
 // explainNoLeader returns the most specific reason for a missing leader.
 func (m *Monitor) explainNoLeader(f Facts, serving Peer, peers []Peer) string {
-	if serving.Serving && serving.Leader != m.self {
+	// In a leadership transfer, the old leader may keep serving until its successor has stored its vote.
+	if serving.Serving && serving.Leader != m.self && !f.SlowVotes {
 		return fmt.Sprintf("no leader: %s is the leader, but this node does not hear from it; check the link between their Raft ports", serving.Leader)
 	}
 	slow := find(peers, func(p Peer) bool { return p.SlowVotes }).ID

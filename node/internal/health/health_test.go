@@ -83,6 +83,12 @@ func TestVerdicts(t *testing.T) {
 			s.Leader, s.unrouted["n2"], s.n2 = "", true, Peer{ID: "n2", Voter: true}
 		}, "n2 is the leader", "stale, watches, nats, reject"},
 		{"only Raft is down", "n2", func(s *scene) { s.Leader = "" }, "Raft ports", "stale, watches, reject"},
+		{"this node is slow to store its vote in a leadership transfer", "n2", func(s *scene) {
+			s.Leader, s.SlowVotes = "", true
+		}, "the disk of n1", "stale, watches, reject"},
+		{"only Raft is down, and a peer is slow to vote", "n2", func(s *scene) {
+			s.Leader, s.n3.SlowVotes = "", true
+		}, "Raft ports", "stale, watches, reject"},
 		{"only the route is down", "n2", func(s *scene) { s.unrouted["n2"] = true }, "no route", "nats"},
 		{"no node has a route to the leader", "n2", func(s *scene) { s.unrouted["n2"], s.n2.Serving, s.n3.Serving = true, false, false }, "no route", ""},
 		{"there is no quorum", "n2", func(s *scene) { s.Leader, s.n2.Report, s.n3.Report = "", Report{}, Report{} }, NoLeader, "stale"},
