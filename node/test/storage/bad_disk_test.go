@@ -285,8 +285,8 @@ func TestLeaderPassesOnNoCorruptEntry(t *testing.T) {
 					}
 				}
 				flipInLog(t, leader, "1000    ")
-				// The log caches the last 64 KiB that it has read. If a failed attempt to replicate has left the intact entry
-				// there, a read of a distant one evicts it.
+				// The log caches the last 64 KiB that it has read. If a failed replication attempt has left the intact entry
+				// there, reading a distant entry evicts it.
 				if err := clustertest.Inside(leader).Consensus.Store.Log.GetLog(last, new(raft.Log)); err != nil && leader.Err() == nil {
 					t.Fatal(err)
 				}
