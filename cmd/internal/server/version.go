@@ -6,7 +6,7 @@ import (
 )
 
 // release is the latest release, which the client packages also carry.
-const release = "0.10.0"
+const release = "0.11.0"
 
 // Version returns the semantic version of this binary.
 func Version() string {
