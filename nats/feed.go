@@ -157,7 +157,7 @@ func (s *subscription) useBundles() bool {
 	events := s.events
 	s.events, s.source = nil, fromBundles
 	if events.lost() { // before the first bundle
-		s.w.scheduleResync()
+		s.w.scheduleResync(messageDropped)
 	}
 	go events.close() // immediately, because each change arrives twice until then
 	return true
@@ -216,7 +216,7 @@ func (s *subscription) chooseFeed(available bool) {
 			return
 		}
 		if s.add(w.client.o.Subjects.Events(w.pattern), &s.events, s.receive) { // otherwise retried after the next beacon
-			w.resyncFor(resyncReason{cause: "bundles are no longer available", loss: true})
+			w.resyncFor(suspicion{reason: bundlesEnded, loss: true})
 		}
 	}
 }

@@ -14,7 +14,6 @@ import (
 const (
 	// frozenAfter is the time between two checks that shows that the process has not been running.
 	frozenAfter = maxSilence + 2*protocol.BeaconPeriod
-	frozenCause = "the process was suspended"
 
 	thawedEventsTimeout = time.Second // see [Watch.awaitEvents]
 )

@@ -40,7 +40,7 @@ func (h *healingMode) handle(e *fanout.Event) {
 	case w.keys.CountLive()-w.o.MaxKeys > w.o.MaxKeys:
 		// Many of these keys may have been deleted by changes that the watch has missed. Only the
 		// leader knows how many exist.
-		w.scheduleResync()
+		w.scheduleResync(tooManyKeys)
 		return
 	}
 	isNew, lost, _ := w.keys.ApplyEvent(e)
@@ -50,7 +50,7 @@ func (h *healingMode) handle(e *fanout.Event) {
 	}
 	if lost != nil && w.phase == settled {
 		w.stats.Losses++
-		w.scheduleResync()
+		w.scheduleResync(keyGap)
 	}
 	w.push(Update{Kind: Changed, Event: e})
 	h.keysChanged()
@@ -60,8 +60,8 @@ func (h *healingMode) handle(e *fanout.Event) {
 func (h *healingMode) keysChanged() {
 	w := h.w
 	h.limitKeys()
-	if w.origin.keepsKeys && time.Until(w.resync.verifyAt) > verifySoon {
-		w.resync.verifyAt = time.Now().Add(verifySoon) // the cluster may have enough keys now
+	if w.origin.keepsKeys {
+		w.resync.verifyBy(time.Now().Add(verifySoon)) // the cluster may have enough keys now
 	}
 }
 
@@ -75,42 +75,36 @@ func (h *healingMode) limitKeys() {
 	case living > w.o.MaxKeys:
 		// Deletions may have been lost, or may arrive after the new keys. A resync will show that.
 		if !w.resync.pending() {
-			w.scheduleResync()
+			w.scheduleResync(tooManyKeys)
 		}
 	case dead <= keptDeleted:
 	case dead > max(2*keptDeleted, w.o.MaxKeys-living):
 		w.keys.ForgetDeleted()
-		w.resync.needList()
-		w.resync.discardReplies()
-		w.scheduleResync()
-	case w.resync.verifyAt.After(time.Now()):
-		w.resync.verifyAt = time.Now()
+		w.scheduleResync(deletesForgotten)
+	case w.resync.verifyBy(time.Now()):
 		w.client.resyncer.add(w)
 	}
 }
 
-func (h *healingMode) dropped() { h.w.scheduleResync() }
+func (h *healingMode) dropped() { h.w.scheduleResync(messageDropped) }
 
-func (h *healingMode) suspect(reason resyncReason) {
+func (h *healingMode) suspect(s suspicion) {
 	w := h.w
 	switch {
-	case reason.upTo > 0 && w.resync.pending():
-		w.resync.mayLack = max(w.resync.mayLack, reason.upTo)
-	case reason.upTo > 0 && w.keys.Floor >= reason.upTo:
+	case s.upTo > 0 && w.resync.pending():
+		w.resync.expectRevision(s.upTo)
+	case s.upTo > 0 && w.keys.Floor >= s.upTo:
 	default:
-		if reason.loss {
+		if s.loss {
 			w.stats.Losses++
 		}
-		w.scheduleResync()
+		w.scheduleResync(s.reason)
 	}
 }
 
 func (h *healingMode) resubscribed() {}
 
-func (h *healingMode) restart() {
-	h.w.keys.Restart()
-	h.w.resync.needList()
-}
+func (h *healingMode) restart() { h.w.keys.Restart() }
 
 func (h *healingMode) planVerification(published uint64, heard bool) (until uint64, needed bool) {
 	w := h.w
@@ -120,7 +114,7 @@ func (h *healingMode) planVerification(published uint64, heard bool) (until uint
 	}
 	switch {
 	case skippable && published <= w.keys.Floor && w.keys.CountDeleted() == 0:
-		w.resync.verifyAt = w.client.resyncer.nextVerification()
+		w.resync.verifyNext(w.client.resyncer.nextVerification())
 		return 0, false // the watch has every published change
 	case heard && w.keys.CountDeleted() <= keptDeleted && w.resync.urgency != overdue:
 		return max(published, w.keys.Floor), true
@@ -178,20 +172,16 @@ func (h *healingMode) settle(t resyncTask, revision uint64, healed int) {
 	if !t.first {
 		w.stats.Healed += uint64(healed)
 	}
-	w.resync.kind = fetchChanges
-	if w.origin.keepsKeys {
-		w.resync.needList() // only a list shows when the cluster has enough keys
-	}
-	w.resync.verifyAt = w.client.resyncer.nextVerification()
+	enough := w.resync.settle(revision, w.origin.keepsKeys) // only a list shows when the cluster has enough keys
+	w.resync.verifyNext(w.client.resyncer.nextVerification())
 	if !t.verification || healed > 0 {
 		spread := min(w.client.congestion.Slack(), w.client.o.Verify) // others may still be starting
 		lag := fromView(w.client.monitor, (*leaderView).extraLag)
-		w.resync.verifyAt = time.Now().Add(verifySoon + lag + timing.Between(0, protocol.BeaconPeriod/4+spread))
+		w.resync.verifyNext(time.Now().Add(verifySoon + lag + timing.Between(0, protocol.BeaconPeriod/4+spread)))
 	}
-	if !w.keys.Settle(revision) || revision < w.resync.mayLack {
-		w.scheduleResync()
+	if !w.keys.Settle(revision) || !enough {
+		w.scheduleResync(replyTooOld)
 	}
-	w.resync.mayLack = 0
 	if w.phase == unsettled {
 		w.phase = settled
 	}
@@ -207,7 +197,7 @@ func (h *healingMode) checkKeyLimit(revision uint64) {
 	case w.keys.CountLiveAt(revision) > w.o.MaxKeys:
 		w.endWith(ErrTooManyKeys)
 	default:
-		w.scheduleResync()
+		w.scheduleResync(tooManyKeys)
 	}
 }
 
@@ -217,7 +207,7 @@ func (h *healingMode) fresh() (revision uint64, ok bool) {
 	w := h.w
 	for key := range h.awaited {
 		if w.keys.Revision(key) <= w.keys.Floor {
-			w.scheduleResync()
+			w.scheduleResync(eventAwaited)
 			return 0, false
 		}
 	}

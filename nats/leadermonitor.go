@@ -157,7 +157,7 @@ func (l *leaderMonitor) receiveBeacon(m *nats.Msg) {
 			l.c.o.Logger.Warn("the nodes now belong to another cluster", "cluster", b.Cluster)
 		}
 		l.c.eachWatch(func(w *Watch) { w.storeReplaced(before.Cluster, b.Cluster) })
-	case d.resync.cause != "":
+	case d.resync.reason != noReason:
 		l.c.eachWatch(func(w *Watch) { w.resyncFor(d.resync) })
 	}
 	if d.accepted && b.Changed != nil {
@@ -194,8 +194,8 @@ func (l *leaderMonitor) checkFrozen() {
 	now, resumed := process.tick()
 	l.freezes.check(now, resumed, func() {
 		l.c.eachWatch(func(w *Watch) {
-			w.resyncWithoutLog(resyncReason{cause: frozenCause})
-			w.leaderSilent(frozenCause)
+			w.suspect(suspicion{reason: processFrozen})
+			w.leaderSilent(processFrozen.String())
 		})
 	})
 }
@@ -246,7 +246,7 @@ func (l *leaderMonitor) Reconnected() {
 	l.c.resyncer.split.Store(together) // permissions and nodes may have changed
 	l.c.eachWatch(func(w *Watch) {
 		w.setRevoked("")
-		w.resyncFor(resyncReason{cause: "the connection was lost", loss: true})
+		w.resyncFor(suspicion{reason: reconnected, loss: true})
 	})
 	l.withView((*leaderView).noteCatchingUp)
 	l.chooseBeacons()
@@ -263,12 +263,12 @@ func (l *leaderMonitor) Revoked(subjects []string) {
 		if subject := l.c.o.Subjects.Events(w.pattern); slices.Contains(subjects, subject) {
 			w.setRevoked("the NATS server rejected the subscription to " + subject)
 		}
-		w.resyncFor(resyncReason{cause: "the NATS server terminated a subscription", loss: true})
+		w.resyncFor(suspicion{reason: subscriptionRevoked, loss: true})
 	})
 }
 
 func (l *leaderMonitor) Poll() {
-	l.c.eachWatch(func(w *Watch) { w.resyncFor(resyncReason{cause: "the NATS server rejected a subscription"}) })
+	l.c.eachWatch(func(w *Watch) { w.resyncFor(suspicion{reason: stillRevoked}) })
 }
 
 // chooseBeacons subscribes to ordinary beacons, slow ones, or both.

@@ -404,7 +404,7 @@ func TestThawedWatchResyncs(t *testing.T) {
 	l := startFakeLeader(t, 0)
 	l.watch()
 	l.until(Synced)
-	for u := (Update{}); u.Cause != frozenCause; l.until(Fresh) { // on a busy host, the watch may be stale for another reason
+	for u := (Update{}); u.Cause != processFrozen.String(); l.until(Fresh) { // on a busy host, the watch may be stale for another reason
 		l.c.monitor.freezes.due.Store(new(time.Time))
 		u = l.until(Stale)
 	}

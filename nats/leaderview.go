@@ -58,7 +58,7 @@ type verdict struct {
 	accepted  bool
 	recovered bool          // beacons have started, resumed after a silence or a first loss (see noteLoss), or come from a new leader
 	replaced  bool          // it is from a different store: another cluster, or this one after a restore from older files
-	resync    resyncReason  // has no cause if nothing is missing
+	resync    suspicion     // has no reason if nothing is missing
 	measured  bool          // delay is a measure of congestion
 	delay     time.Duration // how much longer the beacon took to arrive than the previous one
 }
@@ -71,7 +71,7 @@ func (v *leaderView) observe(b *protocol.Beacon, a arrival) (d verdict) {
 		return verdict{}
 	case v.follows(b):
 		d.resync = v.gapBefore(b, a.at)
-		if d.resync.cause == "" {
+		if d.resync.reason == noReason {
 			d.delay, d.measured = v.delayOf(b, a)
 		}
 	case v.yieldsTo(b, a.at):
@@ -112,32 +112,32 @@ func (v *leaderView) yieldsTo(b *protocol.Beacon, now time.Time) bool {
 	return now.Sub(v.lastAt) >= timeout && !now.Before(v.slowUntil.Add(maxSilence))
 }
 
-// gapBefore returns a reason to resync if events may have been lost between the last beacon and b.
-func (v *leaderView) gapBefore(b *protocol.Beacon, now time.Time) (r resyncReason) {
+// gapBefore returns a suspicion if events may have been lost between the last beacon and b.
+func (v *leaderView) gapBefore(b *protocol.Beacon, now time.Time) (r suspicion) {
 	last := &v.last
 	switch {
 	case last.Cluster == "" && b.Reset != nil: // before this beacon or before the watches
-		r = resyncReason{cause: "the leader may not have published everything", loss: true, lostRange: *b.Reset, mayPredate: true}
+		r = suspicion{reason: resetAnnounced, loss: true, lostRange: *b.Reset, mayPredate: true}
 	case last.Cluster == "":
 	case b.Term != last.Term:
 		// A new leader republishes what may not have arrived, and announces a reset for what it cannot. If this is
 		// the term's first beacon and the connection has lasted, the watches have missed nothing. Otherwise the
 		// client has missed earlier beacons, and perhaps a reset.
 		lost := b.Resets > 0 || b.After > 0
-		r = resyncReason{cause: "there is a new leader", loss: lost, canWait: !lost && !v.mayHaveGap}
+		r = suspicion{reason: leaderChanged, loss: lost, canWait: !lost && !v.mayHaveGap}
 	case b.Resets != last.Resets:
-		r = resyncReason{cause: "the leader may not have published everything", loss: true}
+		r = suspicion{reason: resetAnnounced, loss: true}
 		if b.Reset != nil && b.Resets == last.Resets+1 && b.After <= last.Seq {
 			r.lostRange = *b.Reset
 		}
 	case b.After > last.Seq:
-		r = resyncReason{cause: "a beacon is missing", loss: true}
+		r = suspicion{reason: beaconMissing, loss: true}
 	}
 	// A late beacon alone is no reason to resync. If it continues the last one, nothing is missing, and on a busy
 	// host the watches' requests would delay the next beacon as well. After a reconnect or an ignored beacon,
 	// however, a restored store's sequence numbers may happen to continue the old ones.
-	if v.silent && v.mayHaveGap && r.cause == "" {
-		r = resyncReason{cause: "beacons have resumed"}
+	if v.silent && v.mayHaveGap && r.reason == noReason {
+		r = suspicion{reason: beaconsResumed}
 	}
 	// The reconnect explains the gap, and has already caused a resync. If that reply comes from this leader's term, and
 	// nothing was reset since, it can lack only events that were sent before this beacon.

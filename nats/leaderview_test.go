@@ -40,7 +40,7 @@ func (b beat) arrives(l *replay, now time.Time) string {
 	d := l.view.observe(new(b.beacon()), arrival{at: now, slow: b.slow, thawed: l.process.record(now).After(l.view.lastAt)})
 	return describe(
 		when(!d.accepted, "ignored"), when(d.recovered, "recovered"), when(d.replaced, "replaced"),
-		d.resync.cause, when(d.resync.loss, "loss"), when(d.resync.canWait, "can wait"),
+		d.resync.reason.String(), when(d.resync.loss, "loss"), when(d.resync.canWait, "can wait"),
 		when(d.measured, fmt.Sprint("delay ", d.delay)),
 	)
 }
@@ -238,7 +238,7 @@ func TestLeaderMonitor(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var v leaderView
-			if d := v.observe(&first, arrival{at: now}); d.resync.cause != "" || d.replaced {
+			if d := v.observe(&first, arrival{at: now}); d.resync.reason != noReason || d.replaced {
 				t.Fatalf("observe(the first beacon) = %+v; want no cause and no replaced store", d)
 			}
 			if c.ignored {
@@ -251,8 +251,8 @@ func TestLeaderMonitor(t *testing.T) {
 			c.change(&b)
 			at := now.Add(max(c.after, time.Millisecond))
 			d := v.observe(&b, arrival{at: at})
-			if d.resync.cause != c.cause || d.replaced != c.replaced {
-				t.Errorf("observe() = cause %q, replaced %v; want %q, %v", d.resync.cause, d.replaced, c.cause, c.replaced)
+			if d.resync.reason.String() != c.cause || d.replaced != c.replaced {
+				t.Errorf("observe() = cause %q, replaced %v; want %q, %v", d.resync.reason.String(), d.replaced, c.cause, c.replaced)
 			}
 			if d.accepted != c.heard {
 				t.Errorf("the beacon was accepted: %v; want %v", d.accepted, c.heard)

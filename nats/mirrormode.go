@@ -59,7 +59,7 @@ func (m *mirrorMode) lockForEvents() {
 	w.checkDropped()
 	if m.trusted != connection {
 		m.trusted = connection
-		w.scheduleResync()
+		w.scheduleResync(firstEvent)
 	}
 }
 
@@ -96,7 +96,7 @@ func (m *mirrorMode) handle(e *fanout.Event) {
 	}
 	if m.held.full() {
 		m.held.clear()
-		m.w.scheduleResync()
+		m.w.scheduleResync(gateFull)
 	}
 	m.held.push(Update{Kind: Changed, Event: e})
 	m.admit()
@@ -132,8 +132,13 @@ func (m *mirrorMode) admit() {
 				m.awaitBatch(first.Revision)
 			}
 			return
-		case !complete || !m.continues(size):
-			w.scheduleResync()
+		case !complete:
+			w.scheduleResync(batchIncomplete)
+		case w.silence != "" || first.Revision < m.admitted: // without beacons, nothing would announce a loss
+			w.scheduleResync(eventUnproven)
+		case !m.followsKeys(size):
+			w.stats.Losses++
+			w.scheduleResync(keyGap)
 		default:
 			m.admitRevision(size)
 		}
@@ -160,19 +165,13 @@ func (m *mirrorMode) isOneRevision(n int) bool {
 	return true
 }
 
-// continues reports whether there is no sign of a gap before the first n held events.
-func (m *mirrorMode) continues(n int) bool {
-	w := m.w
-	revision := m.held.oldest().Event.Revision
-	if w.silence != "" || revision < m.admitted { // without beacons, nothing would announce a loss
-		return false
-	}
+// followsKeys reports whether each of the first n held events follows the last known change of its key.
+func (m *mirrorMode) followsKeys(n int) bool {
 	for i, u := range m.held.all() {
 		if i == n {
 			break
 		}
-		if !w.keys.Follows(u.Event) {
-			w.stats.Losses++
+		if !m.w.keys.Follows(u.Event) {
 			return false
 		}
 	}
@@ -206,7 +205,7 @@ func (m *mirrorMode) awaitBatch(revision uint64) {
 		defer m.w.mu.Unlock()
 		m.timed = 0
 		if m.held.len() > 0 && m.gateOpen() {
-			m.w.scheduleResync()
+			m.w.scheduleResync(batchIncomplete)
 		}
 	})
 }

@@ -74,7 +74,6 @@ func (w *Watch) restart() {
 	if w.phase == settled {
 		w.phase = unsettled
 	}
-	w.resync.discardReplies()
 	w.mode.restart()
-	w.scheduleResync()
+	w.scheduleResync(storeChanged)
 }

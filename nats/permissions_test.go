@@ -428,3 +428,39 @@ func TestWatchAfterPermissionIsGranted(t *testing.T) {
 		t.Errorf("with the permission, Watch returned %v", err)
 	}
 }
+
+// TestWatchWithoutBeaconsStaysStale: a watch whose beacons were revoked polls, but its replies must not make it fresh.
+func TestWatchWithoutBeaconsStaysStale(t *testing.T) {
+	t.Parallel()
+	users := func(allowed ...string) []*server.User {
+		subjects := &server.SubjectPermission{Allow: append(allowed, "watch.>", "_INBOX.>")}
+		return []*server.User{{Username: "all", Password: "x"}, {Username: "some", Password: "x", Permissions: &server.Permissions{Subscribe: subjects}}}
+	}
+	var options *server.Options
+	l := startFakeLeader(t, 0, func(o *server.Options) {
+		o.Users, o.NoAuthUser = users("_watch.>"), "all"
+		options = o
+	})
+	var err error
+	conn := natstest.Dial(t, strings.Replace(l.Broker.ClientURL(), "//", "//some:x@", 1), ClientConn()...)
+	if l.c, err = NewClient(ClientOptions{Conn: conn, Verify: time.Second}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(l.c.Close)
+	l.watch()
+	l.until(Synced)
+	options = options.Clone()
+	options.Users = users()
+	if err := l.Broker.ReloadOptions(options); err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "the watch polls while beacons are missing", func() bool {
+		l.w.mu.Lock()
+		defer l.w.mu.Unlock()
+		return l.w.resync.reason == stillRevoked && l.w.silence != "" && l.w.stale
+	})
+	l.w.taken()
+	before := l.w.Stats().CatchUps
+	wait.Eventually(t, "it has polled again", func() bool { return l.w.Stats().CatchUps >= before+3 })
+	wantTaken(t, l.w)
+}

@@ -20,10 +20,10 @@ func TestProgressNeverPassesUnknownChanges(t *testing.T) {
 		{"its key changed", func(w *Watch) { w.observeSummary(summarized(20, 30, "app.k")) }, []uint64{10}},
 		{"a beacon is missing", func(w *Watch) { w.observeSummary(summarized(21, 30, "x")) }, []uint64{10}},
 		{"there is a new leader", func(w *Watch) {
-			w.resyncFor(resyncReason{canWait: true})
+			w.resyncFor(suspicion{reason: leaderChanged, canWait: true})
 			w.observeSummary(summarized(10, 30, "x"))
 		}, []uint64{10}},
-		{"a resync is pending", (*Watch).scheduleResync, nil},
+		{"a resync is pending", (*Watch).requestResync, nil},
 		{"the store was replaced", (*Watch).restart, nil},
 		{"it is stale", func(w *Watch) { w.leaderSilent("no beacons"); w.taken() }, nil},
 		{"the consumer is behind", func(w *Watch) { w.handle(&fanout.Event{Op: fanout.Put, Key: "app.k", Revision: 21}) }, []uint64{20}},

@@ -41,10 +41,10 @@ func TestVerificationWithoutRequest(t *testing.T) {
 		{name: "the leader sends none", request: true},
 		{name: "it comes from another cluster", beacons: beacons{foreign}, request: true},
 		{name: "there is a new leader", beacons: beacons{summarized(10, 20)}, request: true, current: true, then: func(w *Watch) {
-			w.resyncFor(resyncReason{canWait: true})
+			w.resyncFor(suspicion{reason: leaderChanged, canWait: true})
 		}},
 		{name: "the store returned with fewer revisions", beacons: beacons{summarized(10, 20, "x")}, request: true, then: func(w *Watch) {
-			w.resyncFor(resyncReason{cause: "the connection was lost", loss: true})
+			w.resyncFor(suspicion{reason: reconnected, loss: true})
 			since, _ := w.due()
 			w.beginReply(since, 10, "c", "c")
 			w.finishResync(since, 10, 0)

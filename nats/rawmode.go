@@ -17,7 +17,7 @@ type rawMode struct {
 
 func newRawMode(w *Watch) watchMode {
 	w.keys = keytracker.New(true)
-	w.resync.kind = fetchRevision
+	w.resync = schedule{kind: fetchRevision}
 	w.sub.bundleSubject = "" // it would lose changes when the bundles stop
 	return &rawMode{w: w}
 }
@@ -37,7 +37,7 @@ func (r *rawMode) handle(e *fanout.Event) {
 	}
 	if lost != nil && (w.phase == settled || previous > 0) {
 		w.stats.Losses++
-		w.push(Update{Kind: Lost, Key: e.Key, Range: *lost, Cause: "the previous change of the key did not arrive"})
+		w.push(Update{Kind: Lost, Key: e.Key, Range: *lost, Cause: keyGap.String()})
 	}
 	w.push(Update{Kind: Changed, Event: e})
 	switch {
@@ -49,38 +49,36 @@ func (r *rawMode) handle(e *fanout.Event) {
 }
 
 // reportLoss queues [Lost] for all keys. If the backlog is full, roomFreed reports a loss later.
-func (r *rawMode) reportLoss(lost Range, cause string) {
+func (r *rawMode) reportLoss(lost Range, reason resyncReason) {
 	if r.w.backlog.full() {
 		r.lossUnreported = true
 		return
 	}
-	r.w.push(Update{Kind: Lost, Range: lost, Cause: cause})
+	r.w.push(Update{Kind: Lost, Range: lost, Cause: reason.String()})
 }
 
-func (r *rawMode) dropped() {
-	r.reportLoss(Range{}, "the client library dropped an event because its buffer was full")
-}
+func (r *rawMode) dropped() { r.reportLoss(Range{}, messageDropped) }
 
-func (r *rawMode) suspect(reason resyncReason) {
+func (r *rawMode) suspect(s suspicion) {
 	w := r.w
 	switch {
-	case reason.mayPredate && w.phase != settled:
+	case s.mayPredate && w.phase != settled:
 		w.resync.discardReplies() // the watch starts after the loss, with the reply to its next request
-	case reason.loss:
+	case s.loss:
 		w.stats.Losses++
-		if reason.lostRange == (Range{}) || reason.lostRange != r.reportedLost {
-			r.reportedLost = reason.lostRange
-			r.reportLoss(reason.lostRange, reason.cause)
+		if s.lostRange == (Range{}) || s.lostRange != r.reportedLost {
+			r.reportedLost = s.lostRange
+			r.reportLoss(s.lostRange, s.reason)
 		}
 	}
-	w.scheduleResync()
+	w.scheduleResync(s.reason)
 }
 
 func (r *rawMode) resubscribed() {}
 
 func (r *rawMode) restart() {
 	r.w.keys = keytracker.New(true)
-	r.reportLoss(Range{}, "the store was replaced, or restored from older files")
+	r.reportLoss(Range{}, storeChanged)
 }
 
 func (r *rawMode) planVerification(uint64, bool) (until uint64, needed bool) { return 0, true }
@@ -96,7 +94,7 @@ func (r *rawMode) finishReply(t resyncTask, revision uint64, _ int) {
 		w.keys.Settle(revision)
 		w.phase = settled
 	}
-	w.resync.verifyAt = time.Time{}
+	w.resync.verifyNext(time.Time{})
 	w.resyncSucceeded(t)
 }
 
@@ -104,7 +102,7 @@ func (r *rawMode) roomFreed() {
 	if r.lossUnreported {
 		r.lossUnreported = false
 		r.w.stats.Losses++
-		r.reportLoss(Range{}, "the consumer was too slow")
+		r.reportLoss(Range{}, backlogFull)
 	}
 }
 

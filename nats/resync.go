@@ -24,68 +24,53 @@ var (
 // this order: beginResync, beginReply, applyChanges for each chunk, unlisted after a list, finishResync, and resynced,
 // which also follows a failure. They must not block, because some run on the goroutines of nats.go and the leaderMonitor.
 
-// resyncReason is a reason to request the changes that a watch may have missed.
-type resyncReason struct {
-	cause      string
-	loss       bool   // changes were probably lost, so a raw watch reports a loss
-	lostRange  Range  // revisions of the lost changes, if known
-	canWait    bool   // probably nothing was lost, so the next verification is soon enough
-	mayPredate bool   // the loss may be older than the watch, which then knows all of lostRange
-	upTo       uint64 // if not 0, no resync is needed if the one for the last reconnect reaches this revision
-}
-
 // scheduleResync queues a resync. The caller must hold w.mu.
-func (w *Watch) scheduleResync() {
-	w.resync.wanted++
-	w.resync.expectReply()
+func (w *Watch) scheduleResync(reason resyncReason) {
+	w.resync.request(reason)
 	w.client.resyncer.add(w)
 }
 
-// requestResync schedules a resync unless one is already due. It locks w.mu.
+// requestResync schedules a resync for a reader of the mirror, unless one is already due. It locks w.mu.
 func (w *Watch) requestResync() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.resync.pending() {
-		w.scheduleResync()
+		w.scheduleResync(revisionAwaited)
 	}
 }
 
-// listAgain makes the next resync a list, because the missing changes are gone, or because the backlog had no room
-// for the rest of a shared reply. It locks w.mu.
-func (w *Watch) listAgain(full bool) {
+// replyFailed schedules a list, because the watch cannot get its changes from a shared reply. It locks w.mu.
+func (w *Watch) replyFailed(reason resyncReason) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.resync.needList()
-	if !full {
-		w.scheduleResync()
-	} else if w.phase != overflowed {
-		w.overflow()
+	if reason == replyDropped {
+		w.phase = overflowed
 	}
+	w.scheduleResync(reason)
 }
 
-// resyncFor schedules a resync for a reason that the leaderMonitor has found. It locks w.mu.
-func (w *Watch) resyncFor(reason resyncReason) {
+// resyncFor logs a suspicion, and acts on it. It locks w.mu.
+func (w *Watch) resyncFor(s suspicion) {
 	// Log before w.mu is locked: the logger's handler may be slow, or call the watch.
-	w.client.o.Logger.Debug("watch has to resync", "pattern", w.pattern, "cause", reason.cause)
-	w.resyncWithoutLog(reason)
+	w.client.o.Logger.Debug("watch has to resync", "pattern", w.pattern, "cause", s.reason.String())
+	w.suspect(s)
 }
 
-// resyncWithoutLog is resyncFor for a caller that must not wait for the logger. It locks w.mu.
-func (w *Watch) resyncWithoutLog(reason resyncReason) {
+// suspect is resyncFor for a caller that must not wait for the logger. It locks w.mu.
+func (w *Watch) suspect(s suspicion) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.silence = ""
+	if resyncReasons[s.reason].heard {
+		w.silence = ""
+	}
 	w.quiet.forget()
-	w.resync.thawed = reason.cause == frozenCause || w.resync.thawed && !reason.loss
+	w.resync.noteFreeze(s)
 	switch {
-	case reason.mayPredate && w.phase == settled && w.keys.Floor >= reason.lostRange.To:
-	case reason.canWait:
-		w.resync.urgency = max(w.resync.urgency, required)
-		if w.resync.verifyAt.IsZero() {
-			w.resync.verifyAt = w.client.resyncer.nextVerification()
-		}
+	case s.mayPredate && w.phase == settled && w.keys.Floor >= s.lostRange.To:
+	case s.canWait:
+		w.resync.requireVerification(w.client.resyncer.nextVerification)
 	default:
-		w.mode.suspect(reason)
+		w.mode.suspect(s)
 	}
 }
 
@@ -108,7 +93,7 @@ func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due boo
 	switch {
 	case w.resyncBlocked():
 	case s.pending():
-		due = true
+		t.reason, due = s.reason, true
 	case !s.verifyAt.IsZero() && !time.Now().Before(s.verifyAt):
 		t.until, due = w.mode.planVerification(published, heard)
 		t.floor, t.routine = w.keys.Floor, t.until > 0 && t.kind == fetchChanges && s.urgency == routine
@@ -154,7 +139,7 @@ func (w *Watch) awaitRoom(t resyncTask) (room <-chan struct{}, err error) {
 	if w.resync.obsolete(t) {
 		return nil, errObsolete
 	}
-	w.resync.staleAt = time.Time{}
+	w.resync.expectNothing()
 	if w.backlog.halfEmpty() {
 		return nil, nil
 	}
@@ -182,7 +167,7 @@ func (w *Watch) applyChanges(t resyncTask, changes []Change, revision uint64) (r
 		case w.backlog.full():
 			return changes[i:], healed, errFull
 		case i == 0:
-			w.resync.staleAt = time.Now().Add(maxSilence)
+			w.resync.expectMore()
 		}
 		if isNew, previous := w.mode.track(t, c, revision); isNew {
 			var e *fanout.Event
@@ -257,12 +242,12 @@ func (w *Watch) resyncSucceeded(t resyncTask) {
 func (w *Watch) resynced(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.resync.queued, w.resync.failure = false, err
+	w.resync.dequeue(err)
 	switch {
 	case w.resyncBlocked():
 	case err != nil || w.resync.pending():
 		w.client.resyncer.add(w)
 	default:
-		w.resync.staleAt = time.Time{}
+		w.resync.expectNothing()
 	}
 }

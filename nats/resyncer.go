@@ -73,10 +73,9 @@ func (r *resyncer) nextVerification() time.Time {
 
 // add queues a watch that may need a resync. The caller must hold w.mu.
 func (r *resyncer) add(w *Watch) {
-	if w.resync.queued {
+	if !w.resync.enqueue() {
 		return
 	}
-	w.resync.queued = true
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -125,7 +124,7 @@ func (r *resyncer) resync(ctx context.Context, turns chan struct{}, watches []*W
 	}
 	var pausing []*Watch
 	for _, w := range watches {
-		if !w.resync.paced.Swap(true) && err == nil { // a mirror's first event needs another resync
+		if w.resync.startPacing() && err == nil { // a mirror's first event needs another resync
 			w.resynced(nil)
 		} else {
 			pausing = append(pausing, w)
@@ -182,6 +181,9 @@ func (r *resyncer) resyncAll(ctx context.Context, turns chan struct{}, watches [
 	for _, w := range watches {
 		t, due := w.beginResync(published, heard)
 		p := &member{w: w, task: t}
+		if t.reason != noReason && !t.first {
+			r.c.o.Logger.Debug("watch catches up", "pattern", w.pattern, "cause", t.reason.String())
+		}
 		switch {
 		case !due:
 		case t.kind == fetchRevision:
@@ -232,7 +234,7 @@ func (r *resyncer) resyncGroup(ctx context.Context, group resyncGroup) error {
 		}
 		for _, p := range group.members {
 			if p.task.floor == group.floor() {
-				p.w.listAgain(false)
+				p.w.replyFailed(changesGone)
 			}
 		}
 		return nil
@@ -323,7 +325,7 @@ func (p *member) apply(ctx context.Context, changes []Change, revision uint64) {
 		case err == errFull && p.lists != nil:
 			err = p.waitForRoom(ctx)
 		case err == errFull:
-			p.w.listAgain(true)
+			p.w.replyFailed(replyDropped)
 		}
 		p.done = err != nil
 	}

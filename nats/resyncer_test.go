@@ -36,7 +36,7 @@ func TestListsTakeTurns(t *testing.T) {
 		w.running, cancel = context.WithCancel(t.Context())
 		r.ended = false
 		w.mu.Lock()
-		w.scheduleResync()
+		w.scheduleResync(revisionAwaited)
 		w.mu.Unlock()
 		time.Sleep(2 * maxSilence) // of the test's own clock
 		w.check()

@@ -377,7 +377,7 @@ func TestExistingKeysAreBounded(t *testing.T) {
 				event(c) // one key too many is a reason to resync
 			}
 			if len(c.events) == 0 {
-				w.scheduleResync()
+				w.scheduleResync(revisionAwaited)
 			}
 			if w.err == nil {
 				answer(8, c.answer, c.during)
@@ -417,7 +417,7 @@ func TestSlowLogger(t *testing.T) {
 		}
 		w.mu.Unlock()
 	}})
-	w.resyncFor(resyncReason{cause: "something"})
+	w.resyncFor(suspicion{reason: beaconMissing})
 	if !logged || w.resync.wanted != 2 {
 		t.Errorf("after resyncFor(), logged = %v and wanted = %d; want true and 2", logged, w.resync.wanted)
 	}
@@ -606,7 +606,7 @@ func TestLongResyncBecomesList(t *testing.T) {
 	}
 	before := lists()
 	backend.Fill(2000, 1000)
-	w.resyncFor(resyncReason{cause: "test"})
+	w.resyncFor(suspicion{reason: beaconMissing})
 	wait.Eventually(t, "the backlog overflows", func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()
