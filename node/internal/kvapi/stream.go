@@ -56,7 +56,8 @@ func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial, resumed bo
 	s.synced, s.batch, s.catchingUp = !initial, 0, initial || resumed
 	s.resumed = resumed
 	if s.synced {
-		s.at(w.Start())
+		// Before a cluster's first write the watcher starts at 0, which as an ID asks for a reset. Revision 1 is never a change.
+		s.at(max(w.Start(), 1))
 	} else if s.resumes {
 		s.write(noPosition, "\n")
 	}

@@ -335,16 +335,16 @@ func TestStreamEndsWithinBatch(t *testing.T) {
 		watchers := make(chan *fanout.Watcher, 1)
 		h.store = recordingStore{store, watchers}
 		_, r := l.watch(t, "match=>")
-		readEvents(t, r, "id: 0-")
-		store.ring.Push(&fanout.Event{Op: fanout.Put, Key: "a", Value: make([]byte, sendBytes), Revision: 1, BatchSize: 2})
-		store.ring.Push(&fanout.Event{Op: fanout.Put, Key: "b", Revision: 1, Batch: 1, BatchSize: 2})
+		readEvents(t, r, "id: 1-")
+		store.ring.Push(&fanout.Event{Op: fanout.Put, Key: "a", Value: make([]byte, sendBytes), Revision: 2, BatchSize: 2})
+		store.ring.Push(&fanout.Event{Op: fanout.Put, Key: "b", Revision: 2, Batch: 1, BatchSize: 2})
 		store.ring.Flush()
 		synctest.Wait() // the stream is blocked in the first change
 		(<-watchers).Stop()
 		rest, err := io.ReadAll(r)
 		if text := string(rest); err != nil || !strings.Contains(text, `"key":"a"`) || strings.Contains(text, `"key":"b"`) {
 			t.Fatalf("the stream did not end within the batch: %d bytes, %v", len(rest), err)
-		} else if strings.Contains(text, "id: 1-") {
+		} else if strings.Contains(text, "id: 2-") {
 			t.Error("the stream contains the ID of the incomplete batch")
 		}
 	})

@@ -282,3 +282,25 @@ func TestEventSourceReconnects(t *testing.T) {
 		t.Errorf("response to an invalid request = %+v, want 400", got)
 	}
 }
+
+// TestWatchBeforeFirstWriteResumes: the first ID of a watch on a new cluster resumes without a reset. The revision 0 still asks
+// for one, which the Python and JavaScript clients rely on.
+func TestWatchBeforeFirstWriteResumes(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+	ids := make(map[string]string)
+	for _, url := range []string{"/v1/watch?match=a.>", "/v1/watch?match=a.>&initial"} {
+		s := clustertest.WatchHTTP(t, n.HTTPURL()+url, "")
+		e, err, ok := s.Next()
+		if !ok || e.LastEventID == "" {
+			t.Fatalf("%s starts with %+v, %v; want an ID", url, e, err)
+		}
+		s.Stop()
+		ids[url] = e.LastEventID
+	}
+	clustertest.Put(t, n, "a.1", "x")
+	for url, id := range ids {
+		clustertest.WatchHTTP(t, n.HTTPURL()+url, id).Wants("put a.1 x")
+		clustertest.WatchHTTP(t, n.HTTPURL()+url, "0"+id[strings.Index(id, "-"):]).Wants("reset")
+	}
+}
