@@ -3,6 +3,8 @@ package nats
 import (
 	"iter"
 	"sync"
+
+	"github.com/watchcast/watchcast/nats/internal/chain"
 )
 
 // itemOverhead is the approximate memory that an update takes in addition to its key and value,
@@ -20,7 +22,8 @@ func (u *Update) bytes() int {
 // programs that list its fields without names.
 type queuedUpdate struct {
 	Update
-	cluster string // of replyApplied: the [fanout.State.ClusterID]
+	cluster string     // of replyApplied: the [fanout.State.ClusterID]
+	link    chain.Link // of an event that the gate holds
 }
 
 // backlog is the queue of updates that wait for the consumer of a watch. It is limited by count

@@ -2,10 +2,13 @@ package nats
 
 import (
 	"context"
+	"strconv"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/internal/chain"
 	"github.com/watchcast/watchcast/nats/internal/connection"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -19,6 +22,7 @@ import (
 type subscription struct {
 	w              *Watch
 	bundleSubject  string // empty if the watch stays with events; constant once the watch runs
+	tokens         int    // of the pattern's prefix, or oneKey or unlinked
 	source         feedSource
 	events         *feed         // nil while bundles replace it
 	bundles        *feed         // nil if there are none
@@ -27,6 +31,12 @@ type subscription struct {
 	eventsAtResync uint64        // WatchStats.Events at the end of the last resync
 	silentFinds    int           // verifications that have found changes since the last event arrived
 }
+
+// Values of subscription.tokens for the patterns that have no link in the header.
+const (
+	oneKey   = -1 // each event replaces all earlier ones, so none can be missing
+	unlinked = -2 // there is a * or a long prefix
+)
 
 // position is the place of an event in the order of publication.
 type position struct {
@@ -55,8 +65,13 @@ const (
 )
 
 func newSubscription(w *Watch) subscription {
-	s := subscription{w: w}
-	subject, ok := w.client.o.Subjects.Bundles(w.pattern)
+	s := subscription{w: w, tokens: unlinked}
+	subject, ok := w.client.o.Subjects.Bundles(w.pattern) // the same patterns have links
+	if ok {
+		s.tokens = strings.Count(w.pattern, ".")
+	} else if !strings.ContainsAny(w.pattern, "*>") {
+		s.tokens = oneKey
+	}
 	if ok && w.o.MaxPending >= minBundlePending && w.o.MaxPendingBytes >= minBundlePendingBytes {
 		s.bundleSubject = subject
 	}
@@ -103,11 +118,22 @@ func (s *subscription) receive(m *nats.Msg) {
 	if s.source != fromEvents {
 		return
 	}
-	w.handle(e)
+	w.handle(e, s.link(m, e))
 	s.handled = position{e.Revision, e.Batch}
 	if s.skipped != nil && inBatch(e, s.skipped.Revision, int(s.skipped.Batch)) {
 		s.useBundles() // the next bundle continues after this event
 	}
+}
+
+// link returns the link of an event for the pattern.
+func (s *subscription) link(m *nats.Msg, e *fanout.Event) chain.Link {
+	switch s.tokens {
+	case oneKey:
+		return chain.Link{Events: 1}
+	case unlinked:
+		return chain.Link{}
+	}
+	return chain.Parse(m.Header.Get(protocol.HeaderAfterRev), s.tokens, e.Revision, max(1, e.BatchSize))
 }
 
 // receiveBundle handles several published events.
@@ -124,10 +150,12 @@ func (s *subscription) receiveBundle(m *nats.Msg) {
 	if len(events) == 0 {
 		return
 	}
+	link := chain.Parse(m.Header.Get(protocol.HeaderAfterRev), 0, events[0].Revision, 1)
+	matching := parseMatching(m.Header.Get(protocol.HeaderMatching))
 	w.mode.lockForEvents()
 	defer w.mu.Unlock()
-	if mirror, ok := w.mode.(interface{ noteMatching(header string) }); ok && m.Header != nil {
-		mirror.noteMatching(m.Header.Get(protocol.HeaderMatching))
+	if mirror, ok := w.mode.(interface{ noteMatching(map[uint64]int) }); ok && matching != nil && !link.Known() {
+		mirror.noteMatching(matching)
 	}
 	if s.source == fromEvents {
 		// Start with a bundle that continues the events without a gap. The changes in earlier bundles also arrive as
@@ -140,9 +168,34 @@ func (s *subscription) receiveBundle(m *nats.Msg) {
 			return
 		}
 	}
-	for _, e := range events {
-		w.handle(e)
+	for i, e := range events {
+		if link.Known() { // the events of a bundle follow each other
+			if i > 0 && events[i-1].Revision < e.Revision {
+				link.After = events[i-1].Revision
+			}
+			link.Events = max(1, e.BatchSize)
+			if n, partial := matching[e.Revision]; partial {
+				link.Events = min(link.Events, uint32(n))
+			}
+		}
+		w.handle(e, link)
 	}
+}
+
+// parseMatching parses the Watch-Matching header of a bundle. A batch whose entry is malformed costs a catch-up.
+func parseMatching(header string) (matching map[uint64]int) {
+	for entry := range strings.FieldsSeq(header) {
+		left, right, _ := strings.Cut(entry, "=")
+		revision, badRevision := strconv.ParseUint(left, 10, 64)
+		n, badCount := strconv.ParseUint(right, 10, 31)
+		if badRevision == nil && badCount == nil && n > 0 {
+			if matching == nil {
+				matching = make(map[uint64]int)
+			}
+			matching[revision] = int(n)
+		}
+	}
+	return matching
 }
 
 // expectsBundles reports whether each event should also arrive in a bundle. The caller must hold Watch.mu.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/nats/internal/chain"
 	"github.com/watchcast/watchcast/nats/internal/keytracker"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -22,6 +23,7 @@ type healingMode struct {
 	// awaited holds the changes above the floor that a verification has left to their events: the revision, by key. Such
 	// a change may hide an earlier one of its key, below the floor, whose event was lost.
 	awaited map[string]uint64
+	replied uint64 // the revision up to which the last reply has shown every change, except those that awaited hides
 }
 
 func newHealingMode(w *Watch) watchMode {
@@ -31,7 +33,7 @@ func newHealingMode(w *Watch) watchMode {
 
 func (h *healingMode) lockForEvents() { h.w.mu.Lock() }
 
-func (h *healingMode) handle(e *fanout.Event) {
+func (h *healingMode) handle(e *fanout.Event, l chain.Link) {
 	w := h.w
 	switch {
 	case w.backlog.full():
@@ -44,16 +46,42 @@ func (h *healingMode) handle(e *fanout.Event) {
 		return
 	}
 	isNew, lost, _ := w.keys.ApplyEvent(e)
+	h.through()
+	switch gap := w.chain.Add(e, l); {
+	case lost != nil && w.phase == settled:
+		w.stats.Losses++
+		w.scheduleResync(keyGap)
+	case gap:
+		h.suspect(suspicion{reason: prefixGap, loss: true, upTo: l.After})
+	}
 	if !isNew {
 		w.stats.Repeats++
 		return
 	}
-	if lost != nil && w.phase == settled {
-		w.stats.Losses++
-		w.scheduleResync(keyGap)
+	u := Update{Kind: Changed, Event: e}
+	if w.canReportProgress() {
+		u.Revision = min(h.through(), e.Revision)
 	}
-	w.push(Update{Kind: Changed, Event: e})
+	w.push(u)
 	h.keysChanged()
+}
+
+func (h *healingMode) through() uint64 {
+	if h.replied > h.w.chain.Through() && !h.awaitsEvents() {
+		h.w.chain.Reach(h.replied)
+	}
+	return h.w.skipQuiet()
+}
+
+// awaitsEvents reports whether the floor may have passed a change that the consumer lacks; see awaited.
+func (h *healingMode) awaitsEvents() bool {
+	for key := range h.awaited {
+		if h.w.keys.Revision(key) <= h.w.keys.Floor {
+			return true
+		}
+		delete(h.awaited, key)
+	}
+	return false
 }
 
 // keysChanged is called after events have been queued.
@@ -104,7 +132,10 @@ func (h *healingMode) suspect(s suspicion) {
 
 func (h *healingMode) resubscribed() {}
 
-func (h *healingMode) restart() { h.w.keys.Restart() }
+func (h *healingMode) restart() {
+	h.w.keys.Restart()
+	h.replied = 0
+}
 
 func (h *healingMode) planVerification(published uint64, heard bool) (until uint64, needed bool) {
 	w := h.w
@@ -179,6 +210,7 @@ func (h *healingMode) settle(t resyncTask, revision uint64, healed int) {
 		lag := fromView(w.client.monitor, (*leaderView).extraLag)
 		w.resync.verifyNext(time.Now().Add(verifySoon + lag + timing.Between(0, protocol.BeaconPeriod/4+spread)))
 	}
+	h.replied = revision
 	if !w.keys.Settle(revision) || !enough {
 		w.scheduleResync(replyTooOld)
 	}
@@ -205,11 +237,9 @@ func (h *healingMode) roomFreed() {}
 
 func (h *healingMode) fresh() (revision uint64, ok bool) {
 	w := h.w
-	for key := range h.awaited {
-		if w.keys.Revision(key) <= w.keys.Floor {
-			w.scheduleResync(eventAwaited)
-			return 0, false
-		}
+	if h.awaitsEvents() {
+		w.scheduleResync(eventAwaited)
+		return 0, false
 	}
 	return w.keys.Floor, w.phase == settled
 }

@@ -2,11 +2,10 @@ package nats
 
 import (
 	"maps"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/internal/chain"
 	"github.com/watchcast/watchcast/nats/internal/keytracker"
 )
 
@@ -22,18 +21,19 @@ const batchTimeout = 20 * time.Millisecond
 // watch to the state at its revision. A mirror therefore advances with every reply, even if events keep getting lost.
 // Held events above that revision are admitted afterwards.
 //
-// The revisions that match a pattern are not consecutive, so one loss is invisible here; see [Client.Mirror].
+// The revisions that match a pattern are not consecutive, so only a [chain.Link] reveals the loss of a whole one; see
+// [Client.Mirror].
 type mirrorMode struct {
 	healingMode
 
 	held     backlog
-	oneKey   bool        // the pattern has no wildcard, so every event is a complete revision
 	admitted uint64      // last revision that was admitted
 	replying bool        // a reply has been applied in part
 	timer    *time.Timer // limits the wait for the rest of a batch; nil until it is needed
 	timed    uint64      // revision for which the timer runs; 0 for none
 
-	// matching holds the number of events to expect, by revision, for batches that the pattern matches only in part.
+	// matching holds the number of events to expect, by revision, for batches that the pattern matches only in part. It
+	// serves events without a link.
 	matching map[uint64]int
 
 	// The first event on a connection may follow a gap, even after a catch-up: the subscription takes a moment to
@@ -45,8 +45,8 @@ type mirrorMode struct {
 func newMirrorMode(w *Watch) watchMode {
 	w.keys = keytracker.New(false)
 	return &mirrorMode{
-		healingMode: healingMode{w: w}, oneKey: !strings.ContainsAny(w.pattern, "*>"),
-		held: backlog{maxItems: w.o.MaxPending, maxBytes: w.o.MaxPendingBytes},
+		healingMode: healingMode{w: w},
+		held:        backlog{maxItems: w.o.MaxPending, maxBytes: w.o.MaxPendingBytes},
 	}
 }
 
@@ -63,19 +63,12 @@ func (m *mirrorMode) lockForEvents() {
 	}
 }
 
-// noteMatching records the Watch-Matching header of a bundle. A batch whose entry is malformed costs a catch-up.
-func (m *mirrorMode) noteMatching(header string) {
+// noteMatching records the Watch-Matching header of a bundle.
+func (m *mirrorMode) noteMatching(matching map[uint64]int) {
 	if m.matching == nil || len(m.matching) >= m.held.maxItems {
 		m.matching = make(map[uint64]int)
 	}
-	for entry := range strings.FieldsSeq(header) {
-		left, right, _ := strings.Cut(entry, "=")
-		revision, badRevision := strconv.ParseUint(left, 10, 64)
-		n, badCount := strconv.Atoi(right)
-		if badRevision == nil && badCount == nil && n > 0 {
-			m.matching[revision] = n
-		}
-	}
+	maps.Copy(m.matching, matching)
 	m.admit() // the events may have arrived on their own
 }
 
@@ -89,7 +82,7 @@ func (m *mirrorMode) isDuplicate(e *fanout.Event) bool {
 	return e.Revision == newest.Revision && e.Batch <= newest.Batch || e.Revision < newest.Revision && m.w.keys.Knows(e)
 }
 
-func (m *mirrorMode) handle(e *fanout.Event) {
+func (m *mirrorMode) handle(e *fanout.Event, l chain.Link) {
 	if m.isDuplicate(e) {
 		m.w.stats.Repeats++
 		return
@@ -99,6 +92,7 @@ func (m *mirrorMode) handle(e *fanout.Event) {
 		m.w.scheduleResync(gateFull)
 	}
 	m.held.push(Update{Kind: Changed, Event: e})
+	m.held.newest().link = l
 	m.admit()
 }
 
@@ -110,10 +104,10 @@ func (m *mirrorMode) admit() {
 	w := m.w
 	for m.held.len() > 0 && m.gateOpen() {
 		held := m.held.len()
-		first, last := m.held.oldest().Event, m.held.newest().Event
+		first, link, last := m.held.oldest().Event, m.held.oldest().link, m.held.newest().Event
 		size, counted := m.matching[first.Revision]
-		if m.oneKey {
-			size = 1
+		if link.Known() {
+			size, counted = int(link.Events), true
 		} else if !counted {
 			size = max(1, int(first.BatchSize))
 		}
@@ -139,6 +133,9 @@ func (m *mirrorMode) admit() {
 		case !m.followsKeys(size):
 			w.stats.Losses++
 			w.scheduleResync(keyGap)
+		case link.After > m.through():
+			w.stats.Losses++
+			w.scheduleResync(prefixGap)
 		default:
 			m.admitRevision(size)
 		}
@@ -186,6 +183,9 @@ func (m *mirrorMode) admitRevision(n int) {
 		m.w.keys.ApplyEvent(u.Event)
 		if i == n-1 {
 			u.Revision, m.admitted = u.Event.Revision, u.Event.Revision
+			if u.link.Known() {
+				m.w.chain.Reach(m.admitted)
+			}
 		}
 		m.w.push(u.Update)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/nats/internal/chain"
 )
 
 // origin is the store that a watch's revisions belong to. Another cluster can replace it, or the same cluster after a
@@ -70,6 +71,7 @@ func (w *Watch) switchCluster(cluster string) {
 // hold w.mu.
 func (w *Watch) restart() {
 	w.origin.newest, w.progress = 0, 0
+	w.chain = chain.Follower{}
 	w.quiet.forget()
 	if w.phase == settled {
 		w.phase = unsettled

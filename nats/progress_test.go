@@ -7,6 +7,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/keysummary"
 	"github.com/watchcast/watchcast/internal/watchprogress"
+	"github.com/watchcast/watchcast/nats/internal/chain"
 )
 
 // TestProgressNeverPassesUnknownChanges checks how far a watch of app.> at revision 10 reports that it is.
@@ -26,7 +27,7 @@ func TestProgressNeverPassesUnknownChanges(t *testing.T) {
 		{"a resync is pending", (*Watch).requestResync, nil},
 		{"the store was replaced", (*Watch).restart, nil},
 		{"it is stale", func(w *Watch) { w.leaderSilent("no beacons"); w.taken() }, nil},
-		{"the consumer is behind", func(w *Watch) { w.handle(&fanout.Event{Op: fanout.Put, Key: "app.k", Revision: 21}) }, []uint64{20}},
+		{"the consumer is behind", func(w *Watch) { w.handle(&fanout.Event{Op: fanout.Put, Key: "app.k", Revision: 21}, chain.Link{}) }, []uint64{20}},
 		{"the consumer is blocked", func(w *Watch) { w.check(); w.observeSummary(summarized(20, 30, "x")) }, []uint64{30}},
 		{"progress was not requested", func(w *Watch) { w.reportsProgress = watchprogress.Requested(t.Context()) }, nil},
 	} {

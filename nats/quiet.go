@@ -33,6 +33,15 @@ func (q *quietRange) covers(floor, published uint64) bool {
 	return q.after <= floor && published <= q.until
 }
 
+// skipQuiet advances the chain over the range if that continues it, and returns how far the chain has got. After a change of
+// leader, it waits for a verification to show that the store is the same. The caller must hold w.mu.
+func (w *Watch) skipQuiet() (through uint64) {
+	if w.resync.urgency == routine && w.quiet.after <= w.chain.Through() {
+		w.chain.Reach(w.quiet.until)
+	}
+	return w.chain.Through()
+}
+
 // observeSummary processes a beacon that has a summary. It locks w.mu.
 func (w *Watch) observeSummary(b protocol.Beacon) {
 	w.mu.Lock()

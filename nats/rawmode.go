@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/internal/chain"
 	"github.com/watchcast/watchcast/nats/internal/keytracker"
 )
 
@@ -13,19 +14,23 @@ type rawMode struct {
 	w              *Watch
 	reportedLost   Range // the last loss that was reported for all keys
 	lossUnreported bool  // the backlog had no room for a change or a loss
+	// excused means that the watch has just started, or reported a loss. The next reply or event shows where the chain
+	// continues, and a gap before that needs no report.
+	excused bool
 }
 
 func newRawMode(w *Watch) watchMode {
 	w.keys = keytracker.New(true)
 	w.resync = schedule{kind: fetchRevision}
 	w.sub.bundleSubject = "" // it would lose changes when the bundles stop
-	return &rawMode{w: w}
+	return &rawMode{w: w, excused: true}
 }
 
 func (r *rawMode) lockForEvents() { r.w.mu.Lock() }
 
-func (r *rawMode) handle(e *fanout.Event) {
+func (r *rawMode) handle(e *fanout.Event, l chain.Link) {
 	w := r.w
+	skipped := r.follow(e, l)
 	if w.backlog.full() {
 		r.lossUnreported = true
 		return
@@ -35,9 +40,15 @@ func (r *rawMode) handle(e *fanout.Event) {
 		w.stats.Repeats++
 		return
 	}
-	if lost != nil && (w.phase == settled || previous > 0) {
+	keyLost := lost != nil && (w.phase == settled || previous > 0)
+	if keyLost || skipped != nil {
 		w.stats.Losses++
+	}
+	if keyLost {
 		w.push(Update{Kind: Lost, Key: e.Key, Range: *lost, Cause: keyGap.String()})
+	}
+	if skipped != nil {
+		r.reportLoss(*skipped, prefixGap)
 	}
 	w.push(Update{Kind: Changed, Event: e})
 	switch {
@@ -47,6 +58,24 @@ func (r *rawMode) handle(e *fanout.Event) {
 		w.keys.ForgetDeleted()
 	}
 }
+
+// follow advances the chain to an event, and returns the range of the changes that it skips, or nil. Without a link, it
+// assumes that there are none.
+func (r *rawMode) follow(e *fanout.Event, l chain.Link) (skipped *Range) {
+	through, excused := r.through(), r.excused
+	r.excused = false
+	if !l.Known() {
+		r.w.chain.Reach(e.Revision)
+	} else if r.w.chain.Add(e, l) {
+		r.w.chain.Reach(l.After)
+		if !excused {
+			return &Range{From: through + 1, To: l.After}
+		}
+	}
+	return nil
+}
+
+func (r *rawMode) through() uint64 { return r.w.skipQuiet() }
 
 // reportLoss queues [Lost] for all keys. If the backlog is full, roomFreed reports a loss later.
 func (r *rawMode) reportLoss(lost Range, reason resyncReason) {
@@ -65,6 +94,7 @@ func (r *rawMode) suspect(s suspicion) {
 	case s.mayPredate && w.phase != settled:
 		w.resync.discardReplies() // the watch starts after the loss, with the reply to its next request
 	case s.loss:
+		r.excused = true
 		w.stats.Losses++
 		if s.lostRange == (Range{}) || s.lostRange != r.reportedLost {
 			r.reportedLost = s.lostRange
@@ -77,7 +107,7 @@ func (r *rawMode) suspect(s suspicion) {
 func (r *rawMode) resubscribed() {}
 
 func (r *rawMode) restart() {
-	r.w.keys = keytracker.New(true)
+	r.w.keys, r.excused = keytracker.New(true), true
 	r.reportLoss(Range{}, storeChanged)
 }
 
@@ -93,6 +123,10 @@ func (r *rawMode) finishReply(t resyncTask, revision uint64, _ int) {
 	if w.phase != settled && revision > 0 {
 		w.keys.Settle(revision)
 		w.phase = settled
+	}
+	if r.excused && revision > 0 {
+		w.chain.Reach(revision)
+		r.excused = false
 	}
 	w.resync.verifyNext(time.Time{})
 	w.resyncSucceeded(t)

@@ -13,6 +13,7 @@ const (
 	storeChanged     // another cluster, or this one restored from older files, has replaced the store
 	revisionAwaited  // a reader of the mirror waits for a revision that no event has brought
 	keyGap           // an event does not follow the last known change of its key
+	prefixGap        // an event links to a change under the prefix that the watch may lack
 	messageDropped   // the buffer of nats.go was full
 	backlogFull      // an event was dropped; the resync waits until the consumer has emptied the backlog
 	replyDropped     // the same for the rest of a shared reply
@@ -52,6 +53,7 @@ var resyncReasons = [...]struct {
 	storeChanged:     {text: "the store was replaced, or restored from older files", list: true, obsolete: true},
 	revisionAwaited:  {text: "a reader waits for a revision"},
 	keyGap:           {text: "the previous change of the key did not arrive"},
+	prefixGap:        {text: "an earlier change under the prefix may not have arrived"},
 	messageDropped:   {text: "the client library dropped an event because its buffer was full"},
 	backlogFull:      {text: "the consumer was too slow"},
 	replyDropped:     {text: "the consumer was too slow for a reply", list: true},

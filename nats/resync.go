@@ -177,7 +177,11 @@ func (w *Watch) applyChanges(t resyncTask, changes []Change, revision uint64) (r
 				e = new(fanout.Event)
 			}
 			setEvent(e, c, previous)
-			w.push(Update{Kind: Changed, Event: e, Asked: true})
+			u := Update{Kind: Changed, Event: e, Asked: true}
+			if w.reportsProgress && t.kind == fetchList {
+				u.Revision = revision
+			}
+			w.push(u)
 			if !t.inFlight(c) {
 				healed++
 			}

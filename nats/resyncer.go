@@ -42,7 +42,7 @@ type resyncer struct {
 const maxLists = 12
 
 const (
-	// minResyncPause separates the resyncs of a running watch. Mirrors without bundles resync for each batch that they
+	// minResyncPause separates the resyncs of a running watch. Mirrors without links resync for each batch that they
 	// match in part, and would otherwise saturate the nodes during an import; see TestResyncsArePaced.
 	minResyncPause    = 50 * time.Millisecond
 	failedResyncPause = 500 * time.Millisecond // after a resync that has failed

@@ -22,6 +22,7 @@ const module = "github.com/watchcast/watchcast/"
 var layers = []string{
 	// The library.
 	"fanout",
+	"nats/internal/chain",
 	"fsm nats/protocol internal/keysummary internal/lastgood",
 	"nats/publisher nats/service nats/internal/congestion nats/internal/dial nats/internal/keytracker internal/archive internal/batches",
 	"nats/internal/connection",

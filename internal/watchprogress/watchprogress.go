@@ -1,4 +1,4 @@
-// Package watchprogress lets a command learn how far a self-healing watch has got while its keys do not change, without
+// Package watchprogress lets a command learn up to which revision a self-healing watch has returned every change, without
 // adding to the client's public API. The request is a context value because nats.WatchOptions is a struct of exported
 // fields: an unexported one would break the programs that convert it or write it without field names.
 package watchprogress
@@ -6,6 +6,9 @@ package watchprogress
 import "context"
 
 // Kind is the nats.UpdateKind of a progress update: the watch has returned all changes up to the update's Revision.
+//
+// The same holds for the Revision of such a watch's update with an event. In a change from a list, it is the revision of the list,
+// which after a restore is higher than that of the change.
 const Kind = 255
 
 type key struct{}

@@ -10,13 +10,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/internal/chain"
 )
 
-// maxBundlePrefix is the maximum number of tokens before the wildcard of a bundled pattern. It limits the number
-// of bundles that can contain an event.
-const maxBundlePrefix = 4
-
-// HeaderMatching is the only header of a bundle. For each of its batches that the pattern matches only in part, it lists
+// HeaderMatching is a header of a bundle. For each of its batches that the pattern matches only in part, it lists
 // the revision and the number of matching events, as in "17=1 19=3". The number includes events in other bundles.
 const HeaderMatching = "Watch-Matching"
 
@@ -37,7 +34,7 @@ func (s Subjects) Bundle(pattern string) (subject string, ok bool) {
 
 func (s Subjects) bundles(pattern, last string) (subject string, ok bool) {
 	prefix, ok := strings.CutSuffix(pattern, ">")
-	if !ok || strings.Contains(prefix, "*") || strings.Count(prefix, ".") > maxBundlePrefix {
+	if !ok || strings.Contains(prefix, "*") || strings.Count(prefix, ".") > chain.MaxTokens {
 		return "", false
 	}
 	return strings.TrimSuffix(s.AllBundles(), ">") + fanout.EscapeBlanks(prefix) + last, true

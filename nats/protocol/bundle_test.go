@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats/internal/chain"
 )
 
 // TestBundleSubjects checks which patterns have bundles, and on which subjects. Permissions for the subjects under
@@ -17,8 +18,8 @@ func TestBundleSubjects(t *testing.T) {
 	s := checked(t)
 	for pattern, want := range map[string]string{
 		">": "_watch_bundles.", "app.>": "_watch_bundles.app.", "app.a\u00a0b.>": "_watch_bundles.app.a%C2%A0b.",
-		strings.Repeat("x.", maxBundlePrefix) + ">": "_watch_bundles." + strings.Repeat("x.", maxBundlePrefix),
-		"app": "", "*.>": "", "app.*.>": "", "app.*": "", strings.Repeat("x.", maxBundlePrefix+1) + ">": "",
+		strings.Repeat("x.", chain.MaxTokens) + ">": "_watch_bundles." + strings.Repeat("x.", chain.MaxTokens),
+		"app": "", "*.>": "", "app.*.>": "", "app.*": "", strings.Repeat("x.", chain.MaxTokens+1) + ">": "",
 	} {
 		published, ok1 := s.Bundle(pattern)
 		subscribed, ok2 := s.Bundles(pattern)

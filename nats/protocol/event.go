@@ -19,6 +19,12 @@ const (
 	HeaderTime  = "Watch-Time"  // time of the change, RFC 3339 with nanoseconds, UTC
 	HeaderBatch = "Watch-Batch" // position in an atomic batch: i/n, i from 0
 
+	// HeaderAfterRev reveals a lost change to any key under a prefix. For the whole store, and then for each prefix of the key
+	// with up to four tokens, it lists a revision: no key under that prefix has changed between it and the event's. If only some
+	// events of a batch are under the prefix, their number follows a slash, as in "41 40/2 12/1". A bundle has one revision,
+	// for its own prefix and its first event. The header is missing if the message only fits without it, and up to release 0.11.
+	HeaderAfterRev = "Watch-After"
+
 	// HeaderMsgID is <revision>.<position in the batch>. A change that is published again has the same ID, so
 	// a JetStream stream that captures the events stores the change once. [Subjects.DecodeEvent] ignores this
 	// header.
@@ -26,7 +32,7 @@ const (
 )
 
 // EncodeEvent returns the message that carries e. Its payload is the value; everything else is
-// in headers. e must be a change of a key, not a control event.
+// in headers, to which the publisher adds [HeaderAfterRev]. e must be a change of a key, not a control event.
 func (s Subjects) EncodeEvent(e *fanout.Event) *nats.Msg {
 	return EventMessage(s.Event(e.Key), e)
 }

@@ -15,6 +15,10 @@
 // that can no longer be published, a reset with their range of revisions is published instead
 // ([protocol.Reset]).
 //
+// Each event names the previous change under each prefix of its key ([protocol.HeaderAfterRev]), so a subscriber notices a
+// loss that the publisher cannot see. To continue an earlier leader's links, the publisher also reads the events up to
+// [Options.After] that the ring still holds.
+//
 // An event is safe ([Publisher.Safe]) when it has reached the NATS servers of all running nodes. After a
 // leader change, the new leader continues after the last safe event.
 //

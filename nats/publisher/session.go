@@ -2,11 +2,8 @@ package publisher
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"iter"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -14,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/nats/internal/chain"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -29,8 +27,9 @@ type session struct {
 	// Used only by publishEvents.
 	bundling bool               // the result of Publisher.bundling for the current events
 	bundles  map[string]*bundle // unpublished bundles, by key prefix
-	batch    []*fanout.Event    // the current batch; nil if the current event is not part of one
-	matching map[string]int     // number of its events, by key prefix; nil until a bundle needs it
+	changed  *prefixLog         // the changes before the current revision
+	revision []*fanout.Event    // the events of the current revision
+	matching map[string]uint32  // their number, by key prefix; nil until it is needed
 }
 
 // alive reports whether the connection on which the session began is still open.
@@ -48,16 +47,16 @@ func (s *session) publishEvents(ctx context.Context) error {
 	}
 	close(s.begun)
 	timing.Wake(s.dirty)
+	after := max(p.confirmed.Load(), p.o.After)
+	s.changed = newPrefixLog(p.o.Ring, after) // while the nodes acknowledge the beacon
 	if err := s.waitForNodes(ctx); err != nil {
 		return err
 	}
-	after := p.confirmed.Load()
 	if p.lost != nil {
-		s.noteSent(p.o.After)
+		s.noteSent(after)
 		if err := s.reset(*p.lost); err != nil {
 			return err
 		}
-		after = p.o.After
 		p.published.Store(after)
 		timing.Wake(s.dirty)
 	}
@@ -108,15 +107,19 @@ func (s *session) publishInSession(events []*fanout.Event) (err error) {
 
 func (s *session) publishAll(events []*fanout.Event) error {
 	s.bundling = s.p.bundling()
-	for i, e := range events {
-		if end := i + int(e.BatchSize); e.Batch == 0 && i < end && end <= len(events) { // a cursor returns whole revisions
-			s.batch = events[i:end]
+	for len(events) > 0 {
+		n := 1
+		for n < len(events) && events[n].Revision == events[0].Revision { // a cursor returns whole revisions
+			n++
 		}
-		if err := s.publish(e); err != nil {
-			return err
+		s.revision, s.matching, events = events[:n], nil, events[n:]
+		for _, e := range s.revision {
+			if err := s.publish(e); err != nil {
+				return err
+			}
 		}
-		if e.Batch+1 >= e.BatchSize {
-			s.batch, s.matching = nil, nil
+		for _, e := range s.revision { // only now, because all of them link to the revisions before
+			s.changed.record(e)
 		}
 	}
 	return s.publishBundles()
@@ -175,11 +178,14 @@ func (s *session) publish(e *fanout.Event) error {
 		}
 		return s.reset(protocol.Range{From: from, To: e.Revision})
 	}
-	subject := p.o.Subjects.Event(e.Key)
+	subject, form := p.o.Subjects.Event(e.Key), fanout.SubjectForm(e.Key)
 	subscribed := p.o.Interest == nil || p.o.Interest(subject)
 	if subscribed {
-		err := p.o.Conn.PublishMsg(protocol.EventMessage(subject, e))
+		err := s.publishLinked(protocol.EventMessage(subject, e), s.links(e, form))
 		if errors.Is(err, nats.ErrMaxPayload) {
+			if err := s.publishBundles(); err != nil { // the events of a bundle must follow each other without a gap
+				return err
+			}
 			return s.resetTooLarge(subject, protocol.Range{From: e.Revision, To: e.Revision})
 		}
 		if err != nil {
@@ -187,7 +193,7 @@ func (s *session) publish(e *fanout.Event) error {
 		}
 	}
 	if s.bundling {
-		some, err := s.bundle(e, subject[len(p.o.Subjects.Watch)+1:])
+		some, err := s.bundle(e, form)
 		if err != nil {
 			return err
 		}
@@ -199,6 +205,43 @@ func (s *session) publish(e *fanout.Event) error {
 		p.skipped.Add(1)
 	}
 	return nil
+}
+
+// links returns the [protocol.HeaderAfterRev] of an event of the current revision. Form is the subject form of its key.
+func (s *session) links(e *fanout.Event, form string) string {
+	header, after := make([]byte, 0, 128), s.changed.lastChanges(form)
+	for tokens, prefix := range prefixes(form) {
+		header = chain.Link{After: after[tokens], Events: s.countMatching(prefix)}.Append(header, e.BatchSize)
+	}
+	return string(header)
+}
+
+// countMatching returns how many events of the current revision are under the prefix of one of their keys, including any
+// that cannot be published.
+func (s *session) countMatching(prefix string) uint32 {
+	if len(s.revision) == 1 {
+		return 1
+	}
+	if s.matching == nil {
+		s.matching = make(map[string]uint32)
+		for _, e := range s.revision {
+			for _, prefix := range prefixes(fanout.SubjectForm(e.Key)) {
+				s.matching[prefix]++
+			}
+		}
+	}
+	return s.matching[prefix]
+}
+
+// publishLinked publishes an event or a bundle with its links, or without them if only that fits in a message.
+func (s *session) publishLinked(m *nats.Msg, links string) error {
+	m.Header[protocol.HeaderAfterRev] = []string{links}
+	err := s.p.o.Conn.PublishMsg(m)
+	if errors.Is(err, nats.ErrMaxPayload) {
+		delete(m.Header, protocol.HeaderAfterRev)
+		return s.p.o.Conn.PublishMsg(m)
+	}
+	return err
 }
 
 // resetTooLarge publishes a reset for changes that exceed max_payload. That happens if this NATS server's limit is
@@ -221,126 +264,6 @@ func (s *session) reset(lost protocol.Range) error {
 	timing.Wake(p.urgent) // the next beacon notifies the clients
 	p.o.Logger.Warn("events may not have been published", "from", lost.From, "to", lost.To)
 	return nil
-}
-
-// maxBundle is the size at which a bundle is full.
-const maxBundle = 64 << 10
-
-// eventOverhead is the maximum encoded size of an event, excluding its key and value.
-const eventOverhead = 1 + 7*binary.MaxVarintLen64
-
-// headerOverhead is more than the size of a bundle's header with one batch.
-const headerOverhead = 80
-
-// bundle collects the events under one key prefix, for the subscribers that watch the whole prefix.
-type bundle struct {
-	subject  string // empty if nobody subscribes to it
-	data     []byte
-	matching []byte         // value of [protocol.HeaderMatching], with a leading space
-	events   protocol.Range // revisions of the events
-}
-
-// bundling reports whether events are also published in bundles.
-func (p *Publisher) bundling() bool {
-	return p.o.Bundles && p.o.Interest != nil && p.o.Acks.allowBundles(time.Now())
-}
-
-// bundle adds an event to the bundles that have subscribers, and reports whether there are any. Form is the subject
-// form of the key.
-func (s *session) bundle(e *fanout.Event, form string) (subscribed bool, err error) {
-	for prefix := range prefixes(form) {
-		b := s.bundles[prefix]
-		if b == nil {
-			b = new(bundle)
-			subject, ok := s.p.o.Subjects.Bundle(strings.TrimPrefix(prefix+".>", "."))
-			if !ok {
-				break // the prefix is too long
-			}
-			if s.p.o.Interest(subject) {
-				b.subject = subject
-			}
-			s.bundles[prefix] = b
-		}
-		if b.subject == "" {
-			continue
-		}
-		subscribed = true
-		if len(b.data)+len(b.matching)+len(e.Key)+len(e.Value)+eventOverhead+headerOverhead > maxBundle {
-			if err := s.publishBundle(b); err != nil {
-				return true, err
-			}
-		}
-		if len(b.data) == 0 {
-			b.events.From = e.Revision
-		}
-		if s.batch != nil && (len(b.data) == 0 || b.events.To != e.Revision) {
-			if n := s.countMatching(prefix); n < len(s.batch) { // a header costs CPU time for each subscriber
-				b.matching = fmt.Appendf(b.matching, " %d=%d", e.Revision, n)
-			}
-		}
-		b.data, b.events.To = protocol.AppendEvent(b.data, e), e.Revision
-		if len(b.data) >= maxBundle {
-			if err := s.publishBundle(b); err != nil {
-				return true, err
-			}
-		}
-	}
-	return subscribed, nil
-}
-
-// prefixes yields the prefixes of a key's subject form, starting with the empty one.
-func prefixes(form string) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		for end := range len(form) {
-			if (end == 0 || form[end] == '.') && !yield(form[:end]) {
-				return
-			}
-		}
-	}
-}
-
-// countMatching returns how many events of the current batch are under a prefix, including any that cannot be published.
-func (s *session) countMatching(prefix string) int {
-	if s.matching == nil {
-		s.matching = make(map[string]int)
-		subjects := s.p.o.Subjects
-		for _, e := range s.batch {
-			for prefix := range prefixes(subjects.Event(e.Key)[len(subjects.Watch)+1:]) {
-				s.matching[prefix]++
-			}
-		}
-	}
-	return s.matching[prefix]
-}
-
-// publishBundles flushes all bundles. Call it before publishing anything that must follow their events.
-func (s *session) publishBundles() error {
-	for _, b := range s.bundles {
-		if err := s.publishBundle(b); err != nil {
-			return err
-		}
-	}
-	clear(s.bundles) // subscriptions may change, so check the interest again
-	return nil
-}
-
-func (s *session) publishBundle(b *bundle) error {
-	if len(b.data) == 0 {
-		return nil
-	}
-	m := nats.Msg{Subject: b.subject, Data: b.data}
-	if len(b.matching) > 0 {
-		m.Header = nats.Header{protocol.HeaderMatching: {string(b.matching[1:])}}
-	}
-	err := s.p.o.Conn.PublishMsg(&m)
-	b.data, b.matching = b.data[:0], b.matching[:0]
-	if cap(b.data) > 2*maxBundle {
-		b.data = nil
-	}
-	if errors.Is(err, nats.ErrMaxPayload) {
-		return s.resetTooLarge(b.subject, b.events)
-	}
-	return err
 }
 
 // confirmEvents sends a ping after something was published. When the server replies, it confirms the events and

@@ -97,9 +97,6 @@ func (w *watchLoop) watch(ctx context.Context, stdout, stderr io.Writer) error {
 	if err != nil {
 		return client.Explain(ctx, err)
 	}
-	if w.json && len(w.patterns) > 1 { // otherwise a quiet pattern would hold back the position of every line
-		ctx = watchprogress.Request(ctx)
-	}
 	s, err := startWatches(ctx, client.Client, w.patterns, since, nats.WatchOptions{Raw: w.raw, MaxKeys: w.maxKeys, KeepKeys: true})
 	if err != nil {
 		return w.advise(client.Explain(ctx, err))

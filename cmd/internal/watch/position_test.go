@@ -136,7 +136,7 @@ func TestPositionOfLostClusterIsRejected(t *testing.T) {
 func TestPositionStaysBehind(t *testing.T) {
 	t.Parallel()
 	change := func(revision uint64, asked bool) nats.Update {
-		return nats.Update{Kind: nats.Changed, Event: &fanout.Event{Revision: revision}, Asked: asked}
+		return nats.Update{Kind: nats.Changed, Event: &fanout.Event{Revision: revision}, Asked: asked, Revision: revision}
 	}
 	var p progress
 	for i, step := range []struct {
@@ -145,6 +145,7 @@ func TestPositionStaysBehind(t *testing.T) {
 	}{
 		{nats.Update{Kind: nats.Synced, Revision: 5}, "a", "5-a"},
 		{change(6, false), "a", "6-a"},
+		{nats.Update{Kind: nats.Changed, Event: &fanout.Event{Revision: 8}, Revision: 6}, "a", "6-a"}, // it may follow a gap
 		{change(9, true), "a", "6-a"},
 		{change(10, false), "b", "6-a"},
 		{nats.Update{Kind: nats.Stale}, "a", "6-a"},
@@ -185,6 +186,33 @@ func TestPositionPassesQuietPatternOnlyWithProof(t *testing.T) {
 		watches[step.watch].record(step.update, "a")
 		if got := earliest(watches, "a").Revision; got != step.want {
 			t.Errorf("position after step %d = %d, want %d", i, got, step.want)
+		}
+	}
+}
+
+// TestResumedWatchPrintsRestoredValues: a restore brings back values whose revisions are older than the watch's start.
+func TestResumedWatchPrintsRestoredValues(t *testing.T) {
+	t.Parallel()
+	ctx, n := wait.Bounded(t), clitest.StartNode(t)
+	clitest.Put(t, n, "app.a", "restored")
+	var backup bytes.Buffer
+	if _, err := n.Backup(ctx, &backup); err != nil {
+		t.Fatal(err)
+	}
+	clitest.Put(t, n, "app.a", "replaced")
+	from := fmt.Sprint(n.Revision() + 1)
+	var watches []*clitest.Command
+	for _, args := range [][]string{{"app.>", "--from", from}, {"app.*", "--from", from, "--json"}, {"app.a", "--new"}} {
+		s := clitest.Start(t, Watch, n.NATSURL(), append(args, "--count", "1")...)
+		s.AwaitStderr("changes follow")
+		watches = append(watches, s)
+	}
+	if _, err := n.Restore(ctx, &backup); err != nil {
+		t.Fatal(err)
+	}
+	for i, s := range watches {
+		if code := s.Wait(); code != cli.OK || !strings.Contains(s.Stdout.String(), "restored") {
+			t.Errorf("watch %d exited with %d and printed %q, want the restored value", i, code, s.Stdout.String())
 		}
 	}
 }

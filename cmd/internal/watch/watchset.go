@@ -8,6 +8,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/watchprogress"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -48,7 +49,7 @@ func startWatches(
 	}()
 	var earlier []fanout.Filter
 	for i, pattern := range patterns {
-		w, err := client.Watch(ctx, pattern, o)
+		w, err := client.Watch(watchprogress.Request(ctx), pattern, o)
 		if err != nil {
 			return nil, err
 		}
@@ -101,7 +102,7 @@ func (p *forwarder) run(ctx context.Context) error {
 			u.Revision = p.forwarded
 		case u.Kind == nats.Stale:
 			p.forwarded = 0 // the nodes may come back with lower revisions
-		case u.Kind == nats.Changed && (p.changes != nil || u.Event.Revision <= p.forwarded):
+		case u.Kind == nats.Changed && (p.changes != nil || p.replayed(u)):
 			continue
 		}
 		if err == nil {
@@ -111,6 +112,11 @@ func (p *forwarder) run(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// replayed reports whether replay has covered a change. A later list brings back older revisions after a restore.
+func (p *forwarder) replayed(u nats.Update) bool {
+	return u.Event.Revision <= p.forwarded && (!u.Asked || u.Revision <= p.forwarded)
 }
 
 // replay forwards the changes since the requested revision. They include everything that the watch has reported so

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -150,8 +151,8 @@ func TestClientWatchGap(t *testing.T) {
 	}
 }
 
-// TestClientWatchRaw: the network loses one event in ten. A raw watch reports exactly the keys for which it
-// missed an event, provided that the key changes again.
+// TestClientWatchRaw: the network loses one event in ten. A raw watch reports each loss at the next event, and
+// exactly the keys for which it missed an event, provided that the key changes again.
 func TestClientWatchRaw(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -198,11 +199,15 @@ func TestClientWatchRaw(t *testing.T) {
 		newest[c.key] = max(newest[c.key], c.revision)
 	}
 	missing := make(map[string][]uint64)
+	var lost []uint64
 	for e, err := truth.Next(wait.Bounded(t)); e.Revision != last; e, err = truth.Next(wait.Bounded(t)) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !got[change{e.Key, e.Revision}] && e.Revision < newest[e.Key] {
+		if got[change{e.Key, e.Revision}] {
+			continue
+		}
+		if lost = append(lost, e.Revision); e.Revision < newest[e.Key] {
 			missing[e.Key] = append(missing[e.Key], e.Revision)
 		}
 	}
@@ -228,6 +233,12 @@ func TestClientWatchRaw(t *testing.T) {
 			}
 		}
 	}
+	for _, revision := range lost {
+		if !slices.ContainsFunc(told[""], func(r nats.Range) bool { return within(r, []uint64{revision}) }) {
+			t.Errorf("the next event did not reveal the loss of revision %d", revision)
+		}
+	}
+	missing[""] = lost
 	for key, ranges := range told {
 		for _, r := range ranges {
 			if !within(r, missing[key]) {

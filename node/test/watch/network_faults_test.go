@@ -68,6 +68,7 @@ func TestFaults(t *testing.T) {
 		"raft":    (*trial).raftFaults,
 		"leaders": (*trial).leadersApart,
 		"routes":  (*trial).routeFaults,
+		"resets":  (*trial).routeResets,
 		"clients": (*trial).clientFaults,
 		"any":     func(r *trial) { r.anyFaults(6) },
 	} {
@@ -124,6 +125,23 @@ func (r *trial) routeFaults() {
 			r.try(f, r.RoutePath(leader, other), func() { seen = f.name == "delay" || broken() })
 			return seen
 		})
+	}
+}
+
+// routeResets breaks a route between two beacons. No beacon is lost, so events resume before any sign of the loss.
+func (r *trial) routeResets() {
+	for range 4 {
+		leader, others := r.leader()
+		plain, route := r.audience(others[0]).plain, r.RoutePath(leader, others[0])
+		plain.Lock()
+		beacons := len(plain.Beacons)
+		plain.Unlock()
+		plain.Until("a beacon", func(s *clustertest.Subscriber) bool { return len(s.Beacons) > beacons })
+		route.Hold(true, false)
+		r.load.more(faultWrites / 8)
+		route.Each((*faultnet.Link).Cut)
+		route.Heal()
+		r.settle()
 	}
 }
 

@@ -340,6 +340,7 @@ func (r *trial) judge() {
 	}
 	for _, a := range r.audiences {
 		a.check(log, r.start, last)
+		a.claims.check(committed)
 	}
 }
 

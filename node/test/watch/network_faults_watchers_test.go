@@ -31,6 +31,7 @@ type audience struct {
 	once   *clustertest.Mirror // a self-healing watch without verification, of keys that change only once
 	raw    *clustertest.Mirror
 	crowd  *crowd
+	claims *claims
 	within *localWatcher
 }
 
@@ -45,6 +46,7 @@ func listen(t *testing.T, n *node.Node, k *faultnet.Link) *audience {
 	a.raw = clustertest.MirrorOf(t, often, "k.>", nats.WatchOptions{Raw: true})
 	a.once = clustertest.MirrorOf(t, clustertest.ClientOn(t, others, noVerify), "once.>", nats.WatchOptions{})
 	a.crowd = crowdAt(t, often, *crowdSize/3)
+	a.claims = recordClaims(t, "at "+n.ID(), often)
 	a.within = localWatcherOf(t, n)
 	return a
 }
