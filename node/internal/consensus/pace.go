@@ -44,6 +44,7 @@ type pace struct {
 	committed uint64           // the commit index at the start of the last term
 	writes    [2]time.Duration // the last two writes of a term or vote; one pause does not make a disk slow
 	written   time.Time        // when the last one ended
+	writing   bool             // another one is in flight, which keeps the round open
 }
 
 // start must be called once Raft has been created.
@@ -82,10 +83,10 @@ func (p *pace) update(change func()) {
 	if p.roundEnd != nil {
 		p.roundEnd.Stop()
 	}
-	if written := p.written; p.electing {
+	if written := p.written; p.electing && !p.writing {
 		// With jitter, because a follower stands for election as soon as its timeout is lowered.
 		p.roundEnd = time.AfterFunc(time.Until(written.Add(timing.Between(timeout, timeout*3/2))), func() {
-			p.update(func() { p.electing = p.electing && p.written != written })
+			p.update(func() { p.electing = p.electing && (p.writing || p.written != written) })
 		})
 	}
 	p.slowDisk.Store(p.electing && electionWrites*p.writes[0] > p.timeout)
@@ -117,10 +118,16 @@ func (p *pace) reload(change func(*raft.ReloadableConfig)) {
 	}
 }
 
+// beginWrite records the start of a write of a term or a vote, and returns the time for [pace.wrote].
+func (p *pace) beginWrite() time.Time {
+	p.update(func() { p.writing = true })
+	return time.Now()
+}
+
 // wrote records a write of a term or a vote that started at began.
 func (p *pace) wrote(began time.Time, newTerm bool) {
 	p.update(func() {
-		p.written, p.writes = time.Now(), [2]time.Duration{time.Since(began), p.writes[0]}
+		p.writing, p.written, p.writes = false, time.Now(), [2]time.Duration{time.Since(began), p.writes[0]}
 		if !newTerm {
 			return
 		}
@@ -154,7 +161,7 @@ type pacedVotes struct {
 
 // Set implements [raft.StableStore].
 func (s pacedVotes) Set(key, value []byte) error {
-	defer s.pace.wrote(time.Now(), false)
+	defer s.pace.wrote(s.pace.beginWrite(), false)
 	return s.StableStore.Set(key, value)
 }
 
@@ -164,7 +171,7 @@ func (s pacedVotes) SetUint64(key []byte, value uint64) error {
 	if isTerm && s.pace.isCurrentTerm(value) {
 		return nil // a candidate stores it again before it responds to a heartbeat, which could cost the leader its lease
 	}
-	defer s.pace.wrote(time.Now(), isTerm)
+	defer s.pace.wrote(s.pace.beginWrite(), isTerm)
 	return s.StableStore.SetUint64(key, value)
 }
 

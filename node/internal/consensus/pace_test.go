@@ -7,6 +7,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
 // TestElectionTimeoutFollowsTheDisk: with a fast disk, neither a split vote nor a single pause changes the timeout. A
@@ -72,6 +74,39 @@ func TestStretchEndsWithItsRound(t *testing.T) {
 			t.Errorf("during the round, the timeout is %v and slowDisk is %v; want %v and true", got, p.slowDisk.Load(), maxElection)
 		}
 		time.Sleep(maxElection)
+		if got := r.ReloadableConfig().ElectionTimeout; got != timeout || p.slowDisk.Load() {
+			t.Errorf("after the round, the timeout is %v and slowDisk is %v; want %v and false", got, p.slowDisk.Load(), timeout)
+		}
+	})
+}
+
+// slowVotes is a store whose writes call a function first.
+type slowVotes struct {
+	raft.StableStore
+	during func()
+}
+
+func (s slowVotes) Set([]byte, []byte) error       { s.during(); return nil }
+func (s slowVotes) SetUint64([]byte, uint64) error { s.during(); return nil }
+
+// TestRoundOutlastsASlowWrite: a disk that was fast until now needs longer than the election timeout for each write of a vote.
+// The round stays open during them, and ends afterward as usual.
+func TestRoundOutlastsASlowWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout, write = 250 * time.Millisecond, 600 * time.Millisecond
+		_, transport := raft.NewInmemTransport("n1")
+		r := startVoter(t, transport, timeout, hclog.NewNullLogger())
+		p := &pace{timeout: timeout}
+		p.start(r, "n1")
+		var slow []bool // at the end of each write
+		votes := pacedVotes{slowVotes{during: func() { time.Sleep(write); slow = append(slow, p.slowDisk.Load()) }}, p}
+		votes.SetUint64([]byte(raftstore.CurrentTerm), 2)
+		votes.SetUint64([]byte("LastVoteTerm"), 2)
+		votes.Set([]byte("LastVoteCand"), []byte("n2"))
+		if got := r.ReloadableConfig().ElectionTimeout; got != electionWrites*write || !slow[1] || !slow[2] {
+			t.Errorf("the timeout is %v, and slowDisk was %v; want %v, and true after the first write", got, slow, electionWrites*write)
+		}
+		time.Sleep(2 * electionWrites * write)
 		if got := r.ReloadableConfig().ElectionTimeout; got != timeout || p.slowDisk.Load() {
 			t.Errorf("after the round, the timeout is %v and slowDisk is %v; want %v and false", got, p.slowDisk.Load(), timeout)
 		}
