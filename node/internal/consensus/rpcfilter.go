@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"io"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -21,6 +22,7 @@ import (
 //   - a snapshot that arrives late; see [rpcFilter.alreadyHas];
 //   - a snapshot whose sender stalls;
 //   - a pre-vote for an election that has just started; see [rpcFilter.preVote];
+//   - a candidate that became a voter while this node was down; see [rpcFilter.admit];
 //   - a corrupt snapshot, which Raft would store before reading it, and then use at the next start.
 //
 // Heartbeats have none of these problems and do not wait for other requests; see [rpcFilter.heartbeats].
@@ -85,13 +87,42 @@ func (f *rpcFilter) handle(rpc raft.RPC) bool {
 		rpc.Reader = fsm.Checked(stall.NewReader(rpc.Reader, f.layer.SnapshotStall, func() { f.layer.Disconnect(leader) }))
 		return f.forwardAndWait(rpc)
 	case *raft.RequestVoteRequest:
+		f.admit(&request.RPCHeader, request.LastLogIndex, request.LastLogTerm)
 		if request.LeadershipTransfer {
 			return f.vote(rpc, request)
 		}
 	case *raft.RequestPreVoteRequest:
+		f.admit(&request.RPCHeader, request.LastLogIndex, request.LastLogTerm)
 		return f.preVote(rpc, request)
 	}
 	return f.forward(rpc)
+}
+
+// admit lets Raft consider a candidate whose log is newer than this node's, and may therefore hold a later membership. Section
+// 4.1 of the Raft dissertation requires that vote, but Raft rejects any ID that is not a voter's in its own configuration, so
+// admit substitutes one that is. Raft still decides, and stores the vote under the candidate's address.
+//
+// The handshake has already rejected other clusters. A removed node gains nothing, because each of its quorums includes a node
+// whose log is newer than its own.
+//
+// WORKAROUND(hashicorp/raft): remove when Raft grants such votes. TestRaftStoresAVoteByAddress pins what this relies on.
+func (f *rpcFilter) admit(candidate *raft.RPCHeader, lastIndex, lastTerm uint64) {
+	r := f.raft.Load()
+	if r == nil {
+		return
+	}
+	if _, leader := r.LeaderWithID(); leader != "" {
+		return
+	}
+	for _, what := range []string{"last_log", "last_snapshot"} {
+		if index, term := lastOf(r, what); term > lastTerm || term == lastTerm && index >= lastIndex {
+			return
+		}
+	}
+	servers := r.GetConfiguration().Configuration().Servers
+	if i := slices.IndexFunc(servers, func(s raft.Server) bool { return s.Suffrage == raft.Voter }); i >= 0 {
+		candidate.ID = []byte(servers[i].ID)
+	}
 }
 
 // vote forwards the vote request of a candidate that skipped the election timeout. If the candidate lacks entries that

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -134,6 +135,89 @@ func TestPreVoteForARunningElectionIsDenied(t *testing.T) {
 		time.Sleep(p.timeout)
 		if !granted(3) {
 			t.Error("a pre-vote is still denied after the election timeout")
+		}
+	})
+}
+
+// filteredTransport delivers its requests to Raft through a filter.
+type filteredTransport struct {
+	*raft.InmemTransport
+	filter *rpcFilter
+}
+
+func (t filteredTransport) Consumer() <-chan raft.RPC { return t.filter.rpcs }
+
+// startSleeper starts n1, one of the voters n1, n2 and n3, whose log ends at index 1 of term 1. It returns a transport to it.
+func startSleeper(t *testing.T) (*raft.Raft, *raft.InmemTransport) {
+	_, own := raft.NewInmemTransport("n1")
+	f := newRPCFilter(nil, &raftstore.CoveredLog{}, own.Consumer())
+	t.Cleanup(func() { f.Close() })
+	f.justVotedIn, f.stand = func(uint64) bool { return false }, func() {}
+	r := startVoter(t, filteredTransport{own, f}, time.Hour, hclog.NewNullLogger())
+	f.raft.Store(r)
+	_, peer := raft.NewInmemTransport("peer")
+	peer.Connect("n1", own)
+	return r, peer
+}
+
+func headerOf(id, address string) raft.RPCHeader {
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: []byte(address)}
+}
+
+// TestUnknownCandidateNeedsANewerLog: only a node without a leader considers a candidate that it does not know, and only if that
+// one may hold a later membership. Any other, such as a removed node, cannot even raise the term.
+func TestUnknownCandidateNeedsANewerLog(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		index, term uint64 // of the candidate's last entry
+		led, want   bool
+	}{
+		{"a longer log", 2, 1, false, true},
+		{"a later term", 1, 2, false, true},
+		{"the same log", 1, 1, false, false},
+		{"a longer log of an earlier term", 9, 0, false, false},
+		{"this node has a leader", 2, 1, true, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r, peer := startSleeper(t)
+			var preVote raft.RequestPreVoteResponse
+			var vote raft.RequestVoteResponse
+			var err error
+			if c.led {
+				err = peer.AppendEntries("n1", "n1", &raft.AppendEntriesRequest{RPCHeader: headerOf("n2", "n2"), Term: 1}, new(raft.AppendEntriesResponse))
+			}
+			header := headerOf("n4", "n4")
+			if err := errors.Join(err,
+				peer.RequestPreVote("n1", "n1", &raft.RequestPreVoteRequest{RPCHeader: header, Term: 3, LastLogIndex: c.index, LastLogTerm: c.term}, &preVote),
+				peer.RequestVote("n1", "n1", &raft.RequestVoteRequest{RPCHeader: header, Term: 3, LastLogIndex: c.index, LastLogTerm: c.term, LeadershipTransfer: true}, &vote),
+			); err != nil {
+				t.Fatal(err)
+			}
+			if raised := r.CurrentTerm() == 3; preVote.Granted != c.want || vote.Granted != c.want || raised != c.want {
+				t.Errorf("%s: pre-vote %v, vote %v, term raised %v; want %v for all", c.name, preVote.Granted, vote.Granted, raised, c.want)
+			}
+		})
+	}
+}
+
+// TestRaftStoresAVoteByAddress pins what [rpcFilter.admit] relies on, in whichever version of Raft an application selects: the ID
+// in a request serves only to look up the membership. If Raft stored the vote under it, two candidates with the same
+// substitute could both get this node's vote in one term.
+func TestRaftStoresAVoteByAddress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, peer := startSleeper(t)
+		for _, c := range []struct {
+			id   string
+			want bool
+		}{{"n4", true}, {"n5", false}, {"n1", false}, {"n2", false}, {"n4", true}} {
+			var vote raft.RequestVoteResponse
+			request := &raft.RequestVoteRequest{RPCHeader: headerOf(c.id, c.id), Term: 2, LastLogIndex: 2, LastLogTerm: 1}
+			if err := peer.RequestVote("n1", "n1", request, &vote); err != nil || vote.Granted != c.want {
+				t.Errorf("the vote for %s is %v, %v; want %v, since n4 asked first", c.id, vote.Granted, err, c.want)
+			}
+		}
+		if _, leader := r.LeaderWithID(); leader != "" {
+			t.Errorf("Raft takes %s for the leader after a vote", leader)
 		}
 	})
 }
