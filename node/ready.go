@@ -11,6 +11,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/health"
 )
 
+// movedAdvice is for a node without a leader, because only a leader learns a new address.
+const movedAdvice = "if it has moved, update --peers on the other nodes and restart them"
+
 // unready returns a one-line reason that the node cannot serve, or "" if it can. To be ready, all its
 // components must be running, its NATS server must accept its events and deliver its requests, and it must know
 // the leader. It must also have applied every change that it knows was published, first from its own record and
@@ -46,7 +49,10 @@ func (n *Node) unready() string {
 	case leader == "" && expected != "" && n.members.ClusterID() != "":
 		return "no leader: " + expected
 	case leader == "" && n.config.raftElsewhere() != "":
-		return fmt.Sprintf("%s This node listens on %s, but --peers lists %s for it", health.NoLeader, n.config.Raft, n.config.Peers[n.config.ID])
+		return fmt.Sprintf("%s This node listens on %s, but --peers lists %s for it; %s", health.NoLeader, n.config.Raft, n.config.Peers[n.config.ID], movedAdvice)
+	case leader == "" && n.members.HasOtherAddress():
+		member, _ := n.members.Member(n.config.ID)
+		return fmt.Sprintf("%s This node is at %s, but joined at %s; %s", health.NoLeader, n.consensus.Address(), member.Address, movedAdvice)
 	case leader == "" && verdict.Leaderless:
 		return verdict.Problem
 	case leader == "":

@@ -29,7 +29,7 @@ func (m *Members) maintainAddresses(ctx context.Context) {
 		var err error
 		switch leader, id := m.consensus.LeaderWithID(); {
 		case id != m.self():
-			if id != "" && m.hasOtherAddress() {
+			if id != "" && m.HasOtherAddress() {
 				err = m.reportAddress(asking, string(leader), m.consensus.Address())
 			}
 		case len(m.servers()) == 1: // nobody dials this node
@@ -186,8 +186,8 @@ func (m *Members) hasMoved(ctx context.Context, id, hostPort string) (directory 
 	return directory, there.Run == "" || m.findOther(asking, p) == ""
 }
 
-// hasOtherAddress reports whether this node's address differs from the one in Raft's configuration.
-func (m *Members) hasOtherAddress() bool {
+// HasOtherAddress reports whether this node's address differs from the one in Raft's configuration.
+func (m *Members) HasOtherAddress() bool {
 	hostPort, directory := transport.CutAddress(m.AddressOf(m.options.ID))
 	return directory != "" && hostPort != string(m.consensus.Address()) && transport.Dialable(string(m.consensus.Address()))
 }

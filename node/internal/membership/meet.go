@@ -87,7 +87,8 @@ func (m *Members) mayBeOnWrongHost() bool {
 	return m.consensus.Unchecked() && len(servers) == 1 && servers[0].Address != m.consensus.Address()
 }
 
-// meet queries the other servers concurrently. A removed node must not affect what now runs at their addresses.
+// meet queries the other servers concurrently. A removed node must not affect what now runs at their addresses. For the
+// same reason, it skips those that only Options.Peers lists.
 func (m *Members) meet(ctx context.Context, servers []raft.Server) {
 	if _, member := m.Member(m.options.ID); !member || m.Removed.Load() || m.life.Err() != nil {
 		return
@@ -97,13 +98,11 @@ func (m *Members) meet(ctx context.Context, servers []raft.Server) {
 		if s.ID == m.self() {
 			continue
 		}
-		for _, at := range m.addressesOf(s) {
-			wg.Go(func() {
-				for m.consensus.Auth.Meet(m.describePeer(ctx, at), transport.QueriedPeer) &&
-					m.consensus.Unchecked() && m.life.Err() == nil && timing.Sleep(ctx, joinPoll) {
-				}
-			})
-		}
+		wg.Go(func() {
+			for m.consensus.Auth.Meet(m.describePeer(ctx, string(s.Address)), transport.QueriedPeer) &&
+				m.consensus.Unchecked() && m.life.Err() == nil && timing.Sleep(ctx, joinPoll) {
+			}
+		})
 	}
 	wg.Wait()
 }

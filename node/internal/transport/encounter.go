@@ -80,7 +80,7 @@ func (e encounter) decide() verdict {
 		return keepRunning
 	case e.self.Cluster == "" && incoming:
 		return doNotBootstrap
-	case e.self.Cluster == "" || own == nil || own.isLoading() || other.isLoading():
+	case e.self.Cluster == "" || e.peer.Fallback || own == nil || own.isLoading() || other.isLoading():
 		return keepRunning
 	case e.contact == earlierLeader && e.deserter() != "":
 		return stopDeserted

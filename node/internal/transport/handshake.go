@@ -77,11 +77,12 @@ func (h *handshake) receive(r io.Reader) error {
 	return jsonerr.Plain(json.Unmarshal(data, h))
 }
 
-// greetDialed exchanges handshakes with a node that this one dialed. at is its address in Raft's configuration.
-func (a *PeerAuth) greetDialed(conn *streamConn, at raft.ServerAddress, timeout time.Duration) error {
+// greetDialed exchanges handshakes with a node that this one dialed. at is its address in Raft's configuration, and
+// fallback is [Process.Fallback].
+func (a *PeerAuth) greetDialed(conn *streamConn, at raft.ServerAddress, fallback bool, timeout time.Duration) error {
 	return withTimeout(conn.Conn, timeout, func() error {
 		self := handshake{Process: a.Describe(), Proof: a.Secrets.proof()}
-		self.At = conn.layer.listener.Addr().String()
+		self.At, self.Fallback = conn.layer.listener.Addr().String(), fallback
 		if err := self.send(conn.Conn); err != nil {
 			return err
 		}
@@ -91,10 +92,14 @@ func (a *PeerAuth) greetDialed(conn *streamConn, at raft.ServerAddress, timeout 
 		}
 		switch peer.Refused {
 		case sameID:
+			if fallback && peer.Cluster != self.Cluster { // it is joining some cluster, and does not know which one yet
+				return fmt.Errorf("%s at %s knows another node with this ID", peer.Node, conn.RemoteAddr())
+			}
 			return a.failSameID(peer.Node, conn.RemoteAddr(), peer.At)
 		case otherSecret:
 			return errOtherSecret
 		}
+		peer.Fallback = fallback
 		return a.check(conn, peer, at)
 	})
 }

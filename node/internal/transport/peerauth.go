@@ -229,6 +229,9 @@ type Process struct {
 	At  string `json:"at,omitempty"`  // address at which it listens for other nodes; likewise
 	// Standing is nil if it is unknown: before Raft runs, and for releases up to 0.10.
 	Standing *Standing `json:"standing,omitempty"`
+	// Fallback is set if the dialed address is listed only in Peers, so another cluster may use it by now. Releases up to 0.11
+	// ignore it.
+	Fallback bool `json:"fallback,omitempty"`
 }
 
 // FindOther checks whether a process other than p runs at the member's address, on a copy of the same data directory.
