@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"sync"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -12,10 +13,10 @@ import (
 	"github.com/watchcast/watchcast/internal/dryrun"
 	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/internal/scan"
-	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
 // backend serves key-value requests from NATS and HTTP. With a leaderTerm it is a [service.Backend]: it accepts
@@ -252,33 +253,59 @@ func (b backend) HistorySince(filter fanout.Filter, revision uint64) (service.Li
 // it replies itself, with the reason that it cannot serve them.
 const replicaDelay = 100 * time.Millisecond
 
-// startReplica serves stale reads over NATS until the node closes. It waits for recovery first, because any
-// node may receive such a request, and another one may already be able to serve it.
+// startReplica serves stale reads over NATS until the node closes, except while it is [Node.leftBehind]. It waits for
+// recovery first, because any node may receive such a request, and another one may already be able to serve it.
 func (n *Node) startReplica() error {
+	var r *service.Replica
+	var leaderless time.Time // since when; zero with a leader
+	started := sync.OnceFunc(func() { close(n.reads.recovery.serving) })
+	update := func() (err error) {
+		if !n.verdict().Leaderless {
+			leaderless = time.Time{}
+		} else if leaderless.IsZero() {
+			leaderless = time.Now()
+		}
+		switch behind := n.leftBehind(leaderless); {
+		case behind && r != nil:
+			r.Stop()
+			r = nil
+		case !behind && r == nil:
+			if r, err = n.newReplica(); err == nil {
+				started()
+			}
+		}
+		return err
+	}
 	if n.recovering() == nil {
-		r, err := n.newReplica()
-		if err != nil {
+		if err := update(); err != nil {
 			return err
 		}
-		close(n.reads.recovery.serving)
-		n.life.OnClose("replica", func() error { r.Stop(); return nil })
-		return nil
 	}
 	n.life.Spawn("replica", func(ctx context.Context) {
 		n.awaitRecovery(ctx, replicaDelay) // without a leader, the other nodes may be unable to reply too
-		for ctx.Err() == nil {
-			r, err := n.newReplica()
-			if err != nil {
+		for ; ctx.Err() == nil; lifecycle.Tick(ctx, healthPoll) {
+			if err := update(); err != nil {
 				n.log.Warn("cannot serve stale reads over NATS; retrying", "error", err)
-				timing.Sleep(ctx, leadRetry)
-				continue
 			}
-			close(n.reads.recovery.serving)
-			<-ctx.Done()
+		}
+		if r != nil {
 			r.Stop()
 		}
 	})
 	return nil
+}
+
+// leftBehind reports whether the cluster continues without this node. A client cannot choose which node gets its stale read,
+// so such a node leaves them to the others. ADR 44 has the trade-offs.
+//
+// Only beacons that have arrived since the node became leaderless count. A lost leader's last one is often ahead too, and
+// stale reads must not pause when the quorum is lost.
+func (n *Node) leftBehind(leaderless time.Time) bool {
+	if n.members.Removed.Load() {
+		return true
+	}
+	return !leaderless.IsZero() && n.publishing.LeaderActiveSince(leaderless) &&
+		(!n.hasServedReads() || n.publishing.PublishedRevision() > n.Revision())
 }
 
 func (n *Node) newReplica() (*service.Replica, error) {

@@ -115,8 +115,8 @@ func (n *Node) Remove(ctx context.Context, id string) error { return n.members.R
 func (n *Node) Transfer(ctx context.Context, id string) error { return n.members.Transfer(ctx, id) }
 
 // Leave removes this node from its cluster. It works on every node: the leader transfers leadership first,
-// and the others ask the leader. Afterwards the node keeps running, but serves only stale reads; call
-// [Node.Close]. If the node has already left, Leave returns nil.
+// and the others ask the leader. Afterwards the node keeps running, but serves only stale reads, and none
+// over NATS; call [Node.Close]. If the node has already left, Leave returns nil.
 func (n *Node) Leave(ctx context.Context) error { return n.members.Leave(ctx) }
 
 // servers returns the members; see [consensus.Participant.Servers].

@@ -47,7 +47,7 @@ type laggard interface {
 	Lagging(revision uint64) error
 }
 
-// Replica serves stale reads. Every node, leader or not, runs one for its whole lifetime. All replicas are in
+// Replica serves stale reads. Every node, leader or not, runs one while it is part of its cluster. All replicas are in
 // one queue group, so any of them may receive a request, and requests are served even without a leader. A
 // request that was sent to a node that crashes is lost.
 //

@@ -149,6 +149,12 @@ func (p *Publishing) PublishedRevision() uint64 {
 	return 0
 }
 
+// LeaderActiveSince reports whether a beacon has arrived after t, and the next one is not overdue.
+func (p *Publishing) LeaderActiveSince(t time.Time) bool {
+	heard := p.heard.Load()
+	return heard != nil && heard.After(t) && time.Since(*heard) < 2*protocol.BeaconPeriod
+}
+
 // HearsLeader reports whether a beacon of the current leader has arrived.
 func (p *Publishing) HearsLeader() bool {
 	p.beaconMu.Lock() // wait until the first beacon's handler has disconnected early subscribers
@@ -215,6 +221,7 @@ func (p *Publishing) receiveBeacon(m *natsgo.Msg) {
 	}
 	switch {
 	case !ok:
+		p.heard.Store(new(time.Now())) // a restarted node may need a leader to learn its cluster
 		p.cluster.Foreign(b.Node)
 		return
 	case cluster.ID != b.Cluster:

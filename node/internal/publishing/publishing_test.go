@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	natsgo "github.com/nats-io/nats.go"
@@ -205,4 +206,23 @@ func TestLaterTermMayPublishLess(t *testing.T) {
 			t.Errorf("after revision %d in term %d, PublishedRevision() = %d; want %d", step.published, step.term, got, step.want)
 		}
 	}
+}
+
+// TestLastBeaconShowsNoActiveLeader: a beacon from before a node became leaderless may be the last one of a lost quorum, however
+// recent it is. A later one counts until the next is overdue.
+func TestLastBeaconShowsNoActiveLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p Publishing
+		p.heard.Store(new(time.Now()))
+		time.Sleep(protocol.BeaconPeriod)
+		leaderless := time.Now()
+		before := p.LeaderActiveSince(leaderless)
+		time.Sleep(time.Millisecond)
+		p.heard.Store(new(time.Now()))
+		after := p.LeaderActiveSince(leaderless)
+		time.Sleep(2 * protocol.BeaconPeriod)
+		if overdue := p.LeaderActiveSince(leaderless); before || !after || overdue {
+			t.Errorf("active = %v with an earlier beacon, %v with a later one, and %v after a silence; want false, true, false", before, after, overdue)
+		}
+	})
 }
