@@ -125,7 +125,7 @@ func (n membersNode) HandOverTime() {
 	}
 }
 
-func (n membersNode) MaxPayload() int64 { return n.broker.Service.MaxPayload() }
+func (n membersNode) MaxPayload() int64 { return n.broker.MaxPayload() }
 
 func (n membersNode) WhyEnded() error { return n.whyEnded() }
 
@@ -136,6 +136,10 @@ func (n membersNode) ProblemOf(member string) string { return n.reportOf(member)
 func (n membersNode) Unrouted() bool { return n.unrouted() }
 
 func (n membersNode) NewestRoute() time.Time { return n.broker.NewestRoute() }
+
+func (n membersNode) AddRoutes(ctx context.Context, members map[string]string) error {
+	return n.broker.AddRoutes(ctx, members)
+}
 
 // RoutesAddress returns the address in Routes. If that is a wildcard address, it substitutes the host at which
 // the other nodes reach this one.

@@ -23,8 +23,7 @@ import (
 
 const (
 	healthPoll   = 200 * time.Millisecond
-	natsCheck    = 600 * time.Millisecond // between two checks of the connections to external NATS
-	dataCheck    = time.Second            // between two checks that the data directory still exists
+	dataCheck    = time.Second // between two checks that the data directory still exists
 	pendingLines = 16
 )
 
@@ -34,7 +33,6 @@ type condition struct {
 	survey    *health.Survey
 	verdict   atomic.Pointer[health.Verdict]
 	confirmed atomic.Pointer[time.Time] // see [health.Facts]
-	natsError atomic.Pointer[string]    // why external NATS rejects the node; nil or empty if it does not
 	requests  atomic.Pointer[admission]
 	lines     chan func() // log calls; see logLater
 
@@ -81,9 +79,6 @@ func (n *Node) startHealth() {
 	n.life.Spawn("health", n.followHealth)
 	n.life.Spawn("freshness", n.confirmFreshness)
 	n.life.Spawn("data directory checks", n.checkDataDirectory)
-	if n.broker.Server == nil {
-		n.life.Spawn("NATS checks", n.checkNATS)
-	}
 }
 
 // followHealth judges the node's health and acts on it. Nothing in it may wait for the disk, the log, a peer,
@@ -251,14 +246,6 @@ func (n *Node) checkDataDirectory(ctx context.Context) {
 	}
 }
 
-// checkNATS tracks the state of the connections to external NATS. That may block, while nats.go writes to a silent server
-// or dials it.
-func (n *Node) checkNATS(ctx context.Context) {
-	for lifecycle.Tick(ctx, natsCheck) {
-		n.health.natsError.Store(new(n.broker.Unready()))
-	}
-}
-
 // natsProblem returns why the node's connections to external NATS do not work, or "". An embedded server never rejects
 // its own node.
 //
@@ -266,8 +253,8 @@ func (n *Node) checkNATS(ctx context.Context) {
 // many events, so any confirmation will do, and it gets time to try another server. Neither counts the time in which a slow link
 // moves data, because the next leader would get the same load.
 func (n *Node) natsProblem() string {
-	if why := n.health.natsError.Load(); why != nil && *why != "" {
-		return *why
+	if why := n.broker.Unready(); why != "" && n.broker.Server == nil {
+		return why
 	}
 	tolerance := health.Tolerance(n.config.ElectionTimeout)
 	service, publisher := natslink.Of(n.broker.Service), natslink.Of(n.broker.Publisher)

@@ -78,7 +78,7 @@ func TestRoutesReconnectWithoutDNS(t *testing.T) {
 	const name = "n1.watchcast.test"
 	dns := startDNS(t)
 	dns.setText(name, "127.0.0.1")
-	c := clitest.NewCluster(t, 2, nil, dns.env())
+	c := clitest.NewCluster(t, 3, nil, dns.env()) // without n3 it does not form, so no node learns another's real address
 	routes := c.Args[0][slices.Index(c.Args[0], "--routes")+1]
 	link := faultnet.NewLink(t, routes, faultnet.Recording)
 	_, port, _ := net.SplitHostPort(link.Addr())

@@ -19,10 +19,11 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nkeys"
 
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
-// clientAuth authenticates the clients of an embedded server that has a config file. It follows the rules of
+// clientAuth authenticates the clients of an embedded server that has a config file or routes. It follows the rules of
 // nats-server's own check, which would run bcrypt for every connection, and again on every reload. See ADR 45.
 type clientAuth struct {
 	server    any             // *server.Server; see [NATSServer]
@@ -120,6 +121,14 @@ func (a *clientAuth) reload(o *server.Options, file *Config) (reconnecting int64
 		a.swap(previous)
 	}
 	return r.disconnected.Load(), err
+}
+
+// reloadKeepingUsers is reload for options whose users are unchanged, so clients that have logged in are unaffected.
+func (a *clientAuth) reloadKeepingUsers(o *server.Options, subjects nats.Subjects) error {
+	s := a.server.(*server.Server)
+	a.reloading.Store(newRecheck(s, subjects))
+	defer a.reloading.Store(nil)
+	return s.ReloadOptions(o)
 }
 
 func (a *clientAuth) swap(next *userTable) (previous *userTable) {

@@ -159,6 +159,8 @@ func (c *Config) needRestart(started *Config) (names []string) {
 // removed or has a new password, and cancels subscriptions that are no longer permitted. Other clients are
 // unaffected, except as described at [recheck.needsFilter].
 func (b *Broker) replaceUsers(file *Config) error {
+	b.reloadMu.Lock()
+	defer b.reloadMu.Unlock()
 	o := *b.running.(*server.Options) // the other options are unchanged, so nats-server leaves them alone
 	setUsers(&o, file, users(b.options.Subjects, b.public), b.public[anonymousUser], b.options.Subjects)
 	if o.TLSConfig != nil {

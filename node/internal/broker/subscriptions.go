@@ -49,10 +49,12 @@ func (s *rejectedSubscriptions) follow(conn *natsgo.Conn) {
 		report(conn, sub, err)
 	})
 	// nats.go calls this before it reports any rejection on the new connection.
-	conn.SetReconnectHandler(func(*natsgo.Conn) {
+	reconnected := conn.ReconnectHandler()
+	conn.SetReconnectHandler(func(conn *natsgo.Conn) {
 		s.mu.Lock()
-		defer s.mu.Unlock()
 		clear(s.rejected)
+		s.mu.Unlock()
+		reconnected(conn)
 	})
 }
 
@@ -81,27 +83,6 @@ func (s *rejectedSubscriptions) missing() (subject string, needed bool) {
 		}
 	}
 	return subject, false
-}
-
-// Unready returns a one-line reason that the node cannot receive requests or beacons or cannot publish, or ""
-// if it can.
-func (b *Broker) Unready() string {
-	for _, c := range []struct {
-		user string
-		conn *natsgo.Conn
-	}{{serviceUser, b.Service}, {publisherUser, b.Publisher}} {
-		switch {
-		case c.conn.IsConnected():
-		case isAuthError(c.conn.LastError()):
-			return fmt.Sprintf("the NATS server at %s rejects the credentials of the node's %s connection; check that it has this user, with this password or key", b.URL(), c.user)
-		default:
-			return "no connection to the NATS server at " + b.URL() + "; is it running?"
-		}
-	}
-	if subject, needed := b.rejected.missing(); needed {
-		return b.rejection(subject)
-	}
-	return ""
 }
 
 func (b *Broker) rejection(subject string) string {

@@ -155,20 +155,32 @@ func (m *Members) AllKnow(ctx context.Context, format int) error {
 // restart.
 const routesPeriod = 10 * time.Second
 
-// followRoutes records the route addresses of the other members' NATS servers, so that this node's server can connect
-// to them at its next start. Without the record, the servers could not find each other after a full shutdown once the
-// members in the flags have been replaced. As a side effect, it records the log format of each member; see
-// [Members.AllKnow].
+// followRoutes makes this node's NATS server connect to those of the other members, and records their route addresses for its
+// next start. Without the record, the servers could not find each other after a full shutdown once the members in the flags
+// have been replaced. As a side effect, it records the log format of each member; see [Members.AllKnow].
 func (m *Members) followRoutes(ctx context.Context) {
 	recorded := m.options.Dir.Routes()
 	for {
 		_, changed := m.Roster.Get()
-		if found := m.queryRoutes(ctx, recorded); len(found) > 0 && !maps.Equal(found, recorded) {
+		running, found := m.queryRoutes(ctx), make(map[string]string)
+		for _, s := range m.servers() {
+			at, responded := running[string(s.ID)]
+			if !responded {
+				at = recorded[string(s.ID)]
+			}
+			if at != "" {
+				found[string(s.ID)] = at
+			}
+		}
+		if len(found) > 0 && !maps.Equal(found, recorded) {
 			if err := m.options.Dir.RecordRoutes(found); err != nil {
 				m.log.Warn("cannot record the addresses of the other NATS servers", "error", err)
 			} else {
 				recorded = found
 			}
+		}
+		if err := m.host.AddRoutes(ctx, running); err != nil {
+			m.log.Warn("cannot add a route to another member's NATS server; restart this node", "error", err)
 		}
 		select {
 		case <-changed:
@@ -179,8 +191,8 @@ func (m *Members) followRoutes(ctx context.Context) {
 	}
 }
 
-// queryRoutes returns the route addresses of all other members. An unreachable member keeps its recorded address.
-func (m *Members) queryRoutes(ctx context.Context, recorded map[string]string) map[string]string {
+// queryRoutes returns the route addresses of the other members that respond.
+func (m *Members) queryRoutes(ctx context.Context) map[string]string {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -191,15 +203,10 @@ func (m *Members) queryRoutes(ctx context.Context, recorded map[string]string) m
 			continue
 		}
 		asking.Go(func() {
-			id := string(s.ID)
-			at := recorded[id]
 			if peer, err := m.queryAndRecordFormat(ctx, s); err == nil && peer.Cluster == m.ClusterID() {
-				at = peer.Routes
-			}
-			if at != "" {
 				mu.Lock()
 				defer mu.Unlock()
-				found[id] = at
+				found[peer.ID] = peer.Routes
 			}
 		})
 	}

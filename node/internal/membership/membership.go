@@ -51,6 +51,8 @@ type Host interface {
 	Lead(ctx context.Context) (term uint64, over <-chan struct{}, err error)
 	// HandOverTime writes the cluster's time to the log, so that the next leader continues from it.
 	HandOverTime()
+	// AddRoutes makes the node's NATS server dial these route addresses, by node ID, where it lacks a route. It may take seconds.
+	AddRoutes(ctx context.Context, members map[string]string) error
 	MaxPayload() int64              // maximum payload of the node's NATS server, in bytes
 	WhyEnded() error                // why Raft has shut down, or is about to
 	Serves() bool                   // the node's NATS server permits it to reply to requests and publish events

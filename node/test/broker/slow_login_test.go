@@ -2,6 +2,7 @@ package broker_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,11 +11,13 @@ import (
 
 	"github.com/watchcast/watchcast/internal/handshake"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
 // behindLink returns the configuration of a node that reaches the server of conn through a link.
@@ -39,6 +42,35 @@ func TestSlowLogin(t *testing.T) {
 	link.Heal()
 	clustertest.WaitReady(t, n)
 	wantServed(t, n, conn)
+}
+
+// TestStalledLoginDelaysNoHealthCheck: nats.go holds the connection's lock during a login. Health checks, metrics and the requests
+// of other nodes do not wait for it, and report that NATS is not connected.
+func TestStalledLoginDelaysNoHealthCheck(t *testing.T) {
+	t.Parallel()
+	config, link := behindLink(t, clustertest.ExternalBroker(t))
+	config.HTTP, config.Raft = "127.0.0.1:0", freeport.Address(t)
+	n := clustertest.StartReady(t, config)
+	link.Refuse()
+	link.Stall(faultnet.ToServer)
+	link.Allow()
+	wait.Eventually(t, "both connections are logging in", func() bool { return link.Held(faultnet.ToServer) >= 2 })
+	for _, c := range []struct{ url, want string }{
+		{n.HTTPURL() + "/readyz", "no connection to the NATS server"},
+		{n.HTTPURL() + "/metrics", `watchcast_ready{node="` + n.ID() + `"} 0`},
+		{n.HTTPURL() + "/v1/status", n.ID()},
+		{"http://" + config.Raft + membership.IdentityPath, `"max_payload": 1048576`},
+	} {
+		wait.Faster(t, c.url, handshake.MaxTimeout/4, func() time.Duration {
+			began := time.Now()
+			if _, body := clustertest.Fetch(t, "GET", c.url); !strings.Contains(body, c.want) {
+				t.Errorf("%s returned %q; want %q", c.url, body, c.want)
+			}
+			return time.Since(began)
+		})
+	}
+	link.Heal()
+	wait.Eventually(t, "the node is ready again", func() bool { return clustertest.Inside(n).Unready() == "" })
 }
 
 // slowCheck admits every client, but only after the server's first ping.

@@ -99,7 +99,7 @@ func TestWatchWithoutPeers(t *testing.T) {
 	errstest.OneLine(t, err, node.ErrBehind, "n2, n3", "Node.WaitReady")
 }
 
-// TestMissingJoinRoutes: Raft works without JoinRoutes, but a follower's client cannot write, so its node must name the setting.
+// TestMissingJoinRoutes: the nodes learn each other's route addresses over the Raft port, and dial them, even with NATS off.
 func TestMissingJoinRoutes(t *testing.T) {
 	t.Parallel()
 	var nodes []*node.Node
@@ -108,10 +108,10 @@ func TestMissingJoinRoutes(t *testing.T) {
 		return nodes != nil
 	})
 	for _, n := range nodes {
-		wait.Eventually(t, "/readyz of "+n.ID()+" names --join-routes", func() bool {
+		wait.Eventually(t, "/readyz of "+n.ID()+" succeeds", func() bool {
 			w := httptest.NewRecorder()
 			n.AdminHandler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "/readyz", nil))
-			return w.Code == http.StatusServiceUnavailable && strings.Contains(w.Body.String(), "--join-routes")
+			return w.Code == http.StatusOK
 		})
 	}
 }

@@ -131,6 +131,7 @@ func TestNodeWithoutRoutesIsNotReady(t *testing.T) {
 	var nodes []*node.Node
 	wait.Eventually(t, "the cluster's ports are free", func() bool {
 		nodes = clustertest.TryStartCluster(t, 3, func(c *node.Config) {
+			clustertest.Tuning(c).RoutesAdvertise = clustertest.Nowhere
 			if c.ID == "n3" {
 				c.Routes, c.JoinRoutes = "127.0.0.1:0", c.JoinRoutes[2:] // it dials no other server, and listens at an address that they do not know
 			}
