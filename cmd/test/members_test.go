@@ -59,8 +59,12 @@ func TestMembersCommands(t *testing.T) {
 		{[]string{"transfer", "--http", third.HTTPAddr(), "n1"}, "n1 is now the leader\n"},
 		{[]string{"remove", "n3", "--http", second.HTTPAddr()}, "n3 is no longer a member\n"},
 	} {
-		if out, _ := clitest.MustRun(t, nil, cli.OK, c.args...); out != c.want {
+		out, said := clitest.MustRun(t, nil, cli.OK, c.args...)
+		if out != c.want {
 			t.Errorf("node %v printed %q, want %q", c.args, out, c.want)
+		}
+		if warns := c.args[0] == "demote" || c.args[0] == "remove"; strings.Contains(said, "has two voters") != warns {
+			t.Errorf("node %v: stderr %q; want a warning about two voters: %v", c.args, said, warns)
 		}
 	}
 	third.AwaitStderr(`level=ERROR msg="this node was removed from its cluster; stop it`)
@@ -80,8 +84,8 @@ func TestMembersCommands(t *testing.T) {
 		t.Errorf("the removed node exited with code %d, want 0", code)
 	}
 	// The leader leaves. The environment variable has its address, as on the node's host.
-	if out, _ := clitest.MustRun(t, []string{"WATCHCAST_HTTP=" + addr}, cli.OK, "leave"); out != "n1 is no longer a member\n" {
-		t.Errorf("node leave printed %q", out)
+	if out, said := clitest.MustRun(t, []string{"WATCHCAST_HTTP=" + addr}, cli.OK, "leave"); out != "n1 is no longer a member\n" || said != "" {
+		t.Errorf("node leave printed %q, and %q on stderr", out, said)
 	}
 	awaitMembers(t, second.HTTPAddr(), `^ID.*\nn2 .* leader *\n$`)
 }

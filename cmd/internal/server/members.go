@@ -132,6 +132,9 @@ func (p Program) members(ctx context.Context, name string, args []string, stdout
 			f.ID = memberID(now.Leader)
 		}
 		fmt.Fprintln(stdout, f.ID, c.done)
+		if (c.method == http.MethodDelete || name == "demote") && votersBesides(now.Members, f.ID) == 2 {
+			fmt.Fprintf(stderr, "%s: warning: the cluster has two voters: while either is down there is no leader, and writes fail; add a third to tolerate one failure\n", full)
+		}
 		return nil
 	}()
 	if err != nil {
@@ -151,6 +154,16 @@ func (p Program) members(ctx context.Context, name string, args []string, stdout
 		return cli.Failed
 	}
 	return cli.OK
+}
+
+// votersBesides counts the voters other than id, which a follower may still list after it has lost its vote.
+func votersBesides(members []node.Member, id memberID) (count int) {
+	for _, m := range members {
+		if m.Voter && m.ID != string(id) {
+			count++
+		}
+	}
+	return count
 }
 
 // askNode sends a request to a node. It sends body as JSON, and decodes the response into answer; either may be

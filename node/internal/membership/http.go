@@ -187,11 +187,15 @@ func (c change) request() (method, target string, body any) {
 
 // Ask applies a change on the leader, forwarding it if necessary. During an election it retries until ctx ends.
 //
-// Applying a change twice is harmless, but if the first response was lost, the retry may fail because the change was
-// already made. That is why [Members.Leave] treats [errs.ErrRemoved] as success.
+// Applying a change twice is harmless, but if the first response was lost, the retry of a removal finds no such member. That
+// counts as success if this node knew the member at first, so a mistyped ID still fails.
 func (m *Members) Ask(ctx context.Context, c change) error {
-	for {
+	_, known := m.Member(c.id)
+	for retry := false; ; retry = true {
 		err := m.askOnce(ctx, c)
+		if retry && known && c.verb == verbRemove && errors.Is(err, errs.ErrUnknownMember) {
+			err = nil
+		}
 		if err == nil && c.verb == verbRemove && c.id == m.options.ID {
 			m.Left()
 		}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -191,6 +192,33 @@ func TestLeaveAfterLostResponse(t *testing.T) {
 	}
 	if !clustertest.Inside(others[0]).Members.Removed.Load() {
 		t.Error("the node does not consider itself removed after Leave returned")
+	}
+}
+
+// TestRemoveAfterLostResponse: a follower forwards a removal, loses the leader's response, and retries. That succeeds although the
+// member is gone by then, but still fails for a mistyped ID.
+func TestRemoveAfterLostResponse(t *testing.T) {
+	t.Parallel()
+	configs := grownConfigs(t, 3, nonvoters)
+	link := faultnet.NewLink(t, configs[0].Raft, faultnet.Recording)
+	tuning := clustertest.Tuning(&configs[1])
+	tuning.Via, tuning.ChangeTimeout = map[string]string{configs[0].Raft: link.Addr()}, wait.Timeout
+	nodes := growWithKey(t, configs)
+	for id, want := range map[string]int{"n3": http.StatusOK, "n9": http.StatusNotFound} {
+		link.Stall(faultnet.ToClient)
+		response, done := httptest.NewRecorder(), make(chan struct{})
+		go func() {
+			defer close(done)
+			nodes[1].AdminHandler().ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), "DELETE", "/v1/members/"+id, nil))
+		}()
+		wait.Eventually(t, "the follower has forwarded the request", func() bool { return link.Saw("DELETE /v1/members/" + id) })
+		clustertest.AwaitGone(t, nodes[1], id)
+		link.Cut()
+		link.Heal()
+		wait.Within(t, "the removal", func() struct{} { return <-done })
+		if response.Code != want {
+			t.Errorf("removing %s: %d %s; want %d", id, response.Code, response.Body, want)
+		}
 	}
 }
 
