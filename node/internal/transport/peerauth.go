@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -83,7 +84,7 @@ func (a *PeerAuth) SetCluster(c Cluster) { a.cluster.Store(&c) }
 // configuration, or empty for an incoming connection.
 //
 // If two processes share a node ID, the one at the member's address is the member, and the other's connections are
-// closed. An incoming process is refused while the other one is running.
+// closed. An incoming process is refused while the other one is running, unless it has the member's data directory.
 //
 // An earlier process with the same directory has either exited or is no longer the member. Its connections are closed,
 // so that nothing that it still sends is attributed to the member.
@@ -105,13 +106,17 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 		return a.rejectOtherDirectory(peer, directory)
 	}
 	conn.setPeer(peer, shown.Run) // must precede the update of a.peers; see streamConn.Close
+	isMember := dialed || slices.ContainsFunc(a.members(), func(s raft.Server) bool {
+		_, directory := CutAddress(s.Address)
+		return string(s.ID) == peer.Node && directory != "" && directory == peer.Directory
+	})
 	now := time.Now()
 	a.mu.Lock()
 	delete(a.foreign, peer.Node)
 	known, ok := a.peers[peer.Node]
 	other := ok && known.directory != peer.Directory
 	refuse := peer.Node == self.Node && peer.Directory != self.Directory ||
-		other && !dialed && now.Sub(known.heard) < a.Recent
+		other && !isMember && now.Sub(known.heard) < a.Recent
 	if !refuse {
 		other = other || ok && known.run != shown.Run
 		a.peers[peer.Node] = knownPeer{peer.Directory, shown.Run, now}

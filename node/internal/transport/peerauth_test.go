@@ -159,6 +159,26 @@ func TestMemberReplacesSecondProcess(t *testing.T) {
 	}
 }
 
+// TestReplacedDiskCannotStopTheMember: a replaced node returns with its old disk while the member restarts, and connects first.
+// The member is still accepted, and the other process stops.
+func TestReplacedDiskCannotStopTheMember(t *testing.T) {
+	t.Parallel()
+	var none, oldStopped, memberStopped error
+	self := newLayer(t, datadir.Identity{Node: "n1", Directory: "d1", Cluster: "A"}, &none)
+	cluster := *self.Auth.cluster.Load()
+	cluster.Members = func() []raft.Server { return []raft.Server{{ID: "n2", Address: MemberAddress("n2:7000", "new")}} }
+	self.Auth.SetCluster(cluster)
+	self.Auth.Recent = time.Hour
+	old := newLayer(t, datadir.Identity{Node: "n2", Directory: "old", Cluster: "A"}, &oldStopped)
+	member := newLayer(t, datadir.Identity{Node: "n2", Directory: "new", Cluster: "A"}, &memberStopped)
+	if err := errors.Join(connect(t, old, self), connect(t, member, self), memberStopped); err != nil {
+		t.Errorf("connecting the old disk and then the member: %v", err)
+	}
+	if err := connect(t, old, self); err == nil || !errors.Is(oldStopped, errs.ErrSameID) {
+		t.Errorf("the old disk reconnected with error %v and stopped with %v; want it refused", err, oldStopped)
+	}
+}
+
 // closeAll closes the connections with a node.
 func (s *Layer) closeAll(node string) {
 	var found []*streamConn
