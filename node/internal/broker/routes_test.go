@@ -1,13 +1,13 @@
 package broker
 
 import (
-	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
-	"sync"
 	"testing"
 
+	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
@@ -47,31 +47,27 @@ func TestAddingARouteLeavesClientsAlone(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer b.Close()
+			auth := &pausedAuth{clientAuth: b.auth}
+			b.running.(*server.Options).CustomClientAuthentication = auth
 			conn, err := natsgo.Connect(b.URL(), options...)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer conn.Close()
 			all, err := conn.SubscribeSync(">")
-			if err != nil {
+			if err := errors.Join(err, conn.FlushTimeout(wait.Timeout)); err != nil {
 				t.Fatal(err)
 			}
 
-			flooding, stop := context.WithCancel(t.Context())
-			var flood sync.WaitGroup
-			flood.Go(func() {
-				for flooding.Err() == nil && conn.Publish(c.denied, nil) == nil {
+			auth.after.Store(new(func() {
+				if err := errors.Join(conn.Publish(c.denied, nil), conn.FlushTimeout(wait.Timeout)); err != nil {
+					t.Errorf("publish during the reload: %v", err)
 				}
-			})
+			}))
 			address := freeport.Address(t)
-			for range 500 { // the deny filter would be off for only microseconds each time
-				if err := b.dialRoutes([]string{address}); err != nil {
-					t.Error(err)
-					break
-				}
+			if err := b.dialRoutes([]string{address}); err != nil {
+				t.Fatal(err)
 			}
-			stop()
-			flood.Wait()
 			if err := conn.Publish("last", nil); err != nil {
 				t.Fatalf("the client was disconnected: %v", err)
 			}

@@ -48,29 +48,30 @@ func TestSlowLogin(t *testing.T) {
 // of other nodes do not wait for it, and report that NATS is not connected.
 func TestStalledLoginDelaysNoHealthCheck(t *testing.T) {
 	t.Parallel()
-	config, link := behindLink(t, clustertest.ExternalBroker(t))
-	config.HTTP, config.Raft = "127.0.0.1:0", freeport.Address(t)
-	n := clustertest.StartReady(t, config)
-	link.Refuse()
-	link.Stall(faultnet.ToServer)
-	link.Allow()
-	wait.Eventually(t, "both connections are logging in", func() bool { return link.Held(faultnet.ToServer) >= 2 })
-	for _, c := range []struct{ url, want string }{
-		{n.HTTPURL() + "/readyz", "no connection to the NATS server"},
-		{n.HTTPURL() + "/metrics", `watchcast_ready{node="` + n.ID() + `"} 0`},
-		{n.HTTPURL() + "/v1/status", n.ID()},
-		{"http://" + config.Raft + membership.IdentityPath, `"max_payload": 1048576`},
-	} {
-		wait.Faster(t, c.url, handshake.MaxTimeout/4, func() time.Duration {
-			began := time.Now()
-			if _, body := clustertest.Fetch(t, "GET", c.url); !strings.Contains(body, c.want) {
-				t.Errorf("%s returned %q; want %q", c.url, body, c.want)
+	wait.Faster(t, "responding", handshake.MaxTimeout/2, func() time.Duration {
+		config, link := behindLink(t, clustertest.ExternalBroker(t))
+		config.HTTP, config.Raft = "127.0.0.1:0", freeport.Address(t)
+		n := clustertest.StartReady(t, config)
+		link.Refuse()
+		link.Stall(faultnet.ToServer)
+		link.Allow()
+		wait.Eventually(t, "both connections are logging in", func() bool { return link.Held(faultnet.ToServer) >= 2 })
+		began := time.Now()
+		for url, want := range map[string]string{
+			n.HTTPURL() + "/readyz":                           "no connection to the NATS server",
+			n.HTTPURL() + "/metrics":                          `watchcast_ready{node="` + n.ID() + `"} 0`,
+			n.HTTPURL() + "/v1/status":                        n.ID(),
+			"http://" + config.Raft + membership.IdentityPath: `"max_payload": 1048576`,
+		} {
+			if _, body := clustertest.Fetch(t, "GET", url); !strings.Contains(body, want) {
+				t.Errorf("%s returned %q; want %q", url, body, want)
 			}
-			return time.Since(began)
-		})
-	}
-	link.Heal()
-	wait.Eventually(t, "the node is ready again", func() bool { return clustertest.Inside(n).Unready() == "" })
+		}
+		took := time.Since(began)
+		link.Heal()
+		wait.Eventually(t, "the node is ready again", func() bool { return clustertest.Inside(n).Unready() == "" })
+		return took
+	})
 }
 
 // slowCheck admits every client, but only after the server's first ping.
