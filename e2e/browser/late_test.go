@@ -7,6 +7,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -65,6 +66,9 @@ func TestLateResponses(t *testing.T) {
 		hold(t, ctx, "nothing")
 		opens(t, ctx, "late", before)
 		fill(t, ctx, "#value", after)
+		if after != before {
+			fill(t, ctx, "#ttl", "2h") // so that the key is not read before the write
+		}
 		hold(t, ctx, "kv?match=late") // which is also read after a write
 	}
 	edit("value of late", "edited")
@@ -117,6 +121,81 @@ func TestExpiredWhileEdited(t *testing.T) {
 	}
 }
 
+// TestSaveKeepsCurrentTTL: unless its field was edited, the TTL is the one that the key has when it is saved.
+func TestSaveKeepsCurrentTTL(t *testing.T) {
+	t.Parallel()
+	n, ctx := open(t)
+	for _, c := range []struct {
+		key           string
+		opened, other time.Duration // the TTL when the page opens the key, and after another client's write; 0 for none
+		field         string
+		want          time.Duration
+	}{
+		{"renewed", time.Hour, 9 * time.Hour, "", 9 * time.Hour},
+		{"removed", time.Hour, 0, "", 0},
+		{"added", 0, 9 * time.Hour, "", 9 * time.Hour},
+		{"edited", time.Hour, 9 * time.Hour, "5h", 5 * time.Hour},
+	} {
+		write := func(ttl time.Duration) (err error) {
+			if ttl == 0 {
+				_, err = n.Put(ctx, c.key, []byte(c.key))
+			} else {
+				_, err = n.Put(ctx, c.key, []byte(c.key), node.TTL(ttl))
+			}
+			return err
+		}
+		if err := write(c.opened); err != nil {
+			t.Fatal(err)
+		}
+		opens(t, ctx, c.key, c.key)
+		fill(t, ctx, "#value", "mine")
+		if c.field != "" {
+			fill(t, ctx, "#ttl", c.field)
+		}
+		if c.key == "renewed" {
+			if err := n.Renew(ctx, c.key, c.other); err != nil {
+				t.Fatal(err)
+			}
+		} else if err := write(c.other); err != nil {
+			t.Fatal(err)
+		} else {
+			await(t, ctx, "the page shows the conflict", `document.querySelector("#put").textContent === "Save yours"`)
+		}
+		do(t, ctx, chromedp.Click("#put"))
+		answers(t, ctx, "Saved at revision")
+		e, err := n.Get(ctx, c.key)
+		if err != nil {
+			t.Fatalf("%s: %v", c.key, err)
+		}
+		if left, _ := n.Remaining(e); string(e.Value) != "mine" || left.Round(time.Hour) != c.want {
+			t.Errorf("%s: the value is %q with %v left; want mine with %v", c.key, e.Value, left, c.want)
+		}
+	}
+}
+
+// TestSaveOutlastsNavigation: a save is not dropped if another key is opened while its TTL is being read.
+func TestSaveOutlastsNavigation(t *testing.T) {
+	t.Parallel()
+	n, ctx := open(t)
+	for _, key := range []string{"late", "other"} {
+		if _, err := n.Put(ctx, key, []byte(key)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	opens(t, ctx, "late", "late")
+	fill(t, ctx, "#value", "mine")
+	hold(t, ctx, "kv?match=late")
+	do(t, ctx, chromedp.Click("#put"))
+	visit(t, ctx, "#keys/other")
+	sure(t, ctx, "late", true)
+	opens(t, ctx, "other", "other")
+	release(t, ctx)
+	wait.Eventually(t, "the value is saved", func() bool {
+		e, err := n.Get(ctx, "late")
+		return err == nil && string(e.Value) == "mine"
+	})
+}
+
 // TestDeleteWhatWasSeen: a key that changes while the delete dialog is open is not deleted.
 func TestDeleteWhatWasSeen(t *testing.T) {
 	t.Parallel()
@@ -144,16 +223,15 @@ func TestSaveTwice(t *testing.T) {
 	}
 	opens(t, ctx, "k", "old")
 	fill(t, ctx, "#value", "new")
-	sent := ask[int](t, ctx, `(send => {
-		let sent = 0;
+	ask[any](t, ctx, `(send => {
+		window.sent = 0;
 		window.fetch = (path, init) => { sent += init?.method === "POST"; return send(path, init); };
 		for (const id of ["put", "put"]) document.getElementById(id).click();
-		return sent;
 	})(fetch)`)
-	if sent != 1 {
+	answers(t, ctx, "Saved at revision")
+	if sent := ask[int](t, ctx, "sent"); sent != 1 {
 		t.Errorf("the value was sent %d times", sent)
 	}
-	answers(t, ctx, "Saved at revision")
 	fill(t, ctx, "#value", "newer")
 	do(t, ctx, chromedp.Click("#put"))
 	await(t, ctx, "it is saved again", `document.querySelector("#reset").hidden`)

@@ -55,16 +55,22 @@ const units = { h: 3600000, m: 60000, s: 1000, ms: 1, µs: 0.001, ns: 0.000001 }
 const milliseconds = text => [...text.matchAll(/([\d.]+)(h|ms|m|s|µs|ns)/g)].reduce((sum, [, n, unit]) => sum + n * units[unit], 0);
 const left = e => e.ttl - (performance.now() - e.seen);
 
-// ttl returns the TTL for a write. One that was not edited keeps counting down, unless the key is gone.
-function ttl() {
-  if ($("ttl").value !== entry.ttlText || theirs?.revision === 0) return $("ttl").value.trim() || undefined;
-  return entry.ttl ? Math.max(1, Math.round(left(entry))) + "ms" : undefined;
+// ttl returns the TTL for a write. Unless the field was edited or the key is gone, that is what the key has left now. It is
+// read again, because a renewal does not change the revision.
+async function ttl() {
+  const field = $("ttl").value.trim() || undefined;
+  if ($("ttl").value !== entry.ttlText || !entry.key) return field;
+  const now = await load(entry.key);
+  if (!now.revision) return field;
+  return now.ttlText ? Math.max(1, Math.round(now.ttl)) + "ms" : undefined;
 }
 
 // ---- Reading.
 
-async function get(key) {
-  const line = await here(ask("v1/kv?match=" + encodeURIComponent(key)).then(answer => answer.text()));
+const get = key => here(load(key));
+
+async function load(key) {
+  const line = await (await ask("v1/kv?match=" + encodeURIComponent(key))).text();
   if (!line) return { ...none, key };
   const { value, base64, revision, time, ttl = "" } = JSON.parse(line);
   return { key, revision, bytes: fromJSON({ value, base64 }), time, ttl: milliseconds(ttl), ttlText: ttl.replace(/\.\d+s$/, "s"), seen: performance.now() };
@@ -211,8 +217,9 @@ export async function follow(revision) {
 
 // ---- Writing.
 
+// change writes an operation, or the promise of one, even if another key is opened in the meantime.
 async function change(operation) {
-  const written = json("v1/batch", { method: "POST", body: JSON.stringify([operation]) });
+  const written = Promise.resolve(operation).then(ready => json("v1/batch", { method: "POST", body: JSON.stringify([ready]) }));
   written.then(answer => refresh(answer.revision), () => {});
   return (await here(written)).revision;
 }
@@ -224,7 +231,7 @@ async function put() {
   const at = known ? (theirs ?? entry).revision : 0;
   try {
     const bytes = current(), text = $("value").value;
-    const revision = await change({ op: "put", key, if_rev: at, ttl: ttl(), ...toJSON(bytes) });
+    const revision = await change(ttl().then(ttl => ({ op: "put", key, if_rev: at, ttl, ...toJSON(bytes) })));
     if (!known) may = await here(rightsFor(key));
     const e = await get(key);
     if (e.revision === revision && $("value").value === text) show(e, true);
