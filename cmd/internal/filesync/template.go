@@ -150,7 +150,9 @@ func printable(v any) any {
 }
 
 // templateError returns an error that starts with the file and line.
-func templateError(err error) error { return errors.New(strings.TrimPrefix(err.Error(), "template: ")) }
+func templateError(err error) error {
+	return errors.New(strings.ReplaceAll(strings.TrimPrefix(err.Error(), "template: "), " | "+indexable, ""))
+}
 
 // limitedBuffer rejects more than maxFileBytes.
 type limitedBuffer struct{ bytes.Buffer }

@@ -45,10 +45,13 @@ func (t *templateFile) parse(text []byte) error {
 	if err != nil {
 		return err
 	}
-	empty := template.New(t.path).Option("missingkey=error").Funcs(textFunctions).Funcs(t.keyFunctions(new(fanout.State)))
+	empty := template.New(t.path).Option("missingkey=error").Funcs(textFunctions).Funcs(guardFunctions).Funcs(t.keyFunctions(new(fanout.State)))
 	parsed, err := empty.Parse(string(text))
 	if err != nil {
 		return templateError(err)
+	}
+	for _, defined := range parsed.Templates() {
+		guard(defined.Root)
 	}
 	t.parsed.Store(parsed)
 	return nil

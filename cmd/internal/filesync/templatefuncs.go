@@ -6,8 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"math/big"
 	"os"
 	"reflect"
+	"slices"
+	"strconv"
 	"strings"
 	"text/template"
 
@@ -29,6 +33,20 @@ var textFunctions = template.FuncMap{
 	"toYAML":       toYAML,
 	"json":         toJSON,
 	"parseJSON":    parseJSON,
+	"int":          toInt,
+	"trim":         ofText(strings.TrimSpace),
+	"upper":        ofText(strings.ToUpper),
+	"lower":        ofText(strings.ToLower),
+	"base64Encode": ofText(func(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }),
+	"trimPrefix":   ofTextAndPart(strings.TrimPrefix),
+	"trimSuffix":   ofTextAndPart(strings.TrimSuffix),
+	"hasPrefix":    ofTextAndPart(strings.HasPrefix),
+	"hasSuffix":    ofTextAndPart(strings.HasSuffix),
+	"contains":     ofTextAndPart(strings.Contains),
+	"lt":           ordered(-1),
+	"le":           ordered(-1, 0),
+	"gt":           ordered(1),
+	"ge":           ordered(1, 0),
 }
 
 var errTooLarge = fmt.Errorf("the file would be larger than %d MiB", maxFileBytes>>20)
@@ -36,14 +54,74 @@ var errTooLarge = fmt.Errorf("the file would be larger than %d MiB", maxFileByte
 // textOf returns the text of a string or a typed value.
 func textOf(value any) (string, error) {
 	switch value.(type) {
-	case string, bool, fmt.Stringer:
+	case string, bool, int, fmt.Stringer:
 		return fmt.Sprint(value), nil
+	case nil:
+		return "", errNull
 	}
 	return "", errors.New("the value is not a string")
 }
 
-func split(separator string, value any) ([]string, error) {
+func ofText(f func(text string) string) func(any) (string, error) {
+	return func(value any) (string, error) {
+		text, err := textOf(value)
+		return f(text), err
+	}
+}
+
+func ofTextAndPart[T any](f func(text, part string) T) func(part, value any) (T, error) {
+	return func(part, value any) (T, error) {
+		partText, partErr := textOf(part)
+		text, err := textOf(value)
+		if kind := reflect.ValueOf(value).Kind(); kind == reflect.Slice || kind == reflect.Map { // its JSON would match too much
+			err = errors.New("the value is a list or a map; use range to test its elements")
+		}
+		return f(text, partText), cmp.Or(partErr, err)
+	}
+}
+
+// numberOf returns the exact value of a number, or of a string that is one in JSON. Otherwise it returns nil.
+func numberOf(value any) *big.Rat {
+	if text := fmt.Sprint(value); json.Valid([]byte(text)) {
+		n, _ := new(big.Rat).SetString(text)
+		return n
+	}
+	return nil
+}
+
+func toInt(value any) (int, error) {
+	text := fmt.Sprint(value)
+	if n := numberOf(value); n != nil { // such as 1e3
+		text = n.RatString()
+	}
+	n, err := strconv.Atoi(text)
+	if err != nil {
+		return 0, fmt.Errorf("the value is not a whole number of up to %d bits; correct it, or use trim or default first", strconv.IntSize)
+	}
+	return n, nil
+}
+
+// ordered returns a function that reports whether comparing its operands has one of these results. A number is compared by
+// value, also with a string such as "80", and two strings are compared as text.
+func ordered(results ...int) func(a, b any) (bool, error) {
+	return func(a, b any) (bool, error) {
+		_, aIsString := a.(string)
+		_, bIsString := b.(string)
+		if x, y := numberOf(a), numberOf(b); x != nil && y != nil && !(aIsString && bIsString) {
+			return slices.Contains(results, x.Cmp(y)), nil
+		}
+		if x, y := reflect.ValueOf(a), reflect.ValueOf(b); x.Kind() == reflect.String && y.Kind() == reflect.String {
+			return slices.Contains(results, cmp.Compare(x.String(), y.String())), nil
+		}
+		return false, errors.New("cannot order these values; pass two numbers or two strings")
+	}
+}
+
+func split(separator string, value any) (any, error) {
 	text, err := textOf(value)
+	if text == "" && separator != "" {
+		return noParts{}, err
+	}
 	return strings.Split(text, separator), err
 }
 
@@ -74,6 +152,9 @@ func join(separator string, list any) (string, error) {
 		element := v.Index(i).Interface()
 		if k, ok := element.(templateKey); ok {
 			element = k.Value
+		}
+		if hasNull(element) {
+			return "", errNull
 		}
 		parts[i] = fmt.Sprint(element)
 	}
@@ -139,7 +220,7 @@ func parseJSON(value any) (v any, err error) {
 	if err := decoder.Decode(&v); err != nil {
 		return nil, fmt.Errorf("the value is not valid JSON: %w", jsonerr.Plain(err))
 	}
-	if decoder.More() {
+	if _, err := decoder.Token(); err != io.EOF {
 		return nil, errors.New("the value is not valid JSON: more text follows it")
 	}
 	return v, nil
