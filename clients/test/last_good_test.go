@@ -40,6 +40,7 @@ var lastGoodRules = map[string]func(*testing.T, service){
 	"new addresses have a remedy in an outage":   newAddressInOutage,
 	"workers may use different addresses":        severalAddresses,
 	"root distrusts another user's link":         foreignLink,
+	"the file follows a moved link":              movedLink,
 	"protocols share a file":                     otherProtocol,
 	"an unusable file is replaced":               unusableFile,
 	"a file of 0.6 opens":                        releasedFile,
@@ -555,6 +556,39 @@ func foreignLink(t *testing.T, s service) {
 		t.Fatal(err)
 	}
 	s.awaitSaved(old)
+}
+
+// movedLink: a deploy points current to a release with an older file. Root trusts another user's link only from the start.
+func movedLink(t *testing.T, s service) {
+	const user = 1001
+	root, next := os.Geteuid() == 0, newService(t, s.language)
+	current := filepath.Join(t.TempDir(), "current")
+	repoint := func(to service) {
+		err := os.Symlink(filepath.Dir(to.path), current+".new")
+		if root {
+			err = errors.Join(err, os.Lchown(current+".new", user, user))
+		}
+		if err := errors.Join(err, os.Rename(current+".new", current)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	repoint(s)
+	link, at := s, s.newSite(old)
+	link.path = filepath.Join(current, filepath.Base(s.path))
+	a := link.open(at.url, conditions{})
+	s.awaitSaved(old)
+	writeFile(t, next.path, readFile(t, s.path))
+	at.put("app.a", "new")
+	s.awaitSaved(changed)
+	repoint(next)
+	if root {
+		a.awaitLog("another user's link")
+		next.wantFile(old)
+		if err := os.Chown(filepath.Dir(next.path), user, user); err != nil {
+			t.Fatal(err)
+		}
+	}
+	next.awaitSaved(changed)
 }
 
 // usersMistake: the users file briefly has a wrong prefix, and then a wrong password.

@@ -23,7 +23,6 @@ import (
 
 const (
 	maxBytes     = 256 << 20
-	maxLinks     = 40              // as many as Linux follows
 	maxServers   = 64              // that a file collects, because addresses may change with every deployment
 	savePause    = time.Second     // between two writes, so that a burst of changes costs one
 	repairPause  = 5 * time.Second // after a failed write, and between two checks that the file exists
@@ -31,9 +30,8 @@ const (
 )
 
 var (
-	errNotRegular  = errors.New("it is not a regular file")
-	errForeignLink = errors.New("another user's link leads to a directory that is not theirs; pass the path of its target")
-	errTooLarge    = fmt.Errorf("it is larger than %d MiB", maxBytes>>20)
+	errNotRegular = errors.New("it is not a regular file")
+	errTooLarge   = fmt.Errorf("it is larger than %d MiB", maxBytes>>20)
 )
 
 // File saves the states of one pattern in the background. Several processes may share its path. Any goroutine may call its
@@ -55,8 +53,10 @@ type File struct {
 	known    fs.FileInfo // the file as this process last read or wrote it; nil if it has not
 	revision uint64      // of the state that this process last loaded or saved
 	swept    bool
-	listed   []string // the addresses in the file when it was last read
-	cluster  string   // to which those belong
+	trusted  map[atomicfile.Link]bool // the links to the directory at the start
+	target   string                   // what path referred to at the start or the last write
+	listed   []string                 // the addresses in the file when it was last read
+	cluster  string                   // to which those belong
 }
 
 // Open returns the file at path, and the state that it holds for pattern. The state is nil if the file is missing, or
@@ -70,6 +70,8 @@ func Open(path, pattern string, log *slog.Logger, servers ...string) (*File, *Sn
 		path: path, pattern: fanout.PlainBlanks(pattern), servers: addresses(servers), log: log,
 		changed: make(chan struct{}, 1), stop: sync.OnceFunc(func() { close(closing) }), done: make(chan struct{}),
 	}
+	f.trusted = atomicfile.Trust(filepath.Dir(path))
+	f.target, _ = atomicfile.Resolve(path, f.trusted) // a write reports the error
 	s, info, err := f.read()
 	var last *Snapshot
 	if err == nil {
@@ -188,17 +190,19 @@ func (f *File) run(closing <-chan struct{}, last *Snapshot) {
 	}
 }
 
-// missing reports whether the file has been deleted, and should be written again.
+// missing reports whether the file has been deleted or a link to it has moved, so that it should be written again.
 func (f *File) missing() bool {
 	_, err := os.Stat(f.path)
-	return errors.Is(err, fs.ErrNotExist) && !f.disputed.Load()
+	target, _ := atomicfile.Resolve(f.path, f.trusted)
+	return (errors.Is(err, fs.ErrNotExist) || target != f.target) && !f.disputed.Load()
 }
 
 func (f *File) write(s *Snapshot) error {
-	path, err := followLinks(f.path)
+	path, err := atomicfile.Resolve(f.path, f.trusted)
 	if err != nil {
 		return err
 	}
+	f.target = path
 	dir, err := atomicfile.Lock(filepath.Dir(path))
 	if err != nil {
 		return err
@@ -241,40 +245,6 @@ func (f *File) write(s *Snapshot) error {
 	f.known, _ = os.Stat(path) // without it, the next write reads the file first
 	f.revision = s.Revision()
 	return nil
-}
-
-// followLinks returns the file that path refers to. Unlike with [filepath.EvalSymlinks], that file need not exist yet.
-// Root follows another user's link only into a directory of that user, who could otherwise have it replace any file.
-func followLinks(path string) (string, error) {
-	user := 0 // who owns the last link
-	for range maxLinks {
-		dir, name := filepath.Split(path)
-		dir, err := filepath.EvalSymlinks(dir)
-		if err != nil {
-			return "", err
-		}
-		if user != 0 && os.Geteuid() == 0 && ownerOf(dir) != user {
-			return "", errForeignLink
-		}
-		path = filepath.Join(dir, name)
-		target, err := os.Readlink(path)
-		if err != nil {
-			return path, nil
-		}
-		user, path = ownerOf(path), target
-		if !filepath.IsAbs(target) {
-			path = filepath.Join(dir, target)
-		}
-	}
-	return "", syscall.ELOOP
-}
-
-// ownerOf returns the user ID of a file or link, or -1 if it is unknown.
-func ownerOf(path string) int {
-	if info, err := os.Lstat(path); err == nil && atomicfile.OwnerOf(info) != nil {
-		return atomicfile.OwnerOf(info).UID
-	}
-	return -1
 }
 
 // overtaken reports whether another process has saved a later state than s. If this process has itself seen the revision

@@ -131,7 +131,8 @@ export class Cache {
 /**
  * Loads the file, and saves the newest state in the background. Several processes may share the path.
  *
- * A deleted file is written again, unless it is disputed: deleting it is how an operator adopts another cluster.
+ * The file is written again if it is deleted or a link to it moves, unless it is disputed: deleting it is how an operator
+ * adopts another cluster.
  */
 class CacheFile {
   disputed = false; // a node belongs to another cluster, which lacks most of the keys
@@ -154,6 +155,9 @@ class CacheFile {
   #closed = new AbortController();
   #news = new AbortController();
   #swept = false;
+  /** @type {{path: string, target: string}[]} the links to the directory at the start */
+  #trusted = [];
+  #resolved = ""; // what the path referred to at the start or the last write
   #written = 0; // the revision that this process last saved
 
   /**
@@ -175,6 +179,8 @@ class CacheFile {
 
   /** Returns the saved state, or undefined if the file is missing or unusable. */
   async load() {
+    await this.#resolve(this.#paths.dirname(this.path), this.#trusted);
+    this.#resolved = await this.#resolve(this.path);
     try {
       return this.#stored = snapshotOf(await this.#read(), this.#pattern);
     } catch (/** @type {any} */ error) {
@@ -217,10 +223,12 @@ class CacheFile {
 
   /** @param {Snapshot} state */
   async #store(state) {
-    if (state === this.#stored && (this.disputed || await this.#fs.stat(this.path).catch(() => false))) return;
+    const resolved = await this.#resolve(this.path);
+    const inPlace = resolved === this.#resolved && await this.#fs.stat(resolved).catch(() => false);
+    if (state === this.#stored && (this.disputed || inPlace)) return;
     try {
       await this.#write(state);
-      this.#stored = state;
+      [this.#stored, this.#resolved] = [state, resolved];
       this.#log.recover();
     } catch (/** @type {any} */ error) {
       this.#log.fail(error.message, "failed");
@@ -256,22 +264,41 @@ class CacheFile {
   }
 
   /**
-   * Returns the path of the file to replace, which is that of a symbolic link's target even if it does not exist yet. Root
-   * follows another user's link only into a directory of that user, who could otherwise have it replace any file.
+   * Returns what an absolute path refers to, which need not exist yet, and appends the links that lead there.
+   * @param {string} path
+   * @param {{path: string, target: string}[]} links
+   * @returns {Promise<string>}
+   */
+  async #resolve(path, links = []) {
+    const paths = this.#paths;
+    if (paths.dirname(path) === path) return path;
+    const directory = await this.#resolve(paths.dirname(path), links);
+    path = paths.join(directory, paths.basename(path));
+    let target = await this.#fs.readlink(path).catch(() => undefined);
+    if (target === undefined || links.length > maxLinks) return path;
+    if (!paths.isAbsolute(target)) target = directory + paths.sep + target; // join would drop a link that .. follows
+    links.push({ path, target });
+    return this.#resolve(target, links);
+  }
+
+  /**
+   * Returns the path of the file to replace. Root follows another user's link only into a directory of that user, who could
+   * otherwise have it replace any file.
    */
   async #target() {
-    const fs = this.#fs, paths = this.#paths;
-    for (let path = this.path, user = 0, links = 0; links < maxLinks; links++) {
-      const directory = await fs.realpath(paths.dirname(path));
-      if (user && process.geteuid() === 0 && (await fs.stat(directory)).uid !== user) {
+    /** @type {{path: string, target: string}[]} */
+    const links = [];
+    const fs = this.#fs, resolved = await this.#resolve(this.path, links);
+    if (links.length > maxLinks) throw new Error("it has too many levels of symbolic links");
+    for (const { path, target } of links) {
+      const { uid } = await fs.lstat(path);
+      if (!uid || process.geteuid() !== 0 || this.#trusted.some(link => link.path === path && link.target === target)) continue;
+      const info = await fs.stat(target).catch(() => undefined);
+      if ((info?.isDirectory() ? info : await fs.stat(this.#paths.dirname(target))).uid !== uid) {
         throw new Error("another user's link leads to a directory that is not theirs; pass the path of its target");
       }
-      path = paths.join(directory, paths.basename(path));
-      const info = await fs.lstat(path).catch(() => undefined);
-      if (!info?.isSymbolicLink()) return path;
-      [user, path] = [info.uid, paths.resolve(directory, await fs.readlink(path))];
     }
-    throw new Error("it has too many levels of symbolic links");
+    return resolved;
   }
 
   /** @param {Snapshot} state */

@@ -34,6 +34,7 @@ CLUSTER_LENGTH = 8  # HTTP shows only the start of a cluster's ID
 _ESCAPED_SPACE = re.compile("%C2%A0|%E1%9A%80|%E2%80%(?:8[0-9A]|A[89F])|%E2%81%9F|%E3%80%80|%EF%BB%BF")
 
 Path = Union[str, "os.PathLike[str]"]
+Link = tuple[str, str]  # a symbolic link and its target
 
 _open: set[File] = set()
 
@@ -141,7 +142,8 @@ class Cache:
 class File:
     """Loads the file, and saves the newest state from a thread of its own. Several processes may share the path.
 
-    A deleted file is written again, unless it is disputed: deleting it is how an operator adopts another cluster.
+    The file is written again if it is deleted or a link to it moves, unless it is disputed: deleting it is how an
+    operator adopts another cluster.
     """
 
     def __init__(self, path: str, match: str, servers: set[str]) -> None:
@@ -154,6 +156,9 @@ class File:
         self._requests = 0  # numbers the calls of save and flush
         self._served = self._awaited = 0  # the last of them that the thread has handled; the one that flush needs
         self._swept = False
+        self._trusted: list[Link] = []  # the links to the directory at the start
+        _resolve(os.path.dirname(path), self._trusted)
+        self._target = os.path.realpath(path)  # at the start or the last write
         self._written = 0  # the revision that this process last saved
         _open.add(self)
         spawn(self._run)
@@ -199,10 +204,12 @@ class File:
                 state, number, closed = self._newest, self._requests, self._closed.fired
             if self._closed.inherited:
                 return
-            if state and (state is not self._stored or not (self.disputed or os.path.exists(self._path))):
+            target = os.path.realpath(self._path)
+            in_place = target == self._target and os.path.exists(target)
+            if state and (state is not self._stored or not (self.disputed or in_place)):
                 try:
                     self._write(state)
-                    self._stored = state
+                    self._stored, self._target = state, target
                     problems.recover()
                 except (OSError, ValueError) as e:
                     problems.fail(_reason(e), "failed")
@@ -241,7 +248,7 @@ class File:
             self._read()
         known = self._servers.union(self._listed.get(state.cluster, ()))
         servers = sorted(known if len(known) <= MAX_SERVERS else self._servers)
-        data, path = memoryview(_encode(self._pattern, servers, state)), _follow_links(self._path)
+        data, path = memoryview(_encode(self._pattern, servers, state)), _follow_links(self._path, self._trusted)
         previous = os.stat(path) if os.path.exists(path) else None
         _check(previous.st_mode if previous else stat.S_IFREG, len(data))
         directory, name = os.path.split(path)
@@ -342,20 +349,36 @@ def _check(mode: int, size: int) -> None:
         raise ValueError(f"it is larger than {MAX_BYTES >> 20} MiB")
 
 
-def _follow_links(path: str) -> str:
-    """Returns the file that a path refers to, which need not exist yet.
+def _resolve(path: str, links: list[Link]) -> str:
+    """Returns what an absolute path refers to, which need not exist yet, and appends the links that lead there."""
+    directory, name = os.path.split(path)
+    if directory == path:
+        return path
+    directory = _resolve(directory, links)
+    path = os.path.normpath(os.path.join(directory, name))
+    try:
+        target = os.path.join(directory, os.readlink(path))
+    except OSError:
+        return path
+    links.append((path, target))
+    return path if len(links) > MAX_LINKS else _resolve(target, links)
+
+
+def _follow_links(path: str, trusted: list[Link]) -> str:
+    """Returns the file to replace.
 
     Root follows another user's link only into a directory of that user, who could otherwise have it replace any file.
     """
-    user = 0  # who owns the last link; always 0 on Windows
-    for _ in range(MAX_LINKS):
-        directory = os.path.realpath(os.path.dirname(path))
-        if user and os.geteuid() == 0 and os.stat(directory).st_uid != user:
+    links: list[Link] = []
+    path = _resolve(path, links)
+    if len(links) > MAX_LINKS:
+        raise ValueError("it has too many levels of symbolic links")
+    for link, target in set(links).difference(trusted):
+        user = os.lstat(link).st_uid  # always 0 on Windows
+        into = target if os.path.isdir(target) else os.path.dirname(target)
+        if user and os.geteuid() == 0 and os.stat(into).st_uid != user:
             raise ValueError("another user's link leads to a directory that is not theirs; pass the path of its target")
-        if not os.path.islink(path := os.path.join(directory, os.path.basename(path))):
-            return path
-        user, path = os.lstat(path).st_uid, os.path.join(directory, os.readlink(path))
-    raise ValueError("it has too many levels of symbolic links")
+    return path
 
 
 def _sweep(directory: str, name: str) -> None:
