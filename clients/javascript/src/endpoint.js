@@ -25,6 +25,9 @@ export class Endpoint {
   /** @param {string} url */
   constructor(url) {
     if (/^\w+:\/\/[^/]*@/.test(url)) throw new TypeError("a URL contains a user; pass the options user and password instead");
+    if (/^https?:\/\/[\da-f]*:[\da-f]*:/i.test(url)) {
+      throw new TypeError(`"${url}" is not the URL of a node; put an IPv6 address in brackets: http://[::1]:8080`);
+    }
     if (!/^https?:\/\/[^/,][^,]*$/.test(url) || !new URL(url).host) {
       throw new TypeError(`"${url}" is not the URL of a node; pass one such as http://127.0.0.1:8080, or an array`);
     }

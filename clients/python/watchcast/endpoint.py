@@ -21,6 +21,8 @@ class Endpoint:
         parts = urlsplit(url)
         if parts.username:
             raise ValueError("a URL contains a user; pass the arguments user and password instead")
+        if parts.netloc.count(":") > 1 and "[" not in parts.netloc and "," not in url:
+            raise ValueError(f"{url!r} is not the URL of a node; put an IPv6 address in brackets: http://[::1]:8080")
         if parts.scheme not in ("http", "https") or not parts.hostname or "," in url or parts.port == 0:
             raise ValueError(f"{url!r} is not the URL of a node; pass one such as http://127.0.0.1:8080, or a list")
         self.url = url

@@ -6,6 +6,8 @@ import { Client, Mirror, subjectForm } from "../../javascript/src/index.js";
 const [node, nowhere] = process.argv.slice(2);
 const client = new Client(node, { typed: true });
 
+for (const url of ["http://::1:8080", "https://fd00::1"]) assert.throws(() => new Client(url), /in brackets/);
+
 // Bytes are stored as they are, and what JSON would turn into {} is rejected.
 await client.put("bytes", await new Response("abc").arrayBuffer());
 assert.equal((await client.get("bytes")).value, "abc");

@@ -194,6 +194,13 @@ class Forks(unittest.TestCase):
                 self.in_child(resolved.is_set)
 
 
+class Addresses(unittest.TestCase):
+    def test_bare_ipv6_address_gets_advice(self) -> None:
+        for url in "http://::1:8080", "https://fd00::1":
+            with self.assertRaisesRegex(ValueError, "in brackets"):
+                type(client)(url)
+
+
 class CacheFile(unittest.TestCase):
     def setUp(self) -> None:
         directory = tempfile.TemporaryDirectory()

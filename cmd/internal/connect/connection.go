@@ -212,6 +212,9 @@ func (c *ServerFlags) hint(err error) string {
 	if advice := rejectionAdvice(err); advice != "" {
 		return advice
 	}
+	if errors.As(err, new(*net.AddrError)) { // no node could be running there
+		return ""
+	}
 	silent, ok := errors.AsType[*net.OpError](err)
 	// An HTTP server waits for a request, and a balancer that terminates TLS for a handshake. Then they hang up.
 	switch noGreeting := ok && silent.Op == "read" && silent.Timeout() || errors.Is(err, io.EOF); {

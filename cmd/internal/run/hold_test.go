@@ -169,6 +169,7 @@ func TestHoldRejectsBadChecks(t *testing.T) {
 	url := clitest.StartNode(t).NATSURL()
 	for flag, want := range map[string]string{
 		"--check=localhost:80":      "put http:// or tcp:// before",
+		"--check=tcp://::1:80":      "as in [::1]:80",
 		"--check=tcp://localhost":   "not a valid address",
 		"--check=udp://localhost:1": "not a valid address",
 		"--check=http://":           "not a valid address",

@@ -2,10 +2,14 @@ package dial
 
 import (
 	"errors"
+	"fmt"
+	"net"
 	"net/url"
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/watchcast/watchcast/internal/ipv6hint"
 )
 
 // Redact removes the credentials from a comma-separated list of URLs, which may be invalid. A comma may also be part of a
@@ -41,6 +45,9 @@ var withPort = regexp.MustCompile(`:[0-9]+$`)
 
 // RedactError removes what may be credentials from the error of a connection to urls.
 func RedactError(urls string, err error) error {
+	if bad, ok := errors.AsType[*net.AddrError](err); ok {
+		return fmt.Errorf("%w%s", err, ipv6hint.For(bad.Addr))
+	}
 	quoted, ok := errors.AsType[*url.Error](err)
 	if !ok {
 		return err
