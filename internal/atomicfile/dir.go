@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// tempPrefix starts the names of the temporary files of a [Dir]. Other writers do not hold the lock, so they must not
+// TempPrefix starts the names of the temporary files and directories in a [Dir]. Only a writer that holds the lock may
 // use it.
-const tempPrefix = ".watchcast-tmp-"
+const TempPrefix = ".watchcast-tmp-"
 
 // Dir is a locked directory: other processes that call [Lock] wait until it is closed. Its methods never follow a link
 // out of the directory.
@@ -86,18 +86,18 @@ func (d *Dir) Access(name string) (f File, err error) {
 
 // Replace is like the function [Replace], with temporary files that [Dir.Sweep] recognizes.
 func (d *Dir) Replace(ctx context.Context, files []File, gone ...string) error {
-	return Replace(ctx, d.Name(), files, gone, func(string) string { return d.Path(tempPrefix + rand.Text()) })
+	return Replace(ctx, d.Name(), files, gone, func(string) string { return d.Path(TempPrefix + rand.Text()) })
 }
 
 // Sweep removes the temporary files of a killed process. Without a lock, recent ones may still be in use, and stay.
 func (d *Dir) Sweep() {
 	names, _ := d.self.Readdirnames(-1) // on failure they stay until the next sweep
 	for _, name := range names {
-		if !strings.HasPrefix(name, tempPrefix) {
+		if !strings.HasPrefix(name, TempPrefix) {
 			continue
 		}
 		if info, err := d.Lstat(name); err == nil && (d.locked || time.Since(info.ModTime()) > time.Hour) {
-			d.Remove(name)
+			d.RemoveAll(name)
 		}
 	}
 }
