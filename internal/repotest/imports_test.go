@@ -40,7 +40,7 @@ var layers = []string{
 	"node raftwatch",
 
 	// The commands.
-	"cmd/internal/child cmd/internal/cli cmd/internal/document cmd/internal/linediff",
+	"cmd/internal/child cmd/internal/cli cmd/internal/document cmd/internal/linediff cmd/internal/systemd",
 	"cmd/internal/keyfile",
 	"cmd/internal/connect",
 	"cmd/internal/report",

@@ -37,7 +37,7 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	for i := range keys { // sync adopts them, which saves an fsync for each
 		clitest.WriteFile(t, filepath.Join(dir, fmt.Sprintf("k%04d", i)), "")
 	}
-	d := &syncedDir{path: dir, pattern: "app.>", mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
+	d := &syncedDir{path: dir, dir: dir, pattern: "app.>", mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
 	change := func(op fanout.Op, name string) (allocations uint64) {
 		t.Helper()
 		revision++

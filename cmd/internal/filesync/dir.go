@@ -2,6 +2,7 @@ package filesync
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -24,6 +25,7 @@ import (
 // other files are left alone.
 type syncedDir struct {
 	path       string
+	dir        string // what path refers to
 	pattern    string
 	mode       fs.FileMode       // of new files
 	marks      bool              // mark that the command is due before files change
@@ -34,6 +36,7 @@ type syncedDir struct {
 
 	index   *dirIndex     // nil before the first write, and after an error
 	written *fanout.State // by the last write that has succeeded; nil until then
+	moved   bool          // that write went to another directory
 	info    fs.FileInfo   // of the directory, as last seen; nil until then
 }
 
@@ -43,9 +46,10 @@ type fileList struct {
 	Files   []string `json:"files"`
 }
 
-// check rejects a directory that is unusable whatever the keys are.
-func (d *syncedDir) check() error {
-	f, err := atomicfile.Lock(d.path)
+// moveTo rejects a directory that is unusable whatever the keys are.
+func (d *syncedDir) moveTo(dir string) error {
+	d.dir, d.index, d.moved = dir, nil, true
+	f, err := atomicfile.Lock(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return parentExists(d.path)
 	}
@@ -137,9 +141,9 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 	if err := d.create(); err != nil {
 		return "", fmt.Errorf("cannot create %s: %w", d.path, cause(err))
 	}
-	f, err := atomicfile.Lock(d.path)
+	f, err := atomicfile.Lock(d.dir)
 	if err != nil {
-		return "", fmt.Errorf("cannot open %s: %w", d.path, cause(err))
+		return "", fmt.Errorf("cannot open %s: %w", d.dir, cause(err))
 	}
 	defer f.Close()
 
@@ -155,7 +159,7 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 		}
 		index = &dirIndex{byFold: make(map[string]string, s.Len())}
 	} else {
-		index.inspect(&inspector{path: d.path, repairs: d.repairs, dir: f}, d.owner, verifyPerChange)
+		index.inspect(&inspector{path: d.dir, repairs: d.repairs, dir: f}, d.owner, verifyPerChange)
 	}
 	delta := index.advance(d.pattern, s)
 	if fresh {
@@ -191,15 +195,17 @@ func (d *syncedDir) write(ctx context.Context, s *fanout.State, cluster string) 
 	}
 	if err == nil {
 		if index.list, err = f.Lstat(ownFiles); err == nil {
-			d.index, d.written = index, s
+			d.index, d.written, d.moved = index, s, false
 		}
 	}
 	return done, err
 }
 
-// create creates the directory unless it exists. One that was deleted gets its mode and owner back.
+// create creates the directory unless it exists. One that was deleted gets its mode and owner back. The target of a
+// dangling link is not created, because a deploy may be about to rename a release to it.
 func (d *syncedDir) create() error {
-	err := os.Mkdir(d.path, d.mode|d.mode>>2&0o111)
+	readers := d.mode&0o444 | d.mode&0o444>>2
+	err := os.Mkdir(d.path, d.mode|readers)
 	if errors.Is(err, fs.ErrExist) {
 		d.recordAccess()
 		return nil
@@ -216,6 +222,8 @@ func (d *syncedDir) create() error {
 	}
 	if err == nil && d.info != nil {
 		err = os.Chmod(d.path, d.info.Mode())
+	} else if info, failed := os.Stat(d.path); err == nil && failed == nil && info.Mode()&readers != readers {
+		err = os.Chmod(d.path, info.Mode()|readers) // the umask still decides who may write
 	}
 	if err != nil {
 		os.Remove(d.path) // or the next attempt would leave it with the wrong access
@@ -224,7 +232,7 @@ func (d *syncedDir) create() error {
 }
 
 func (d *syncedDir) recordAccess() {
-	if info, err := os.Stat(d.path); err == nil && info.IsDir() {
+	if info, err := os.Stat(d.dir); err == nil && info.IsDir() {
 		d.info = info
 	}
 }
@@ -238,7 +246,8 @@ func (d *syncedDir) apply(ctx context.Context, f *atomicfile.Dir, u update, drif
 }
 
 // changed returns the files in delta that differ from their keys, because the key has changed or because the file has. If the
-// file of an added key exists and is not listed, it belongs to someone else and must already contain the value.
+// file of an added key exists and is not listed, it belongs to someone else and must already contain the value, or
+// the one that was written last, as a copy in a new release does.
 func (d *syncedDir) changed(f *atomicfile.Dir, delta delta, listed map[string]bool) (changed, drifted []atomicfile.File, err error) {
 	var folded []string
 	for _, key := range slices.Sorted(maps.Keys(delta.folded)) {
@@ -251,20 +260,20 @@ func (d *syncedDir) changed(f *atomicfile.Dir, delta delta, listed map[string]bo
 	for _, name := range delta.gone {
 		before[strings.ToLower(name)] = name
 	}
+	written := cmp.Or(d.written, new(fanout.State))
 	for i, k := range slices.Concat(delta.added, delta.existing) {
 		file := atomicfile.File{Name: k.name, Data: k.event.Value, Mode: d.mode, Owner: d.owner}
+		last, wrote := written.Get(k.event.Key)
 		old, renamed := before[strings.ToLower(k.name)]
 		switch {
 		case renamed && sameFile(f.Path(old), f.Path(k.name)): // the file system ignores case, so the file will be deleted
 		case d.repairs.intact(f, file):
 			continue
-		case i < len(delta.added) && !listed[k.name] && f.Exists(k.name):
+		case i < len(delta.added) && !listed[k.name] && f.Exists(k.name) && !(wrote && f.Contains(atomicfile.File{Name: k.name, Data: last})):
 			return nil, nil, connect.UsageErrorf("%s already exists and differs from the key %s; move the file away, or store its content in the key", f.Path(k.name), fanout.SubjectForm(k.event.Key))
-		case d.written != nil:
-			if old, ok := d.written.Get(k.event.Key); ok && bytes.Equal(old, file.Data) {
-				drifted = append(drifted, file)
-				continue
-			}
+		case wrote && !d.moved && bytes.Equal(last, file.Data):
+			drifted = append(drifted, file)
+			continue
 		}
 		changed = append(changed, file)
 	}
@@ -290,21 +299,21 @@ func (d *syncedDir) drift() (paths []string) {
 		return nil
 	}
 	d.recordAccess()
-	in := &inspector{path: d.path, repairs: d.repairs}
+	in := &inspector{path: d.dir, repairs: d.repairs}
 	defer in.close()
 	for _, name := range d.index.inspect(in, d.owner, max(driftFiles, len(d.index.files)/driftPolls+1)) {
-		paths = append(paths, filepath.Join(d.path, name))
+		paths = append(paths, filepath.Join(d.dir, name))
 	}
 	return paths
 }
 
 func (d *syncedDir) exists() bool {
-	_, err := os.Lstat(filepath.Join(d.path, ownFiles))
+	_, err := os.Lstat(filepath.Join(d.dir, ownFiles))
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-func (d *syncedDir) restore() error { return undoInterrupted(d.path, "") }
+func (d *syncedDir) restore() error { return undoInterrupted(d.dir, "") }
 
-func (d *syncedDir) due() (bool, error) { return commandDue(d.path, "") }
+func (d *syncedDir) due() (bool, error) { return commandDue(d.dir, "") }
 
-func (d *syncedDir) done() error { return commandDone(d.path, "") }
+func (d *syncedDir) done() error { return commandDone(d.dir, "") }

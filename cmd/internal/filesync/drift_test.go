@@ -38,7 +38,7 @@ func TestDriftInALargeDirectory(t *testing.T) {
 		clitest.WriteFile(t, filepath.Join(dir, name(i)), "1")
 	}
 	written := time.Now()
-	d := &syncedDir{path: dir, pattern: "app.>", mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
+	d := &syncedDir{path: dir, dir: dir, pattern: "app.>", mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
 	write := func(want string) {
 		t.Helper()
 		if done, err := d.write(t.Context(), mirror.State(), "cluster"); err != nil || !strings.HasSuffix(done, want) {

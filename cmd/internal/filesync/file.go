@@ -21,7 +21,8 @@ import (
 
 // syncedFile is a single file that is rendered from all keys.
 type syncedFile struct {
-	dir, name  string // with symbolic links resolved, so that they are kept
+	path       string
+	dir, name  string // what path refers to, so that symbolic links are kept
 	mode       fs.FileMode
 	owner      *atomicfile.Owner // nil without --owner
 	checker    *checker          // nil without --check
@@ -29,8 +30,8 @@ type syncedFile struct {
 	marks      bool // mark that the command is due before the file changes
 	render     func(*fanout.State) ([]byte, error)
 	pattern    string
-	allowEmpty bool // replace the file even if no key matches or the output is empty
-	template   bool // render can produce output without keys, so it may create the file
+	allowEmpty bool   // replace the file even if no key matches or the output is empty
+	template   string // its path, if any; it can produce output without keys, so it may create the file
 
 	content  *atomicfile.File // as of the last write that has succeeded; nil until then
 	failed   bool             // the last write has failed
@@ -42,25 +43,23 @@ func noKeys(pattern, path string) error {
 		pattern, path, slashhint.For(pattern))
 }
 
-// newSyncedFile rejects a path that cannot be written.
-func newSyncedFile(path string, t syncedFile) (*syncedFile, error) {
-	if isOpenFile(path) {
-		return nil, connect.UsageErrorf("%s is not a regular file; pass another name", path)
-	}
-	if file, err := filepath.EvalSymlinks(path); err == nil {
-		path = file
-	}
-	info, err := os.Stat(path)
+// moveTo rejects a file that cannot be written.
+func (t *syncedFile) moveTo(file string) error {
+	info, err := os.Stat(file)
 	switch {
+	case isOpenFile(t.path), err == nil && !info.Mode().IsRegular():
+		err = connect.UsageErrorf("%s is not a regular file; pass another name", t.path)
+	case sameFile(file, t.template):
+		err = connect.UsageErrorf("%s is the template itself; pass the path of another file", t.path)
 	case errors.Is(err, fs.ErrNotExist):
-		err = parentExists(path)
-	case err == nil && !info.Mode().IsRegular():
-		err = connect.UsageErrorf("%s is not a regular file; pass another name", path)
+		err = parentExists(file)
 	case err != nil:
 		err = connect.UsageErrorf("%w", err)
 	}
-	t.dir, t.name = filepath.Dir(path), filepath.Base(path)
-	return &t, err
+	if err == nil {
+		t.dir, t.name, t.content = filepath.Dir(file), filepath.Base(file), nil
+	}
+	return err
 }
 
 // isOpenFile reports whether a path refers to a process's open file, as /dev/stdout does. Replacing that file would lose
@@ -128,7 +127,7 @@ func (t *syncedFile) write(ctx context.Context, s *fanout.State, _ string) (done
 	filled := err == nil && info.Size() > 0
 	switch {
 	case t.allowEmpty:
-	case s.Len() == 0 && (filled || !t.template):
+	case s.Len() == 0 && (filled || t.template == ""):
 		return "", noKeys(t.pattern, f.Path(t.name))
 	case filled && len(bytes.TrimSpace(data)) == 0:
 		return "", follow.KeptErrorf("the template produced no output, so %s is left unchanged; correct the template, or pass --allow-empty", f.Path(t.name))

@@ -22,8 +22,9 @@ type repairer struct {
 	warn   func(format string, args ...any)
 	always bool // there is no command or check that a repair could run in a loop
 
+	access map[string]access // by file name, so that it still applies after a link has moved
+
 	// The keys are paths.
-	access   map[string]access
 	repaired map[string]time.Time
 	left     map[string]bool // until the file should have other content, or is intact again
 
@@ -100,7 +101,7 @@ func (r *repairer) apply(ctx context.Context, dir *atomicfile.Dir, c *checker, u
 		return 0, nil
 	}
 	for i, f := range u.write {
-		if old := r.access[dir.Path(f.Name)]; !r.recordAccess(dir, f.Name) && old.File != nil {
+		if old := r.access[f.Name]; !r.recordAccess(dir, f.Name) && old.File != nil {
 			u.write[i].Mode, u.write[i].ACL, u.write[i].Owner = old.Mode, old.ACL, override(assignable(old.Owner), f.Owner)
 		}
 	}
@@ -116,7 +117,7 @@ func (r *repairer) apply(ctx context.Context, dir *atomicfile.Dir, c *checker, u
 	}
 	for _, name := range u.gone {
 		path := dir.Path(name)
-		delete(r.access, path)
+		delete(r.access, name)
 		delete(r.repaired, path)
 		delete(r.left, path)
 	}
@@ -135,9 +136,8 @@ func (r *repairer) intact(dir *atomicfile.Dir, want atomicfile.File) bool {
 
 // recordAccess returns false if there is no such regular file.
 func (r *repairer) recordAccess(dir *atomicfile.Dir, name string) bool {
-	path := dir.Path(name)
-	now := stampOf(path)
-	if old, known := r.access[path]; known && old.stamp == now {
+	now := stampOf(dir.Path(name))
+	if old, known := r.access[name]; known && old.stamp == now {
 		return true
 	}
 	f, err := dir.Access(name)
@@ -147,6 +147,6 @@ func (r *repairer) recordAccess(dir *atomicfile.Dir, name string) bool {
 	if f.Name = ""; !reflect.DeepEqual(&f, r.lastAccess) {
 		r.lastAccess = &f
 	}
-	r.access[path] = access{r.lastAccess, now}
+	r.access[name] = access{r.lastAccess, now}
 	return true
 }

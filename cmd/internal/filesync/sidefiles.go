@@ -70,7 +70,13 @@ func commandDue(dir, file string) (bool, error) {
 	return err == nil, err
 }
 
-func commandDone(dir, file string) error { return os.Remove(filepath.Join(dir, markName(file))) }
+// commandDone removes the mark. There is none if the command became due before a link moved.
+func commandDone(dir, file string) error {
+	if err := os.Remove(filepath.Join(dir, markName(file))); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
 
 // cause strips the operation and path from a file system error.
 func cause(err error) error {

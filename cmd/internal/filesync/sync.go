@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/hook"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/cmd/internal/systemd"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/lastgood"
 )
@@ -53,7 +54,9 @@ Templates use Go's text/template, and are reloaded when edited. Key names omit t
     {{ keys "servers.*" | join "," }}
     {{ env "ZONE" | default "a" | replace "-" "_" }}
     {{ key "db" | parseJSON | toYAML | indent 2 }}
-    {{ key "cert" | base64Decode }}
+    {{ key "cert" | base64Decode }}  also base64Encode, trim, upper and lower
+    {{ key "url" | trimSuffix "/" }} also trimPrefix, hasPrefix, hasSuffix and contains
+    {{ if gt (int (key "n")) 9 }}
     {{ if key "debug" }}             with --typed, values are booleans, numbers, lists and maps
 
 Exit codes: 0 stopped, or done with --once; 1 no node, rejected by the server, or failed with --once; 2 usage error.`
@@ -73,6 +76,8 @@ type syncFlags struct {
 
 // syncTarget is a file or directory that is kept in sync with keys.
 type syncTarget interface {
+	// moveTo sets what the path refers to, without symbolic links. The next write treats it as after a start.
+	moveTo(resolved string) error
 	// write updates the files, and returns a summary, which is empty if nothing changed. If it would empty them, it returns
 	// a [follow.KeptErrorf] error instead.
 	write(ctx context.Context, s *fanout.State, cluster string) (summary string, err error)
@@ -136,6 +141,10 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 	if err != nil {
 		return err
 	}
+	location, err := locate(f.Path, target)
+	if err != nil {
+		return err
+	}
 	if err := target.restore(); err != nil { // without waiting for a node
 		return err
 	}
@@ -150,10 +159,19 @@ func (f *syncFlags) run(ctx context.Context, command []string, stdout io.Writer,
 	}
 	defer keys.Close()
 	s := &syncLoop{
-		target: target, repairs: repairs, keys: keys, path: f.Path,
+		target: target, repairs: repairs, keys: keys, location: location,
 		command: command, timeout: f.CommandTimeout, stdout: stdout, reporter: reporter,
 	}
-	s.keep = !keys.Keys().Confirmed && target.exists()
+	s.ready = sync.OnceFunc(func() {
+		if f.Once || systemd.IsHelper() {
+			return
+		}
+		if err := systemd.Ready(); err != nil {
+			reporter.Printf("cannot notify systemd that the files are in place: %v", err)
+		}
+	})
+	s.existed = target.exists()
+	s.keep = !keys.Keys().Confirmed && s.existed
 	if s.keep {
 		reporter.Printf("%s may be newer, so it is left unchanged until a leader responds", f.Path)
 	}
@@ -197,8 +215,6 @@ func (f *syncFlags) open(
 		return nil, nil, connect.UsageErrorf("the path is empty; pass a directory or a file")
 	case directory && f.Template != "":
 		return nil, nil, connect.UsageErrorf("%s is a directory, but a template renders one file; pass its path", f.Path)
-	case f.Template != "" && sameFile(f.Path, f.Template):
-		return nil, nil, connect.UsageErrorf("%s is the template itself; pass the path of another file", f.Path)
 	case f.Typed && directory:
 		return nil, nil, connect.UsageErrorf("%w", keyfile.ErrTypedDirectory)
 	case directory:
@@ -206,7 +222,7 @@ func (f *syncFlags) open(
 			path: f.Path, pattern: f.Pattern, mode: fs.FileMode(mode), owner: owner,
 			checker: checker, repairs: repairs, marks: marks, allowEmpty: f.AllowEmpty,
 		}
-		return d, nil, d.check()
+		return d, nil, nil
 	}
 	var render func(*fanout.State) ([]byte, error)
 	if f.Template != "" {
@@ -222,9 +238,8 @@ func (f *syncFlags) open(
 	if err != nil {
 		return nil, nil, err
 	}
-	file, err := newSyncedFile(f.Path, syncedFile{
-		mode: fs.FileMode(mode), owner: owner, checker: checker, repairs: repairs, marks: marks, allowEmpty: f.AllowEmpty,
-		pattern: f.Pattern, template: f.Template != "", render: render,
-	})
-	return file, template, err
+	return &syncedFile{
+		path: f.Path, mode: fs.FileMode(mode), owner: owner, checker: checker, repairs: repairs, marks: marks, allowEmpty: f.AllowEmpty,
+		pattern: f.Pattern, template: f.Template, render: render,
+	}, template, nil
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/systemd"
 )
 
 // exitFatal is the exit code of a node that shut down after a failure; see node.Node.Failed.
@@ -118,7 +119,8 @@ func serve(ctx context.Context, f *flags, log *slog.Logger, stdout io.Writer, ho
 		}
 		err = errors.Join(err, closeErr)
 	}()
-	if err := notifySystemd(); err != nil {
+	// This does not wait for a leader, because systemd may start the other nodes only after this one.
+	if err := systemd.Ready(); err != nil {
 		log.Warn("cannot notify systemd that the node has started", "error", err)
 	}
 	ctx, done := untilFailed(ctx, n)

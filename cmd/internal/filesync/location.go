@@ -1,0 +1,82 @@
+package filesync
+
+import (
+	"os"
+	"path/filepath"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/atomicfile"
+)
+
+// maxOwnMoves is the number of consecutive updates during which a link must move to show that the command moves it.
+const maxOwnMoves = 3
+
+// location is what the target's path refers to. That changes when a deploy repoints a link such as current, and sync then
+// writes the files there as it does after a start.
+//
+// An operator may also repoint a link on purpose, to files that were fixed by hand during an outage, so existing files stay
+// while the keys are stale. And the command may repoint it at each run, so after maxOwnMoves sync waits for the next change of
+// the keys or the link. Nobody else can do better, because only this process writes the target.
+type location struct {
+	path     string
+	trusted  map[atomicfile.Link]bool // those from the start
+	current  string                   // empty if the target must be moved
+	ignored  string                   // where the command has last pointed the path
+	ownMoves int
+}
+
+// locate points target to what path refers to at the start.
+func locate(path string, target syncTarget) (l *location, err error) {
+	l = &location{path: path, trusted: atomicfile.Trust(path)}
+	if _, err := os.Stat(path); err != nil { // another user's dangling link must not choose where root creates a file
+		l.trusted = atomicfile.Trust(filepath.Dir(filepath.Clean(path)))
+	}
+	if l.current, err = l.resolve(); err != nil {
+		return nil, connect.UsageErrorf("%w", err)
+	}
+	return l, target.moveTo(l.current)
+}
+
+func (l *location) resolve() (string, error) { return atomicfile.Resolve(l.path, l.trusted) }
+
+// relocate moves the target if a link has moved. The files there start without a history of repairs.
+func (s *syncLoop) relocate() error {
+	l := s.location
+	now, err := l.resolve()
+	if err == nil && now == l.current {
+		return nil
+	}
+	if err == nil {
+		err = s.target.moveTo(now)
+	}
+	if err != nil {
+		l.current = ""
+		return err
+	}
+	l.current, l.ignored = now, ""
+	clear(s.repairs.repaired)
+	clear(s.repairs.left)
+	if s.keep = s.outdated(s.keys.Keys()) && s.target.exists(); s.keep {
+		s.reporter.Printf("%s now leads to %s, which is left unchanged until the keys are up to date again", l.path, now)
+	} else {
+		s.reporter.Printf("%s now leads to %s", l.path, now)
+	}
+	return nil
+}
+
+// leftBehind reports whether a link has moved during the last update, which the next poll must therefore repeat.
+func (s *syncLoop) leftBehind() bool {
+	l := s.location
+	now, _ := l.resolve()
+	if now == l.current {
+		l.ownMoves = 0
+		return false
+	}
+	l.current = ""
+	if l.ownMoves++; l.ownMoves < maxOwnMoves {
+		return true
+	}
+	l.ignored = now
+	s.reporter.Printf("leaving %s alone until its keys change, because a link to it moves whenever the command runs", l.path)
+	return false
+}

@@ -1,0 +1,222 @@
+package filesync
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/rollout"
+)
+
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// repoint replaces a link in one step. If user is not 0, the link belongs to that user.
+func repoint(t *testing.T, link, target string, user int) {
+	t.Helper()
+	must(t, os.Symlink(target, link+".new"))
+	if user != 0 {
+		must(t, os.Lchown(link+".new", user, user))
+	}
+	must(t, os.Rename(link+".new", link))
+}
+
+// eachRelease is [eachTarget] with the target under the link current, which points to the first of the releases r1 to r3.
+func eachRelease(t *testing.T, test func(t *testing.T, r *repairTest, current string)) {
+	eachTarget(t, func(t *testing.T, r *repairTest) {
+		current := filepath.Join(r.dir, "current")
+		for _, release := range []string{"r1", "r2", "r3"} {
+			must(t, os.Mkdir(filepath.Join(r.dir, release), 0o755))
+		}
+		repoint(t, current, "r1", 0)
+		r.file, r.args[1] = strings.Replace(r.file, r.dir, current, 1), strings.Replace(r.args[1], r.dir, current, 1)
+		test(t, r, current)
+	})
+}
+
+func (r *repairTest) awaitContent(text string) {
+	r.Await("the file contains "+text, func() bool { return strings.Contains(clitest.ReadFile(r.file), text) })
+}
+
+// TestSyncFollowsMovedLink: a new release gets its file with the same access and without a change of keys, and a local edit
+// there is still repaired. A rollback brings the earlier release up to date.
+func TestSyncFollowsMovedLink(t *testing.T) {
+	eachRelease(t, func(t *testing.T, r *repairTest, current string) {
+		r.start(t, "true")
+		check := share(t, r.file, 0o644)
+		clitest.Put(t, r.node, "app.a", "second")
+		r.awaitRuns(2)
+		repoint(t, current, "r2", 0)
+		r.awaitRuns(3)
+		r.wantContent(t, "second")
+		check()
+		r.edit(t)
+		r.awaitRuns(4)
+		r.wantContent(t, "second")
+		clitest.Put(t, r.node, "app.a", "third")
+		r.awaitRuns(5)
+		if old := clitest.ReadFile(strings.Replace(r.file, current, r.dir+"/r1", 1)); !strings.Contains(old, "second") {
+			t.Errorf("the previous release has %q, want it unchanged", old)
+		}
+		repoint(t, current, "r1", 0)
+		r.awaitRuns(6)
+		r.wantContent(t, "third")
+	})
+}
+
+// A deploy may copy the visible files, and then a key changes before sync has seen the copy.
+func TestSyncUpdatesCopyInNewRelease(t *testing.T) {
+	eachRelease(t, func(t *testing.T, r *repairTest, current string) {
+		r.start(t, "true")
+		copied := strings.Replace(r.file, current, r.dir+"/r2", 1)
+		must(t, os.MkdirAll(filepath.Dir(copied), 0o755))
+		clitest.WriteFile(t, copied, clitest.ReadFile(r.file))
+		repoint(t, current, "r2", 0)
+		clitest.Put(t, r.node, "app.a", "second")
+		r.awaitContent("second")
+	})
+}
+
+// The new release already has the right file, but not the mark that the command is due.
+func TestFailedCommandStaysDueAfterMove(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "1")
+	must(t, os.Mkdir(dir+"/r1", 0o755), os.Mkdir(dir+"/r2", 0o755), os.Symlink("r1", dir+"/current"))
+	mustSync(t, n, "app.>", dir+"/r2/app.env")
+	s := startSync(t, n.NATSURL(), "app.>", dir+"/current/app.env", "--", "sh", "-c", `test -e "$0/healthy" && echo ran > "$0/ran"`, dir)
+	s.AwaitStderr("sh failed")
+	repoint(t, dir+"/current", "r2", 0)
+	s.AwaitStderr("now leads to")
+	clitest.WriteFile(t, dir+"/healthy", "")
+	s.Await("the command succeeds", func() bool { return clitest.ReadFile(dir+"/ran") != "" })
+	s.AwaitStderr("sh succeeded")
+	s.Stop()
+}
+
+// TestMovedLinkDuringOutage: a release without the file gets it, but one that was fixed by hand stays until the outage ends.
+func TestMovedLinkDuringOutage(t *testing.T) {
+	eachRelease(t, func(t *testing.T, r *repairTest, current string) {
+		r.start(t, "true")
+		r.link.Refuse()
+		r.AwaitStderr("may be out of date")
+		repoint(t, current, "r2", 0)
+		r.awaitRuns(2)
+		r.wantContent(t, "first")
+		clitest.WriteFile(t, strings.Replace(r.file, current, r.dir+"/r1", 1), "edited")
+		repoint(t, current, "r1", 0)
+		r.AwaitStderr("left unchanged until the keys are up to date")
+		r.wantContent(t, "edited")
+		r.link.Allow()
+		r.awaitContent("first")
+	})
+}
+
+// TestCommandThatMovesTheLink: sync does not chase its own command forever, and still writes the next change.
+func TestCommandThatMovesTheLink(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "first")
+	must(t, os.Symlink(t.TempDir(), dir+"/next"))
+	s := startSync(t, n.NATSURL(), "app.>", dir+"/next/app.env", "--", "sh", "-c",
+		`cd "$0"; grep A= next/app.env >> seen; ln -sfn "$(mktemp -d "$0/r.XXXXXX")" next`, dir)
+	s.AwaitStderr("moves whenever the command runs")
+	clitest.Put(t, n, "app.a", "second")
+	s.Await("sync stops again", func() bool { return strings.Count(s.Stderr.String(), "moves whenever") > 1 })
+	s.Stop()
+	if got, want := clitest.ReadFile(dir+"/seen"), strings.Repeat("A=first\n", maxOwnMoves)+"A=second\n"; got != want {
+		t.Errorf("the command saw %q, want %q", got, want)
+	}
+}
+
+// A deploy during the command leaves the update in the previous release, so the report waits for the next one.
+func TestMoveDuringCommandIsNotReported(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "1")
+	must(t, os.Mkdir(dir+"/r1", 0o755), os.Mkdir(dir+"/r2", 0o755), os.Symlink("r1", dir+"/current"))
+	s := startSync(t, n.NATSURL(), "app.>", dir+"/current/app.env", "--report", "status", "--",
+		"sh", "-c", `[ "$(readlink "$0")" = r2 ] || ln -sfn r2 "$0"`, dir+"/current")
+	if code := clitest.Start(t, rollout.Rollout, n.NATSURL(), "status", "--expect", "1", "--wait", "1h").Wait(); code != cli.OK {
+		t.Fatalf("rollout: exit code %d", code)
+	}
+	if got := clitest.ReadFile(dir + "/current/app.env"); !strings.Contains(got, "A=1") {
+		t.Errorf("the host is current, but its file holds %q", got)
+	}
+	s.Stop()
+}
+
+func TestSyncKeepsDanglingLink(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "1")
+	must(t, os.Mkdir(dir+"/run", 0o755))
+	for _, c := range []struct {
+		link, target string
+		code         int
+		want         string
+	}{
+		{"followed.env", "run/app.env", cli.OK, "run/app.env written"},
+		{"nowhere.env", "missing/app.env", cli.Usage, "missing; create it first"},
+		{"loop.env", "loop.env", cli.Usage, "too many levels"},
+		{"conf/", "release", cli.Failed, "release: no such file"},
+	} {
+		link := filepath.Join(dir, c.link)
+		must(t, os.Symlink(c.target, link))
+		code, output := syncOnce(t, n, "app.>", dir+"/"+c.link)
+		if _, err := os.Readlink(link); err != nil || code != c.code || !strings.Contains(output, c.want) {
+			t.Errorf("%s: exit code %d, stderr %q, link: %v; want %d, %q and the link kept", c.link, code, output, err, c.code, c.want)
+		}
+	}
+}
+
+// A link that appears later is validated as at the start.
+func TestSyncRejectsLinkToItsTemplate(t *testing.T) {
+	t.Parallel()
+	const text = `a={{ key "a" }}`
+	n, file, template := clitest.StartNode(t), filepath.Join(t.TempDir(), "out"), clitest.TempFile(t, "tmpl", text)
+	clitest.Put(t, n, "app.a", "1")
+	s := startSync(t, n.NATSURL(), "app.>", file, "--template", template)
+	s.AwaitStderr("written")
+	repoint(t, file, template, 0)
+	s.AwaitStderr("is the template itself")
+	s.Stop()
+	if got := clitest.ReadFile(template); got != text {
+		t.Errorf("the template now holds %q", got)
+	}
+}
+
+// TestSyncDistrustsNewForeignLink: root follows another user's link if it was there at the start, or leads to their directory.
+func TestSyncDistrustsNewForeignLink(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can give a link to another user")
+	}
+	const user = 1001
+	eachRelease(t, func(t *testing.T, r *repairTest, current string) {
+		repoint(t, current, "r1", user)
+		r.start(t, "true")
+		repoint(t, current, "r2", user)
+		r.AwaitStderr("another user's link")
+		if entries, err := os.ReadDir(current); err != nil || len(entries) > 0 {
+			t.Errorf("root's directory contains %v, %v; want nothing", entries, err)
+		}
+		must(t, os.Chown(current, user, user))
+		r.awaitContent("first")
+		if !strings.HasSuffix(r.args[1], "/") { // a dangling link is not trusted even at the start
+			link := filepath.Join(r.dir, filepath.Base(r.file))
+			repoint(t, link, "r3/created", user)
+			if code, output := syncOnce(t, r.node, slices.Concat([]string{"app.>", link}, r.args[2:])...); code != cli.Usage {
+				t.Errorf("with a dangling link: exit code %d, stderr %q; want a usage error", code, output)
+			}
+		}
+	})
+}
