@@ -251,6 +251,7 @@ func TestCopyWhileItChanges(t *testing.T) {
 		t.Fatal(err)
 	}
 	release(t, ctx)
+	ask[any](t, ctx, `void (window.fetch = send)`) // the copy gets the TTL that the key has now, so it is read again
 	do(t, ctx, chromedp.Click("#put"))
 	answers(t, ctx, "Created at revision")
 	if e, err := n.Get(ctx, "copy"); err != nil || string(e.Value) != "old" {

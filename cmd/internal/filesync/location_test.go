@@ -98,7 +98,7 @@ func TestFailedCommandStaysDueAfterMove(t *testing.T) {
 	repoint(t, dir+"/current", "r2", 0)
 	s.AwaitStderr("now leads to")
 	clitest.WriteFile(t, dir+"/healthy", "")
-	s.Await("the command succeeds", func() bool { return clitest.ReadFile(dir+"/ran") != "" })
+	s.Await("the command succeeds", func() bool { return clitest.ReadFile(dir+"/ran") == "ran\n" })
 	s.AwaitStderr("sh succeeded")
 	s.Stop()
 }
