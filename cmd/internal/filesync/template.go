@@ -151,7 +151,8 @@ func printable(v any) any {
 
 // templateError returns an error that starts with the file and line.
 func templateError(err error) error {
-	return errors.New(strings.ReplaceAll(strings.TrimPrefix(err.Error(), "template: "), " | "+indexable, ""))
+	unguarded := strings.NewReplacer(" | "+indexable, "", compared, "")
+	return errors.New(unguarded.Replace(strings.TrimPrefix(err.Error(), "template: ")))
 }
 
 // limitedBuffer rejects more than maxFileBytes.

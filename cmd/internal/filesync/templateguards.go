@@ -24,10 +24,15 @@ var guardFunctions = template.FuncMap{
 	"urlquery": withoutNull(template.URLQueryEscaper),
 	"printf":   printf,
 	indexable:  asIndexable,
+
+	compared + "print":  fmt.Sprint,
+	compared + "printf": comparedPrintf,
 }
 
-// indexable is the name of [asIndexable] in a template.
-const indexable = "_indexable"
+const (
+	indexable = "_indexable" // the name of [asIndexable] in a template
+	compared  = "_compared_" // precedes the name of a function whose result is only compared
+)
 
 // guard pipes everything that a template writes through print, and the operands of index and slice through [asIndexable].
 func guard(node parse.Node) {
@@ -64,7 +69,16 @@ func guard(node parse.Node) {
 			for _, arg := range args {
 				guard(arg)
 			}
-			if f, ok := args[0].(*parse.IdentifierNode); ok && len(args) > 1 && (f.Ident == "index" || f.Ident == "slice") {
+			switch f, _ := args[0].(*parse.IdentifierNode); {
+			case f == nil:
+			case f.Ident == "eq" || f.Ident == "ne":
+				allowNull(n.Cmds[:i])
+				for _, arg := range args {
+					if operand, ok := arg.(*parse.PipeNode); ok && len(operand.Decl) == 0 {
+						allowNull(operand.Cmds)
+					}
+				}
+			case len(args) > 1 && (f.Ident == "index" || f.Ident == "slice"):
 				operand, ok := args[1].(*parse.PipeNode)
 				if !ok {
 					operand = &parse.PipeNode{Pos: f.Pos, Cmds: []*parse.CommandNode{{Pos: f.Pos, Args: []parse.Node{args[1]}}}}
@@ -74,6 +88,23 @@ func guard(node parse.Node) {
 			}
 		}
 	}
+}
+
+// allowNull lets a pipeline that is only compared end by formatting a null, as in eq (print .tls) "true".
+func allowNull(pipeline []*parse.CommandNode) {
+	if len(pipeline) == 0 {
+		return
+	}
+	if f, ok := pipeline[len(pipeline)-1].Args[0].(*parse.IdentifierNode); ok && (f.Ident == "print" || f.Ident == "printf") {
+		f.Ident = compared + f.Ident
+	}
+}
+
+func comparedPrintf(format string, values ...any) (string, error) {
+	if hasNull(values) {
+		return fmt.Sprintf(format, values...), nil
+	}
+	return printf(format, values...)
 }
 
 // noParts is the result of split for an empty value.

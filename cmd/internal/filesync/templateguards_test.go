@@ -67,6 +67,17 @@ func TestTemplateWritesNoPlaceholders(t *testing.T) {
 	})
 }
 
+// Formatting a value is the usual way to compare one whose type varies, and writes no placeholder.
+func TestTemplateComparesFormattedNull(t *testing.T) {
+	renderAll(t, map[string]string{
+		`{{ if eq (print $db.password) "true" }}on{{ else }}off{{ end }}`: "off",
+		`{{ ne (printf "%v" (index $db "api-key")) "<nil>" }}`:            "false",
+		`{{ $db.password | printf "%s" | eq "a" }}`:                       "false",
+		`{{ eq (printf "%d" $db.port) "5432" }}`:                          `error: at <printf "%d" $db.port>: error calling printf: the format does not fit`,
+		`{{ $db.password | print | json | eq "a" }}`:                      "error: null or missing",
+	})
+}
+
 func TestSplitOfEmptyValue(t *testing.T) {
 	renderAll(t, map[string]string{
 		`{{ range split "," (key "empty") }}server {{ . }};{{ else }}none{{ end }}`:                         "none",
