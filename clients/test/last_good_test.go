@@ -41,6 +41,7 @@ var lastGoodRules = map[string]func(*testing.T, service){
 	"workers may use different addresses":        severalAddresses,
 	"root distrusts another user's link":         foreignLink,
 	"the file follows a moved link":              movedLink,
+	"a new link may lead to the same file":       newLinkToSameFile,
 	"protocols share a file":                     otherProtocol,
 	"an unusable file is replaced":               unusableFile,
 	"a file of 0.6 opens":                        releasedFile,
@@ -589,6 +590,31 @@ func movedLink(t *testing.T, s service) {
 		}
 	}
 	next.awaitSaved(changed)
+}
+
+// newLinkToSameFile: each release has the deploy user's link to one shared directory, which belongs to root.
+func newLinkToSameFile(t *testing.T, s service) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can give a link to another user")
+	}
+	const user = 1001
+	current := filepath.Join(t.TempDir(), "current")
+	deploy := func() {
+		release := t.TempDir()
+		err := errors.Join(os.Symlink(filepath.Dir(s.path), release+"/cache"), os.Lchown(release+"/cache", user, user),
+			os.Symlink(release, current+".new"), os.Rename(current+".new", current))
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	deploy()
+	link, at := s, s.newSite(old)
+	link.path = filepath.Join(current, "cache", filepath.Base(s.path))
+	link.open(at.url, conditions{})
+	s.awaitSaved(old)
+	deploy()
+	at.put("app.a", "new")
+	s.awaitSaved(changed)
 }
 
 // usersMistake: the users file briefly has a wrong prefix, and then a wrong password.

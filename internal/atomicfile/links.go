@@ -5,38 +5,52 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 )
 
-const maxLinks = 40 // as many as Linux follows
+const (
+	maxLinks  = 40 // as many as Linux follows
+	separator = string(filepath.Separator)
+)
 
-// Link is a symbolic link and its content.
-type Link struct{ path, target string }
+// link is a symbolic link and its content.
+type link struct{ path, target string }
 
-// Trust returns the links that path now leads through, for [Resolve].
-func Trust(path string) map[Link]bool {
+// Trusted is where a path led when a process started, and through which links.
+type Trusted struct {
+	resolved string
+	links    []link
+}
+
+// Trust returns where path now leads, for [Resolve].
+func Trust(path string) Trusted {
 	var r resolver
-	r.resolve(path)
-	trusted := make(map[Link]bool)
-	for _, l := range r.links {
-		trusted[l] = true
-	}
-	return trusted
+	resolved := r.resolve(path)
+	return Trusted{resolved, r.links}
+}
+
+// TrustParent is like [Trust], but does not follow path if it is itself a link.
+func TrustParent(path string) Trusted {
+	dir, name := filepath.Split(strings.TrimRight(path, "/"+separator))
+	t := Trust(dir)
+	t.resolved = filepath.Join(t.resolved, name)
+	return t
 }
 
 // Resolve returns what path now refers to, without symbolic links. Unlike with [filepath.EvalSymlinks], that need not exist.
 //
 // Unless a link is trusted, root follows another user's link only into a directory of that user, who could otherwise have it
-// replace any file.
-func Resolve(path string, trusted map[Link]bool) (string, error) {
+// replace any file. Any link may lead to the trusted place, as each release's link to a shared file does.
+func Resolve(path string, trusted Trusted) (string, error) {
 	var r resolver
 	resolved := r.resolve(path)
 	if len(r.links) > maxLinks {
 		return "", pathError("follow", path, syscall.ELOOP)
 	}
 	for _, l := range r.links {
-		if os.Geteuid() == 0 && !trusted[l] && l.isForeign() {
+		if os.Geteuid() == 0 && resolved != trusted.resolved && !slices.Contains(trusted.links, l) && l.isForeign() {
 			return "", fmt.Errorf("%s is another user's link, and leads to a directory that is not theirs; pass the path of its target", l.path)
 		}
 	}
@@ -44,9 +58,9 @@ func Resolve(path string, trusted map[Link]bool) (string, error) {
 }
 
 // isForeign reports whether a link belongs neither to root nor to the owner of the directory that it leads into.
-func (l Link) isForeign() bool {
-	link, err := os.Lstat(l.path)
-	if err != nil || OwnerOf(link).UID == 0 {
+func (l link) isForeign() bool {
+	info, err := os.Lstat(l.path)
+	if err != nil || OwnerOf(info).UID == 0 {
 		return err != nil
 	}
 	into, err := os.Stat(l.target)
@@ -54,14 +68,13 @@ func (l Link) isForeign() bool {
 		dir, _ := filepath.Split(l.target)
 		into, err = os.Stat(dir)
 	}
-	return err != nil || OwnerOf(into).UID != OwnerOf(link).UID
+	return err != nil || OwnerOf(into).UID != OwnerOf(info).UID
 }
 
 // resolver records the links that it follows, and stops after more than maxLinks.
-type resolver struct{ links []Link }
+type resolver struct{ links []link }
 
 func (r *resolver) resolve(path string) string {
-	const separator = string(filepath.Separator)
 	dir, name := filepath.Split(strings.TrimRight(path, "/"+separator))
 	if name == "" {
 		return filepath.Clean(path)
@@ -80,6 +93,6 @@ func (r *resolver) resolve(path string) string {
 	if !filepath.IsAbs(target) && !strings.HasPrefix(target, separator) {
 		target = strings.TrimSuffix(dir, separator) + separator + target // Join would drop a link that .. follows
 	}
-	r.links = append(r.links, Link{path, target})
+	r.links = append(r.links, link{path, target})
 	return r.resolve(target)
 }

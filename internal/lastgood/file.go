@@ -53,10 +53,10 @@ type File struct {
 	known    fs.FileInfo // the file as this process last read or wrote it; nil if it has not
 	revision uint64      // of the state that this process last loaded or saved
 	swept    bool
-	trusted  map[atomicfile.Link]bool // the links to the directory at the start
-	target   string                   // what path referred to at the start or the last write
-	listed   []string                 // the addresses in the file when it was last read
-	cluster  string                   // to which those belong
+	trusted  atomicfile.Trusted
+	target   string   // what path referred to at the start or the last write
+	listed   []string // the addresses in the file when it was last read
+	cluster  string   // to which those belong
 }
 
 // Open returns the file at path, and the state that it holds for pattern. The state is nil if the file is missing, or
@@ -70,7 +70,7 @@ func Open(path, pattern string, log *slog.Logger, servers ...string) (*File, *Sn
 		path: path, pattern: fanout.PlainBlanks(pattern), servers: addresses(servers), log: log,
 		changed: make(chan struct{}, 1), stop: sync.OnceFunc(func() { close(closing) }), done: make(chan struct{}),
 	}
-	f.trusted = atomicfile.Trust(filepath.Dir(path))
+	f.trusted = atomicfile.TrustParent(path)
 	f.target, _ = atomicfile.Resolve(path, f.trusted) // a write reports the error
 	s, info, err := f.read()
 	var last *Snapshot

@@ -157,6 +157,7 @@ class CacheFile {
   #swept = false;
   /** @type {{path: string, target: string}[]} the links to the directory at the start */
   #trusted = [];
+  #origin = ""; // the file's place at the start, to which any link may lead
   #resolved = ""; // what the path referred to at the start or the last write
   #written = 0; // the revision that this process last saved
 
@@ -179,7 +180,8 @@ class CacheFile {
 
   /** Returns the saved state, or undefined if the file is missing or unusable. */
   async load() {
-    await this.#resolve(this.#paths.dirname(this.path), this.#trusted);
+    const paths = this.#paths;
+    this.#origin = paths.join(await this.#resolve(paths.dirname(this.path), this.#trusted), paths.basename(this.path));
     this.#resolved = await this.#resolve(this.path);
     try {
       return this.#stored = snapshotOf(await this.#read(), this.#pattern);
@@ -290,6 +292,7 @@ class CacheFile {
     const links = [];
     const fs = this.#fs, resolved = await this.#resolve(this.path, links);
     if (links.length > maxLinks) throw new Error("it has too many levels of symbolic links");
+    if (resolved === this.#origin) return resolved;
     for (const { path, target } of links) {
       const { uid } = await fs.lstat(path);
       if (!uid || process.geteuid() !== 0 || this.#trusted.some(link => link.path === path && link.target === target)) continue;

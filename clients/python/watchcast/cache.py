@@ -157,7 +157,7 @@ class File:
         self._served = self._awaited = 0  # the last of them that the thread has handled; the one that flush needs
         self._swept = False
         self._trusted: list[Link] = []  # the links to the directory at the start
-        _resolve(os.path.dirname(path), self._trusted)
+        self._origin = os.path.join(_resolve(os.path.dirname(path), self._trusted), os.path.basename(path))
         self._target = os.path.realpath(path)  # at the start or the last write
         self._written = 0  # the revision that this process last saved
         _open.add(self)
@@ -248,7 +248,8 @@ class File:
             self._read()
         known = self._servers.union(self._listed.get(state.cluster, ()))
         servers = sorted(known if len(known) <= MAX_SERVERS else self._servers)
-        data, path = memoryview(_encode(self._pattern, servers, state)), _follow_links(self._path, self._trusted)
+        data = memoryview(_encode(self._pattern, servers, state))
+        path = _follow_links(self._path, self._trusted, self._origin)
         previous = os.stat(path) if os.path.exists(path) else None
         _check(previous.st_mode if previous else stat.S_IFREG, len(data))
         directory, name = os.path.split(path)
@@ -358,21 +359,24 @@ def _resolve(path: str, links: list[Link]) -> str:
     path = os.path.normpath(os.path.join(directory, name))
     try:
         target = os.path.join(directory, os.readlink(path))
-    except OSError:
+    except (OSError, ValueError):  # the latter on Windows, for a reparse point that is not a link
         return path
     links.append((path, target))
     return path if len(links) > MAX_LINKS else _resolve(target, links)
 
 
-def _follow_links(path: str, trusted: list[Link]) -> str:
+def _follow_links(path: str, trusted: list[Link], origin: str) -> str:
     """Returns the file to replace.
 
     Root follows another user's link only into a directory of that user, who could otherwise have it replace any file.
+    Any link may lead to origin, the file's place at the start.
     """
     links: list[Link] = []
     path = _resolve(path, links)
     if len(links) > MAX_LINKS:
         raise ValueError("it has too many levels of symbolic links")
+    if path == origin:
+        return path
     for link, target in set(links).difference(trusted):
         user = os.lstat(link).st_uid  # always 0 on Windows
         into = target if os.path.isdir(target) else os.path.dirname(target)

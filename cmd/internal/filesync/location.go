@@ -2,7 +2,6 @@ package filesync
 
 import (
 	"os"
-	"path/filepath"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/internal/atomicfile"
@@ -19,9 +18,9 @@ const maxOwnMoves = 3
 // the keys or the link. Nobody else can do better, because only this process writes the target.
 type location struct {
 	path     string
-	trusted  map[atomicfile.Link]bool // those from the start
-	current  string                   // empty if the target must be moved
-	ignored  string                   // where the command has last pointed the path
+	trusted  atomicfile.Trusted
+	current  string // empty if the target must be moved
+	ignored  string // where the command has last pointed the path
 	ownMoves int
 }
 
@@ -29,7 +28,7 @@ type location struct {
 func locate(path string, target syncTarget) (l *location, err error) {
 	l = &location{path: path, trusted: atomicfile.Trust(path)}
 	if _, err := os.Stat(path); err != nil { // another user's dangling link must not choose where root creates a file
-		l.trusted = atomicfile.Trust(filepath.Dir(filepath.Clean(path)))
+		l.trusted = atomicfile.TrustParent(path)
 	}
 	if l.current, err = l.resolve(); err != nil {
 		return nil, connect.UsageErrorf("%w", err)

@@ -220,3 +220,24 @@ func TestSyncDistrustsNewForeignLink(t *testing.T) {
 		}
 	})
 }
+
+// TestSyncTrustsNewLinkToSameTarget: each release has the deploy user's link to one shared target, which belongs to root.
+func TestSyncTrustsNewLinkToSameTarget(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can give a link to another user")
+	}
+	const user = 1001
+	eachRelease(t, func(t *testing.T, r *repairTest, current string) {
+		name := filepath.Base(r.args[1])
+		mustSync(t, r.node, slices.Concat([]string{"app.>", strings.Replace(r.args[1], current, r.dir+"/r3", 1)}, r.args[2:])...)
+		for _, release := range []string{"r1", "r2"} {
+			repoint(t, filepath.Join(r.dir, release, name), "../r3/"+name, user)
+		}
+		r.Command = startSync(t, r.link.URL(), r.args...)
+		clitest.Put(t, r.node, "app.a", "second")
+		r.awaitContent("second")
+		repoint(t, current, "r2", 0)
+		clitest.Put(t, r.node, "app.a", "third")
+		r.awaitContent("third")
+	})
+}
