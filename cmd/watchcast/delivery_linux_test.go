@@ -63,6 +63,17 @@ func TestCheckWithoutTemporaryDirectory(t *testing.T) {
 	}
 }
 
+// TestCheckFromLinkedDirectory: the target is a relative link out of a release, which the shell has entered through a link.
+func TestCheckFromLinkedDirectory(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	set(t, url, "1")
+	mustRunScript(t, t.TempDir(), url, `mkdir -p releases/1 shared/conf/included
+		ln -s releases/1 current; ln -s ../../shared/conf current/conf; cd current; export PWD
+		watchcast sync k conf/ --once --check 'test -d {}/included'
+		TMPDIR=missing watchcast sync k conf/k.env --once --check 'test -s {}'`)
+}
+
 // TestSyncDirectoryAdmitsReaders: the umask does not lock out those who may read the files, but still limits who may write.
 func TestSyncDirectoryAdmitsReaders(t *testing.T) {
 	t.Parallel()
