@@ -98,13 +98,14 @@ func TestSyncNotifiesSystemd(t *testing.T) {
 		script, logged string // the notification, if any, precedes that line
 		ready          bool
 	}{
-		"main process":     {"export SYSTEMD_EXEC_PID=$$;" + sync + blocks, "started", true},
-		"older systemd":    {sync + blocks, "started", true},
-		"last good file":   {"echo K=0 > k.env;" + sync + "--check false", "rejected", true},
-		"no good file":     {sync + "--check false", "rejected", false},
-		"once":             {sync + "--once" + blocks, "started", false},
-		"child of a unit":  {"export SYSTEMD_EXEC_PID=1;" + sync + blocks, "started", false},
-		"in ExecStartPost": {"export MAINPID=1;" + sync + blocks, "started", false},
+		"main process":      {"export SYSTEMD_EXEC_PID=$$;" + sync + blocks, "started", true},
+		"older systemd":     {sync + blocks, "started", true},
+		"last good file":    {"echo K=0 > k.env;" + sync + "--check false", "rejected", true},
+		"no good file":      {sync + "--check false", "rejected", false},
+		"once":              {sync + "--once" + blocks, "started", false},
+		"child of a unit":   {"export SYSTEMD_EXEC_PID=1;" + sync + blocks, "started", false},
+		"child of a script": {"(" + sync + blocks + ") & trap 'kill $!' TERM; wait || wait", "started", false},
+		"in ExecStartPost":  {"export MAINPID=1;" + sync + blocks, "started", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

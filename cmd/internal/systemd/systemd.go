@@ -2,9 +2,12 @@
 package systemd
 
 import (
+	"cmp"
 	"net"
 	"os"
+	"slices"
 	"strconv"
+	"strings"
 )
 
 // Ready sends one datagram to the socket in NOTIFY_SOCKET, if that is set.
@@ -23,8 +26,11 @@ func Ready() error {
 }
 
 // IsHelper reports whether another process is known to be the unit's main process, whose readiness this one must not report.
-// Before version 248, systemd sets only MAINPID, and only for commands such as ExecStartPost.
 func IsHelper() bool {
-	isOther := func(pid string) bool { return pid != "" && pid != strconv.Itoa(os.Getpid()) }
-	return isOther(os.Getenv("SYSTEMD_EXEC_PID")) || isOther(os.Getenv("MAINPID"))
+	if pid := cmp.Or(os.Getenv("MAINPID"), os.Getenv("SYSTEMD_EXEC_PID")); pid != "" {
+		return pid != strconv.Itoa(os.Getpid())
+	}
+	// Neither is set in a container, or by systemd before version 248. There a helper has inherited its parent's socket.
+	parent, _ := os.ReadFile("/proc/" + strconv.Itoa(os.Getppid()) + "/environ")
+	return slices.Contains(strings.Split(string(parent), "\x00"), "NOTIFY_SOCKET="+os.Getenv("NOTIFY_SOCKET"))
 }
