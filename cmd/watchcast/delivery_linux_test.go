@@ -138,7 +138,7 @@ func TestRevertRejectsLocalTimeInUnknownZone(t *testing.T) {
 		{"UTC+3", "2999-01-02 10:00", rejected}, {":/missing/Paris", "2999-01-02", "cannot be loaded"},
 		{"Europe/Nowhere", "2999-01-02 10:00Z", accepted}, {"Europe/Paris", "2999-01-02 10:00", accepted},
 		{"", "2999-01-02", accepted}, {":UTC", "2999-01-02", accepted}, {"UTC0", "2999-01-02", accepted},
-		{"/missing/Etc/UTC", "2999-01-02", accepted},
+		{"/missing/Etc/UTC", "2999-01-02", accepted}, {"Z", "2999-01-02", accepted},
 	} {
 		if _, stderr := clitest.MustRun(t, []string{"TZ=" + c[0]}, cli.Usage, "revert", "k", "--to", c[1]); !strings.Contains(stderr, c[2]) {
 			t.Errorf("TZ=%s, --to %s: stderr %q, want %q", c[0], c[1], stderr, c[2])
