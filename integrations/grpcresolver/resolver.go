@@ -12,8 +12,8 @@
 //		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`),
 //		grpc.WithTransportCredentials(credentials))
 //
-// A channel keeps its addresses while the store is unreachable or lists no backend. A value that is not host:port is logged
-// and ignored, and its key keeps the address that it had before.
+// A channel keeps its addresses while the store is unreachable or lists no backend, and for up to ten minutes if most keys expire
+// within a minute. A value that is not host:port is logged and ignored, and its key keeps the address that it had before.
 //
 // A channel without addresses fails its calls with the code Unavailable and the reason: immediately for a bad target, an unknown
 // service or a missing permission, and after 3 s if no node responds. Except for a bad target, it recovers automatically.
@@ -25,15 +25,23 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	natsgo "github.com/nats-io/nats.go"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/attributes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats"
@@ -42,7 +50,7 @@ import (
 const (
 	scheme = "watchcast"
 
-	cachedStart = 500 * time.Millisecond // a mirror uses its cache file after half of this, instead of after 3 s
+	cachedStart = 250 * time.Millisecond // a mirror loads its cache file after half of this, which leaves the rest for checking it
 	silentStart = 3 * time.Second        // after this, calls fail with a reason instead of waiting for their deadline
 	retryPause  = 2 * time.Second        // after the store has rejected a mirror
 )
@@ -51,18 +59,18 @@ const (
 type Options struct {
 	// CacheDir is an existing directory for one cache file per service; see [nats.MirrorOptions.Cache]. A channel that starts,
 	// or wakes from idle mode, uses the file if the store lists no backend or does not respond within 250 ms. Also pass
-	// [nats.AllowOffline] to [nats.Dial]. If all backends in the file are gone, calls then fail until the store responds.
+	// [nats.AllowOffline] to [nats.Dial]. If no backend in the file accepts a connection, calls wait 3 s for the store.
 	CacheDir string
-	// AllowEmpty makes calls fail once the service has no backends. By default the last addresses stay in use, because the
-	// backends are usually still running.
+	// AllowEmpty drops each address with its key, so calls fail once the service has no keys. By default the last addresses
+	// stay in use, as do expired ones if most keys have expired, because the backends are usually still running.
 	AllowEmpty bool
 	// Logger receives warnings about outages, ignored values and cache files. Default: [slog.Default].
 	Logger *slog.Logger
 }
 
 // NewBuilder returns a builder for targets such as "watchcast:///shop", whose backends are the values of all keys under
-// "shop.", except those of [Register] for a name such as "shop.admin". It needs only the right to read those keys. Close the
-// channels before source.
+// "shop.", except those that [Register] writes for another service, such as "shop.admin". It needs only the right to read those
+// keys. Close the channels before source.
 func NewBuilder(source fanout.Source, o Options) resolver.Builder {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	return &builder{source, o}
@@ -76,7 +84,7 @@ type builder struct {
 func (*builder) Scheme() string { return scheme }
 
 // Build must not wait for the store, because gRPC calls it from the first call, whose deadline does not apply to it.
-func (b *builder) Build(target resolver.Target, cc resolver.ClientConn, _ resolver.BuildOptions) (resolver.Resolver, error) {
+func (b *builder) Build(target resolver.Target, cc resolver.ClientConn, o resolver.BuildOptions) (resolver.Resolver, error) {
 	if u := target.URL; u.Host != "" || u.RawQuery != "" || u.Fragment != "" {
 		return nil, fmt.Errorf("watchcast: the target is %q; write watchcast:///SERVICE, with three slashes and no parameters", u.Redacted())
 	}
@@ -84,7 +92,7 @@ func (b *builder) Build(target resolver.Target, cc resolver.ClientConn, _ resolv
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &service{builder: b, name: target.Endpoint(), cc: cc, cancel: cancel, done: make(chan struct{})}
+	s := &service{builder: b, name: target.Endpoint(), cc: cc, dial: o, cancel: cancel, done: make(chan struct{})}
 	if b.CacheDir != "" { // unlike PathEscape, QueryEscape also escapes the colon, which has a meaning on Windows
 		s.cache = filepath.Join(b.CacheDir, url.QueryEscape(s.name)+".keys")
 	}
@@ -95,26 +103,34 @@ func (b *builder) Build(target resolver.Target, cc resolver.ClientConn, _ resolv
 // service is the resolver of one channel. gRPC closes it when the channel becomes idle, and builds another for the next call.
 type service struct {
 	*builder
-	name   string
-	cache  string // the path of the cache file, or ""
-	cc     resolver.ClientConn
-	cancel context.CancelFunc
-	done   chan struct{} // closed when run has returned
+	name     string
+	cache    string // the path of the cache file, or ""
+	cc       resolver.ClientConn
+	dial     resolver.BuildOptions
+	cancel   context.CancelFunc
+	done     chan struct{} // closed when run has returned
+	failures atomic.Uint64 // connections that the channel has lost or failed to open
 
-	// Used by run until the mirror is open, and then by apply.
+	wantCache bool // reject a first state without backends, so that the mirror offers its file; set only while no mirror is open
+
+	mu        sync.Mutex         // held across updates of the channel and the cache file, to order them
+	expiries  *expiries          // of the open mirror; nil while there is none
 	backends  map[string]backend // by key
-	published []string           // sorted
-	wantCache bool               // reject a first state without backends, so that the mirror offers its file
+	lapse     lapse
+	addresses map[string]uint64 // what the channel should use, each with its backend's epoch; replaced, never modified
+	published map[string]uint64 // what it does use
 }
 
 // backend is what a service remembers about a key.
 type backend struct {
-	address  string // the last valid value, or ""
-	revision uint64 // so that each bad value is logged once
+	address  string    // the last valid value, or ""
+	revision uint64    // so that each bad value is logged once
+	epoch    uint64    // twice the channel's failures when the key was written, plus 1 once it has expired; see [service.channelState]
+	expired  time.Time // set only in a [lapse]
 }
 
-// ResolveNow does nothing, because changes are pushed.
-func (*service) ResolveNow(resolver.ResolveNowOptions) {}
+// ResolveNow is how gRPC reports a failed connection. There is nothing to look up, because changes are pushed.
+func (s *service) ResolveNow(resolver.ResolveNowOptions) { s.failures.Add(1) }
 
 func (s *service) Close() {
 	s.cancel()
@@ -123,40 +139,115 @@ func (s *service) Close() {
 
 func (s *service) run(ctx context.Context) {
 	defer close(s.done)
-	m := s.open(ctx)
-	if m != nil && s.cache != "" && m.Stale() != nil && s.clusterReplaced(ctx, m) {
+	if live := s.follow(ctx, s.cache != ""); live != nil {
 		s.Logger.Warn("the backends are now registered in another cluster; replacing the cache file", "path", s.cache)
-		m.Close()
 		os.Remove(s.cache) // if this fails, the next mirror logs the remedy
-		m = s.open(ctx)
-	}
-	if m != nil {
-		<-ctx.Done()
-		m.Close()
+		s.expiries = nil
+		s.apply(live)
+		s.publish()
+		s.follow(ctx, false)
 	}
 }
 
-// clusterReplaced waits until the source turns out to be the cluster of the cached keys, or another one that lists a backend.
+// follow serves the channel from one mirror until ctx ends, or returns the keys of a cluster that wins over the cache file.
+//
+// The store's keys reach the channel as they arrive. Those of the file wait until one of their backends accepts a connection,
+// because a distant store looks like a frozen one at first, and gRPC fails calls as soon as it has only dead addresses.
+func (s *service) follow(ctx context.Context, checkCache bool) (other *fanout.State) {
+	began := time.Now()
+	m := s.open(ctx)
+	if m == nil {
+		return nil
+	}
+	expiries, stop := followExpiries(m.Mirror)
+	defer stop()
+	defer m.Close()
+	s.mu.Lock()
+	s.expiries = expiries
+	initial := s.channelState()
+	s.mu.Unlock()
+
+	cached := checkCache && m.Stale() != nil
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	wg.Go(func() {
+		if cached {
+			earliest := time.After(min(time.Since(began), cachedStart/2)) // an offline client's mirror may not have waited at all
+			s.awaitConnection(ctx, initial)
+			<-earliest
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if ctx.Err() == nil {
+			s.publish()
+		}
+	})
+	if cached {
+		other = s.otherCluster(ctx, m)
+	}
+	if other == nil {
+		<-ctx.Done()
+	}
+	return other
+}
+
+// awaitConnection returns once a backend accepts a connection like the channel's, or after silentStart.
+func (s *service) awaitConnection(ctx context.Context, state resolver.State) {
+	for _, a := range state.Addresses {
+		proxy, _ := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: a.Addr}})
+		if proxy != nil && s.dial.Dialer == nil {
+			return // gRPC does not tell a resolver whether the channel uses the proxy
+		}
+	}
+	fixed := manual.NewBuilderWithScheme(scheme)
+	fixed.InitialState(state)
+	conn, err := grpc.NewClient(scheme+":///"+s.name, grpc.WithResolvers(fixed), grpc.WithAuthority(s.dial.Authority),
+		grpc.WithTransportCredentials(s.dial.DialCreds), grpc.WithCredentialsBundle(s.dial.CredsBundle),
+		grpc.WithContextDialer(s.dial.Dialer), grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`))
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(ctx, silentStart)
+	defer cancel()
+	conn.Connect()
+	for now := conn.GetState(); now != connectivity.Ready && conn.WaitForStateChange(ctx, now); {
+		now = conn.GetState()
+	}
+}
+
+// otherCluster waits until the source lists a backend, and returns its keys unless it is the cluster of the cached ones.
 //
 // A mirror keeps its cached keys if another cluster lacks most of them, in case a node has the wrong data directory. Backends get
 // new keys with each deployment, however, so the channel would dial dead addresses until someone deleted the file. If the
 // directory is wrong, the channel now gets the same backends as one without a cache file, and the right ones once their cluster
 // is back. A resolver does this at most once.
-func (s *service) clusterReplaced(ctx context.Context, cached *nats.ReportingMirror) bool {
+func (s *service) otherCluster(ctx context.Context, cached *nats.ReportingMirror) *fanout.State {
 	live, err := s.source.Mirror(ctx, s.name+".>")
 	if err != nil {
-		return false // the other mirror logs it
+		return nil // the other mirror logs it
 	}
 	defer live.Close()
 	for changes := range live.Changes(ctx) {
-		if id := live.State().ClusterID(); id == "" || id == cached.State().ClusterID() { // only a client's states have an ID
-			return false
-		}
 		if slices.ContainsFunc(changes, func(e *fanout.Event) bool { _, err := s.addressIn(e); return err == nil }) {
-			return true
+			// A file holds only the start of the ID.
+			if id := s.clusterOf(live.State()); id != "" && !strings.HasPrefix(id, cached.State().ClusterID()) {
+				return live.State()
+			}
+			break
 		}
 	}
-	return false
+	return nil
+}
+
+// clusterOf returns the ID of the cluster that a state of the source comes from, or "" if it is unknown.
+func (s *service) clusterOf(state *fanout.State) string {
+	if node, ok := s.source.(interface{ ClusterID() string }); ok {
+		return node.ClusterID()
+	}
+	return state.ClusterID()
 }
 
 // open retries until the mirror is open, and reports each failure to the channel. It returns nil if ctx ends first.
@@ -164,7 +255,7 @@ func (s *service) open(ctx context.Context) *nats.ReportingMirror {
 	attempt := func(ctx context.Context) (*nats.ReportingMirror, error) {
 		return nats.OpenMirror(ctx, s.source, s.name+".>", s.apply, nats.MirrorOptions{Cache: s.cache, Logger: s.Logger})
 	}
-	if s.cache != "" {
+	if _, err := os.Stat(s.cache); err == nil { // without a file, this attempt would only interrupt a distant store
 		s.wantCache = !s.AllowEmpty
 		soon, cancel := context.WithTimeout(ctx, cachedStart)
 		defer cancel()
@@ -203,65 +294,134 @@ func (s *service) explain(err error) error {
 	return fmt.Errorf("watchcast: cannot list the backends of %s: %w", s.name, err)
 }
 
-// apply passes the addresses of a state to the channel.
+// apply chooses the addresses for a state, and passes them to the channel unless the mirror is still opening.
 //
-// Once the channel has addresses, it rejects a state without any, which keeps that state out of the cache file. An operator who
+// Once there are addresses, it rejects a state without any, which keeps that state out of the cache file. An operator who
 // removes the last backend on purpose must therefore stop it, or set AllowEmpty. The next valid address ends the rejection.
+// It also rejects the states of a [lapse], and relies on the mirror's retries to notice when that has lasted too long.
 func (s *service) apply(state *fanout.State) error {
-	addresses, anyValid := s.parse(state)
-	if len(addresses) > 0 || s.AllowEmpty {
-		s.publish(addresses)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	before, chosen := s.backends, s.addresses
+	anyValid := s.parse(state)
+	var kept map[string]backend
+	if s.expiries != nil {
+		if expired := s.expiries.take(state); !s.AllowEmpty {
+			kept = s.lapse.update(before, s.backends, expired)
+		}
 	}
-	if anyValid {
-		return nil
+	s.addresses = make(map[string]uint64)
+	if countLive(s.backends) == 0 && !s.AllowEmpty {
+		maps.Copy(s.addresses, chosen)
 	}
-	err := fmt.Errorf("watchcast: no backend is registered under %s.>; check the service's name, or start a backend", s.name)
-	if len(s.published) > 0 || s.wantCache {
-		return err
+	for _, backends := range []map[string]backend{s.backends, kept} {
+		for _, b := range backends {
+			if b.address != "" {
+				s.addresses[b.address] = max(s.addresses[b.address], b.epoch)
+			}
+		}
 	}
-	s.cc.ReportError(err)
+	if s.expiries != nil {
+		s.publish()
+	}
+	if len(kept) > 0 && !maps.Equal(s.addresses, chosen) {
+		s.save(state, kept)
+	}
+	switch {
+	case len(kept) > 0 && anyValid:
+		return fmt.Errorf("watchcast: most keys under %s.> have expired, so their addresses stay in use; check that the backends reach the store", s.name)
+	case !anyValid && (len(s.addresses) > 0 || s.wantCache):
+		return s.noBackend()
+	}
 	return nil
 }
 
-// parse returns the addresses, sorted and without duplicates, and whether the state itself holds any of them. A key with a bad
-// value keeps its last address, because its backend cannot correct a key that another client has written.
-func (s *service) parse(state *fanout.State) (addresses []string, anyValid bool) {
+func (s *service) noBackend() error {
+	return fmt.Errorf("watchcast: no backend is registered under %s.>; check the service's name, or start a backend", s.name)
+}
+
+// parse replaces s.backends, and reports whether the state itself holds any address. A key with a bad value keeps its last
+// address, because its backend cannot correct a key that another client has written.
+func (s *service) parse(state *fanout.State) (anyValid bool) {
 	backends := make(map[string]backend, state.Len())
 	for e := range state.All() {
+		b := s.backends[e.Key]
 		address, err := s.addressIn(e)
-		if last := s.backends[e.Key]; err == nil {
-			anyValid = true
-		} else if address = last.address; e.Revision != last.revision {
+		switch isNew := e.Revision != b.revision; {
+		case err == nil && (isNew || address != b.address):
+			b.address, b.epoch = address, 2*s.failures.Load()
+		case isNew:
 			// The value may be a secret that was stored under the wrong prefix, so it is not logged.
 			s.Logger.Warn("ignoring the value of a backend's key", "key", e.Key, "reason", err)
 		}
-		backends[e.Key] = backend{address, e.Revision}
-		if address != "" {
-			addresses = append(addresses, address)
-		}
+		b.revision, anyValid = e.Revision, anyValid || err == nil
+		backends[e.Key] = b
 	}
 	s.backends = backends
-	slices.Sort(addresses)
-	return slices.Compact(addresses), anyValid
+	return anyValid
 }
 
-// addressIn returns the address in a key, unless [Register] has written it for a longer name, such as shop.admin under shop.
+// addressIn returns the address in a key, unless [Register] has written it for another service. That name can be longer, as
+// with shop.admin under shop, or shorter, as with a backend of shop at admin.example:80 under shop.admin.
 func (s *service) addressIn(e *fanout.Event) (string, error) {
 	address := strings.TrimSpace(string(e.Value))
-	if other, ok := strings.CutSuffix(e.Key, "."+address); ok && len(other) > len(s.name) && checkAddress(address) == nil {
+	if other, ok := strings.CutSuffix(e.Key, "."+address); ok && other != s.name && checkAddress(address) == nil {
 		return "", fmt.Errorf("it is a backend of the service %s", other)
 	}
 	return address, checkAddress(address)
 }
 
-func (s *service) publish(addresses []string) {
-	if slices.Equal(addresses, s.published) {
+func (s *service) publish() {
+	if !maps.Equal(s.addresses, s.published) {
+		s.published = s.addresses
+		_ = s.cc.UpdateState(s.channelState()) // an error requests another lookup, which would find the same addresses
+	}
+	if len(s.addresses) == 0 {
+		s.cc.ReportError(s.noBackend())
+	}
+}
+
+// channelState returns the addresses for gRPC, which derives the endpoints.
+//
+// A resolver cannot end gRPC's backoff, but an address with another attribute is a new one, and is dialed immediately. A put
+// changes the epoch only after some connection has failed, so a backend that merely rewrites its key keeps its connection.
+// If the failure was another backend's, it is reconnected once: calls in flight finish, and new ones wait.
+func (s *service) channelState() (state resolver.State) {
+	type epoch struct{}
+	for _, address := range slices.Sorted(maps.Keys(s.addresses)) {
+		state.Addresses = append(state.Addresses, resolver.Address{Addr: address, Attributes: attributes.New(epoch{}, s.addresses[address])})
+	}
+	return state
+}
+
+// save writes a state and the expired keys that are still in use to the cache file. Rejecting the state is not enough, because
+// the file would lack the keys that expired first and the backends that register later. Only a mirror can write the file, so
+// this opens one of those keys. It keeps the servers that the file lists.
+func (s *service) save(state *fanout.State, expired map[string]backend) {
+	cluster := s.clusterOf(state)
+	if s.cache == "" || cluster == "" {
 		return
 	}
-	s.published = addresses
-	var state resolver.State
-	for _, address := range addresses {
-		state.Addresses = append(state.Addresses, resolver.Address{Addr: address}) // gRPC derives the endpoints
+	keys := feed(func(ctx context.Context, w *fanout.MirrorWriter) error {
+		for e := range state.All() {
+			w.Apply(e)
+		}
+		for key, b := range expired {
+			w.Apply(&fanout.Event{Op: fanout.Put, Key: key, Value: []byte(b.address), Revision: b.revision})
+		}
+		w.SetClusterID(cluster)
+		w.Commit(state.Revision())
+		<-ctx.Done()
+		return nil
+	})
+	if m, err := nats.OpenMirror(context.Background(), keys, s.name+".>", nil, nats.MirrorOptions{Cache: s.cache, Logger: s.Logger}); err == nil {
+		m.Close()
 	}
-	_ = s.cc.UpdateState(state) // an error requests another lookup, which would find the same addresses
+}
+
+// feed is a source whose mirrors the function fills.
+type feed func(context.Context, *fanout.MirrorWriter) error
+
+func (f feed) Mirror(ctx context.Context, _ string) (*fanout.Mirror, error) {
+	return fanout.NewMirror(ctx, f)
 }

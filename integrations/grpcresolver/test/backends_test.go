@@ -10,10 +10,14 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/resolver"
 
 	"github.com/watchcast/watchcast/integrations/grpcresolver"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
@@ -121,6 +125,87 @@ func TestNestedService(t *testing.T) {
 		_, err := c.call()
 		return err != nil
 	})
+}
+
+// TestBackendOfAShorterName: the key of a backend of shop can have the prefix of shop.admin, because its host name has dots.
+func TestBackendOfAShorterName(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	if _, err := grpcresolver.Register(wait.Bounded(t), client, "shop", "admin.example:50051"); err != nil {
+		t.Fatal(err)
+	}
+	admin := serve(t)
+	put(t, client, "shop.admin.a", admin.address)
+	dial(t, client, "watchcast:///shop.admin", grpcresolver.Options{}).awaitBackends(admin)
+}
+
+var policies = map[string]grpc.DialOption{
+	"round_robin": grpc.EmptyDialOption{},
+	"pick_first":  grpc.WithDefaultServiceConfig(`{}`),
+}
+
+// TestSoleBackendReturnsAtItsAddress: its registration ends gRPC's backoff, which here outlasts the test.
+func TestSoleBackendReturnsAtItsAddress(t *testing.T) {
+	t.Parallel()
+	for name, policy := range policies {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			client := dialStore(t, nodetest.Start(t).NATSURL())
+			b := register(t, client)
+			c := dial(t, client, shop, grpcresolver.Options{}, policy, grpc.WithConnectParams(grpc.ConnectParams{
+				Backoff: backoff.Config{BaseDelay: time.Hour, MaxDelay: time.Hour}, MinConnectTimeout: wait.Timeout,
+			}))
+			for _, unregisters := range []bool{true, false} {
+				c.awaitBackends(b)
+				if unregisters {
+					b.unregister()
+				}
+				b.Stop()
+				wait.Eventually(t, "the channel is in its backoff", func() bool {
+					c.call()
+					return c.GetState() == connectivity.TransientFailure
+				})
+				b = serveAt(t, b.address).register(t, client)
+				c.awaitRecovery()
+			}
+		})
+	}
+}
+
+// TestServingBackendRegistersAgain: no call fails, and the backend keeps its connection unless another one has failed.
+func TestServingBackendRegistersAgain(t *testing.T) {
+	t.Parallel()
+	for name, policy := range policies {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			client := dialStore(t, nodetest.Start(t).NATSURL())
+			b := register(t, client)
+			c := dial(t, client, shop, grpcresolver.Options{}, policy)
+			c.awaitBackends(b)
+			defer c.keepCalling()()
+			dials := c.dials.Load()
+			b.register(t, client)
+			put(t, client, "shop.marker", "garbage")
+			c.awaitLog("ignoring the value")
+			put(t, client, "shop.same", b.address)
+			put(t, client, "shop.marker2", "garbage")
+			c.awaitLog("shop.marker2")
+			if c.mustCall(); c.dials.Load() != dials {
+				t.Error("the channel reconnected, although no connection had failed")
+			}
+
+			c.mu.Lock()
+			built := c.resolver
+			c.mu.Unlock()
+			for range 5 {
+				dials = c.dials.Load()
+				built.ResolveNow(resolver.ResolveNowOptions{}) // as gRPC does when any connection fails
+				b.register(t, client)
+				wait.Eventually(t, "the channel reconnects", func() bool { return c.dials.Load() > dials })
+				c.mustCall()
+			}
+		})
+	}
 }
 
 func TestBackendUnderHold(t *testing.T) {

@@ -4,16 +4,22 @@ package grpcresolver_test
 
 import (
 	"fmt"
+	"net"
+	"net/http"
 	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	natsgo "github.com/nats-io/nats.go"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/integrations/grpcresolver"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
@@ -96,6 +102,96 @@ func TestCacheIsUsedWithinACallsDeadline(t *testing.T) {
 		dial(t, client, shop, cached).mustCall()
 		return time.Since(began)
 	})
+}
+
+// TestCacheFailsNoCallWithADistantStore: after a deployment, the file's backend is gone, or another server has its port. An
+// empty file is also out of date.
+func TestCacheFailsNoCallWithADistantStore(t *testing.T) {
+	t.Parallel()
+	for name, earlier := range map[string]func(*testing.T, *nats.Client) (stop func()){
+		"stopped": func(t *testing.T, client *nats.Client) func() { return list(t, client, 1)[0].Stop },
+		"port reused": func(t *testing.T, client *nats.Client) func() {
+			b := list(t, client, 1)[0]
+			return func() {
+				b.Stop()
+				listener, err := net.Listen("tcp", b.address)
+				if err != nil {
+					t.Fatal(err)
+				}
+				t.Cleanup(func() { listener.Close() })
+				go http.Serve(listener, http.NotFoundHandler())
+			}
+		},
+		"empty": func(*testing.T, *nats.Client) func() { return func() {} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := nodetest.Start(t)
+			link := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
+			client := dialStore(t, n.NATSURL())
+			wait.Unpaused(t, 3*time.Second, func() error {
+				link.Heal()
+				deleteAll(t, client)
+				o, stop := grpcresolver.Options{CacheDir: t.TempDir(), AllowEmpty: name == "empty"}, earlier(t, client)
+				c := dial(t, dialStore(t, link.URL(), natsgo.IgnoreDiscoveredServers()), shop, o)
+				c.call()
+				c.Close()
+				stop()
+				deleteAll(t, client)
+				list(t, client, 1)
+
+				distant := dialStore(t, link.URL(), natsgo.IgnoreDiscoveredServers())
+				link.Delay(150*time.Millisecond, 150*time.Millisecond)
+				_, err := dial(t, distant, shop, o).call()
+				return err
+			})
+		})
+	}
+}
+
+// TestCachedBackendsAreAllGone: in an outage, calls then fail instead of waiting for their deadline, until a backend returns.
+func TestCachedBackendsAreAllGone(t *testing.T) {
+	t.Parallel()
+	n, cached := nodetest.Start(t), grpcresolver.Options{CacheDir: t.TempDir()}
+	client := dialStore(t, n.NATSURL())
+	b, c := list(t, client, 1)[0], dial(t, client, shop, cached)
+	c.mustCall()
+	c.Close()
+	n.Close()
+	b.Stop()
+	c = dial(t, client, shop, cached)
+	c.wantFailure("connection refused")
+	serveAt(t, b.address)
+	c.awaitRecovery()
+}
+
+// TestFirstCallPrefersAnotherCluster: a client that makes one call and exits does not depend on the file of a replaced cluster.
+func TestFirstCallPrefersAnotherCluster(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"client", "embedded node"} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			cached, address := grpcresolver.Options{CacheDir: t.TempDir()}, freeport.Address(t)
+			for _, backends := range []int{3, 1} {
+				n := nodetest.Start(t, func(c *node.Config) { c.NATS = address })
+				client := dialStore(t, n.NATSURL())
+				listed, source := list(t, client, backends), fanout.Source(client)
+				if kind != "client" {
+					source = n
+				}
+				c := dial(t, source, shop, cached)
+				c.mustCall()
+				c.Close()
+				if file, _ := os.ReadFile(filepath.Join(cached.CacheDir, "shop.keys")); strings.Count(string(file), `"key"`) > backends {
+					t.Errorf("the file still holds the other cluster's keys: %s", file)
+				}
+				for _, b := range listed {
+					b.Stop()
+				}
+				n.Close()
+			}
+		})
+	}
 }
 
 // TestNoCallFailsWithoutAddresses: when all keys are deleted or overwritten, a running channel keeps its backends, and a new

@@ -6,6 +6,7 @@ package grpcresolver_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -15,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -31,6 +33,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/integrations/grpcresolver"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -128,7 +131,12 @@ var served sync.Map
 
 func serve(t *testing.T, options ...grpc.ServerOption) *backend {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	return serveAt(t, freeport.Address(t), options...) // so that no other test takes over a stopped backend's port
+}
+
+func serveAt(t *testing.T, address string, options ...grpc.ServerOption) *backend {
+	t.Helper()
+	listener, err := net.Listen("tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -143,7 +151,11 @@ func serve(t *testing.T, options ...grpc.ServerOption) *backend {
 // register starts a backend of the service shop.
 func register(t *testing.T, client *nats.Client, options ...grpc.ServerOption) *backend {
 	t.Helper()
-	b := serve(t, options...)
+	return serve(t, options...).register(t, client)
+}
+
+func (b *backend) register(t *testing.T, client *nats.Client) *backend {
+	t.Helper()
 	var err error
 	if b.unregister, err = grpcresolver.Register(wait.Bounded(t), client, "shop", b.address); err != nil {
 		t.Fatal(err)
@@ -153,13 +165,42 @@ func register(t *testing.T, client *nats.Client, options ...grpc.ServerOption) *
 
 func (b *backend) key() string { return "shop." + b.address }
 
+// expire lets the keys of backends expire, one at a time.
+func expire(t *testing.T, client *nats.Client, backends ...*backend) {
+	t.Helper()
+	for _, b := range backends {
+		if err := client.Renew(wait.Bounded(t), b.key(), time.Millisecond); err != nil {
+			t.Fatal(err)
+		}
+		wait.Eventually(t, b.key()+" expires", func() bool {
+			_, err := client.Get(wait.Bounded(t), b.key())
+			return errors.Is(err, nats.ErrNotFound)
+		})
+	}
+}
+
+// list starts n backends whose keys have a TTL, and that nothing renews.
+func list(t *testing.T, client *nats.Client, n int) (backends []*backend) {
+	t.Helper()
+	for range n {
+		b := serve(t)
+		if _, err := client.Put(wait.Bounded(t), b.key(), []byte(b.address), nats.TTL(time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+		backends = append(backends, b)
+	}
+	return backends
+}
+
 // channel is a gRPC client with round robin. It records the log of its resolver, and the addresses that gRPC receives.
 type channel struct {
 	*grpc.ClientConn
-	t   *testing.T
-	log natstest.LogBuffer
+	t     *testing.T
+	log   natstest.LogBuffer
+	dials atomic.Int64
 
 	mu        sync.Mutex
+	resolver  resolver.Resolver
 	addresses []string
 }
 
@@ -170,7 +211,7 @@ func dial(t *testing.T, source fanout.Source, target string, o grpcresolver.Opti
 	c := &channel{t: t}
 	o.Logger = slog.New(slog.NewTextHandler(&c.log, nil))
 	var err error
-	c.ClientConn, err = grpc.NewClient(target, append(options,
+	c.ClientConn, err = grpc.NewClient(target, append([]grpc.DialOption{
 		grpc.WithResolvers(recordingBuilder{grpcresolver.NewBuilder(source, o), c}),
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -178,8 +219,10 @@ func dial(t *testing.T, source fanout.Source, target string, o grpcresolver.Opti
 			if _, ok := served.Load(address); !ok {
 				return nil, fmt.Errorf("%q is not a backend of these tests", address)
 			}
+			c.dials.Add(1)
 			return new(net.Dialer).DialContext(ctx, "tcp", address)
-		}))...)
+		}),
+	}, options...)...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -198,7 +241,11 @@ type recordingBuilder struct {
 }
 
 func (b recordingBuilder) Build(target resolver.Target, cc resolver.ClientConn, o resolver.BuildOptions) (resolver.Resolver, error) {
-	return b.Builder.Build(target, recordingConn{cc, b.channel}, o)
+	built, err := b.Builder.Build(target, recordingConn{cc, b.channel}, o)
+	b.channel.mu.Lock()
+	defer b.channel.mu.Unlock()
+	b.channel.resolver = built
+	return built, err
 }
 
 type recordingConn struct {

@@ -1,0 +1,188 @@
+//go:build unix
+
+package grpcresolver_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/resolver"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/integrations/grpcresolver"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// TestBackendsLoseTheStore: while most keys have expired, calls stay spread, and the cache file keeps up with backends that
+// register and unregister.
+func TestBackendsLoseTheStore(t *testing.T) {
+	t.Parallel()
+	n, cached := nodetest.Start(t), grpcresolver.Options{CacheDir: t.TempDir()}
+	client := dialStore(t, n.NATSURL())
+	lost, leaving := list(t, client, 7), register(t, client)
+	c, strict := dial(t, client, shop, cached), dial(t, client, shop, grpcresolver.Options{AllowEmpty: true})
+	c.awaitBackends(append(lost, leaving)...)
+	strict.awaitBackends(append(lost, leaving)...)
+	defer c.keepCalling()()
+
+	expire(t, client, lost[:4]...)
+	c.awaitBackends(slices.Concat(lost[4:], []*backend{leaving})...)
+	expire(t, client, lost[4:]...)
+	c.awaitBackends(append(lost, leaving)...)
+	c.awaitLog("check that the backends reach the store")
+	strict.awaitBackends(leaving)
+
+	inUse := append(lost, list(t, client, 1)...)
+	leaving.unregister()
+	c.awaitBackends(inUse...)
+
+	n.Close()
+	var file []byte
+	wait.Eventually(t, "the file holds the backends in use", func() bool {
+		file, _ = os.ReadFile(filepath.Join(cached.CacheDir, "shop.keys"))
+		return strings.Count(string(file), `"key"`) == len(inUse) && !strings.Contains(string(file), leaving.key()+`"`)
+	})
+	if !strings.Contains(string(file), n.NATSURL()) {
+		t.Errorf("the file no longer lists its servers: %s", file)
+	}
+	dial(t, client, shop, cached).awaitBackends(inUse...)
+}
+
+// TestMostBackendsAreKilled: their addresses stay, but cost no call, and leave once half as many backends are listed.
+func TestMostBackendsAreKilled(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	all := list(t, client, 4)
+	killed, survivor := all[:3], all[3]
+	c := dial(t, client, shop, grpcresolver.Options{})
+	c.awaitBackends(all...)
+	for _, b := range killed {
+		b.GracefulStop() // so that no call races with the end of a connection
+	}
+	defer c.keepCalling()()
+	expire(t, client, killed...)
+	c.awaitLog("have expired")
+	c.awaitBackends(survivor, register(t, client))
+}
+
+// TestMostBackendsHang: an expired address that stays in use is dialed again, because its connection may only look healthy.
+func TestMostBackendsHang(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	survivor := list(t, client, 1)[0]
+	var hung []*backend
+	var links []*faultnet.Link
+	for range 2 {
+		link := faultnet.NewLink(t, serve(t).address)
+		served.Store(link.Addr(), true)
+		hung, links = append(hung, &backend{address: link.Addr()}), append(links, link)
+		if _, err := client.Put(wait.Bounded(t), "shop."+link.Addr(), []byte(link.Addr()), nats.TTL(time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := dial(t, client, shop, grpcresolver.Options{})
+	c.awaitBackends(survivor, hung[0], hung[1])
+	for _, link := range links {
+		link.Hold(true, true)
+	}
+	expire(t, client, hung...)
+	c.awaitLog("have expired")
+	for range 6 {
+		c.mustCall()
+	}
+}
+
+// scripted is a source with the changes that a test sends.
+type scripted chan *fanout.Event
+
+func (changes scripted) Mirror(ctx context.Context, _ string) (*fanout.Mirror, error) {
+	return fanout.NewMirror(ctx, func(ctx context.Context, w *fanout.MirrorWriter) error {
+		for revision := uint64(1); ; revision++ {
+			w.Commit(revision)
+			select {
+			case e := <-changes:
+				e.Revision = revision + 1
+				w.Apply(e)
+			case <-ctx.Done():
+				return nil
+			}
+		}
+	})
+}
+
+type countingConn struct {
+	resolver.ClientConn
+	addresses atomic.Int64
+}
+
+func (*countingConn) ReportError(error) {}
+
+func (c *countingConn) UpdateState(state resolver.State) error {
+	c.addresses.Store(int64(len(state.Addresses)))
+	return nil
+}
+
+// TestRuleForExpiredKeys uses a simulated clock. A step is a pause, or puts, expires or deletes the keys with those letters.
+func TestRuleForExpiredKeys(t *testing.T) {
+	t.Parallel()
+	for steps, want := range map[string]int{
+		"put:abcdef expire:abc":                            3,
+		"put:abcdef expire:abcd":                           6,
+		"put:abcdef expire:abcdef":                         6,
+		"put:abcdef expire:abc 50s expire:d":               6,
+		"put:abcdef expire:abc 70s expire:d":               2,
+		"put:abcdef expire:abcde 9m":                       6,
+		"put:abcdef expire:abcde 11m":                      1,
+		"put:abcdef expire:abcdef 1h":                      6,
+		"put:abcdef expire:abcdef 1h put:g":                1,
+		"put:abcdef expire:abcdef put:ab":                  6,
+		"put:abcdef expire:abcdef put:abc":                 3,
+		"put:abcdef expire:abcdef put:ghi":                 3,
+		"put:abcdef expire:abcdef put:abc expire:a":        6,
+		"put:abcdef expire:abcd delete:e":                  5,
+		"put:abcdef expire:abcde delete:f":                 6,
+		"put:abcdef expire:abcde put:a delete:a":           5,
+		"put:abcdef delete:abcde":                          1,
+		"put:abcdef expire:ab delete:cde":                  1,
+		"put:abcdef delete:abc expire:d":                   2,
+		"put:abcdef expire:a delete:bc expire:d":           2,
+		"put:abc put:def expire:abc":                       3,
+		"put:ab expire:a put:c expire:c put:d expire:d 1s": 1,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			source, cc := make(scripted), new(countingConn)
+			builder := grpcresolver.NewBuilder(source, grpcresolver.Options{Logger: slog.New(slog.DiscardHandler)})
+			r, err := builder.Build(resolver.Target{URL: url.URL{Path: "/shop"}}, cc, resolver.BuildOptions{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer r.Close()
+			for step := range strings.FieldsSeq(steps) {
+				name, keys, _ := strings.Cut(step, ":")
+				op, _ := fanout.ParseOp(name)
+				for _, key := range keys {
+					source <- &fanout.Event{Op: op, Key: fmt.Sprintf("shop.%c", key), Value: fmt.Appendf(nil, "127.0.0.1:%d", key)}
+					synctest.Wait()
+				}
+				pause, _ := time.ParseDuration(step)
+				time.Sleep(pause)
+			}
+			if got := int(cc.addresses.Load()); got != want {
+				t.Errorf("after %s, the channel has %d addresses, want %d", steps, got, want)
+			}
+		})
+	}
+}
