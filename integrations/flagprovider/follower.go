@@ -1,7 +1,6 @@
 package flagprovider
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,19 +34,26 @@ type follower struct {
 	goroutines sync.WaitGroup
 
 	mirror  atomic.Pointer[nats.ReportingMirror] // nil until the flags are loaded
-	failure atomic.Pointer[error]                // of the last attempt to load them
-	tried   chan struct{}                        // closed once mirror or failure is set
+	attempt atomic.Pointer[attempt]              // the current or next one to load them, or the last if no other follows
+	hurry   chan struct{}                        // ends the pause before the next attempt
 
 	status      chan openfeature.Event     // the actual status
 	initialized chan openfeature.EventType // the status that the SDK derives from the result of Init
 }
 
+// attempt is one attempt to load the flags.
+type attempt struct {
+	done chan struct{}
+	err  error // set before done is closed
+}
+
 // follow starts a follower, whose first attempt to load the flags ends at deadline.
 func follow(p *Provider, deadline time.Time) *follower {
 	f := &follower{
-		provider: p, tried: make(chan struct{}),
+		provider: p, hurry: make(chan struct{}),
 		status: make(chan openfeature.Event), initialized: make(chan openfeature.EventType),
 	}
+	f.attempt.Store(&attempt{done: make(chan struct{})})
 	f.running, f.stop = context.WithCancel(context.Background())
 	f.goroutines.Go(func() { f.run(deadline) })
 	f.goroutines.Go(f.announce)
@@ -56,19 +62,12 @@ func follow(p *Provider, deadline time.Time) *follower {
 
 // await returns the result of Init.
 func (f *follower) await(ctx context.Context) error {
-	select {
-	case <-f.tried:
-	case <-ctx.Done():
-	}
+	err := f.nextResult(ctx)
 	if f.mirror.Load() != nil {
 		send(f.running, f.initialized, openfeature.ProviderReady)
 		return nil
 	}
 	send(f.running, f.initialized, openfeature.ProviderError)
-	err := cmp.Or(context.Cause(ctx), f.running.Err())
-	if failure := f.failure.Load(); failure != nil {
-		err = *failure
-	}
 	prefix := strings.TrimSuffix(f.provider.prefix, ".")
 	switch {
 	case errors.Is(err, fanout.ErrBadOption):
@@ -81,27 +80,48 @@ func (f *follower) await(ctx context.Context) error {
 	return fmt.Errorf("cannot load the flags under %q: %w", prefix, err)
 }
 
+// nextResult waits for an attempt to end. Neither an earlier failure nor the deadline of an earlier Init is a result.
+func (f *follower) nextResult(ctx context.Context) error {
+	for a := f.attempt.Load(); ; {
+		select {
+		case f.hurry <- struct{}{}:
+		case <-a.done:
+			next := f.attempt.Load()
+			if next == a || !errors.Is(a.err, context.DeadlineExceeded) {
+				return a.err
+			}
+			a = next
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-f.running.Done():
+			return f.running.Err()
+		}
+	}
+}
+
 // run loads the flags, retrying if that may help, and then follows them.
 func (f *follower) run(deadline time.Time) {
-	p, tried := f.provider, sync.OnceFunc(func() { close(f.tried) })
-	defer tried()
+	p := f.provider
 	// The deadline makes the mirror use its cache file in time for Init.
 	ctx, cancel := context.WithDeadline(f.running, deadline)
 	defer cancel()
 	for pause := minRetry; ; ctx, pause = f.running, min(2*pause, maxRetry) {
 		m, err := nats.OpenMirror(ctx, p.source, fanout.SubjectForm(strings.TrimSuffix(p.prefix, "."))+".>", nil, p.options)
-		if err == nil {
-			f.followChanges(m, tried)
+		a := f.attempt.Load()
+		if a.err = err; err == nil {
+			f.followChanges(m, a.done)
 			m.Close()
 			return
 		}
-		f.failure.Store(&err)
-		tried()
 		if errors.Is(err, fanout.ErrBadOption) || errors.Is(err, fanout.ErrClosed) || errors.Is(err, nats.ErrClientClosed) {
+			close(a.done)
 			return
 		}
+		f.attempt.Store(&attempt{done: make(chan struct{})})
+		close(a.done)
 		select {
 		case <-time.After(pause):
+		case <-f.hurry:
 		case <-f.running.Done():
 			return
 		}
@@ -109,11 +129,11 @@ func (f *follower) run(deadline time.Time) {
 }
 
 // followChanges shows m to evaluations only once it is subscribed, so that every later change has its event.
-func (f *follower) followChanges(m *nats.ReportingMirror, loaded func()) {
+func (f *follower) followChanges(m *nats.ReportingMirror, loaded chan<- struct{}) {
 	for changes := range m.Changes(f.running) {
 		if f.mirror.Load() == nil {
 			f.mirror.Store(m)
-			loaded()
+			close(loaded)
 			f.goroutines.Go(func() { f.followStatus(m) })
 			continue
 		}

@@ -83,6 +83,9 @@ func (p *Provider) InitWithContext(ctx context.Context, _ openfeature.Evaluation
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		deadline = time.Now().Add(initTimeout)
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline)
+		defer cancel()
 	}
 	p.mu.Lock()
 	f := p.follower.Load() // the SDK calls Init once for each domain that uses the provider

@@ -232,10 +232,34 @@ func TestFlagsRecoverFromAFailedStart(t *testing.T) {
 	f.wantLimit(1, openfeature.StaticReason)
 }
 
+// TestSecondInitWaits: it does not return the first one's timeout, but waits until its own deadline or the flags.
+func TestSecondInitWaits(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t)
+	link := linkTo(t, n)
+	link.Refuse()
+	p := flagprovider.New(dialOffline(t, link), "app", nats.MirrorOptions{Logger: wait.Logger(t)})
+	defer p.Shutdown()
+	for range 3 {
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		if err := p.InitWithContext(ctx, openfeature.EvaluationContext{}); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() == nil {
+			t.Fatalf("Init returned %v (context: %v), want a timeout at its own deadline", err, ctx.Err())
+		}
+	}
+	link.Allow()
+	must(t, p.InitWithContext(wait.Bounded(t), openfeature.EvaluationContext{}))
+}
+
 func TestFlagsReportAMissingPermission(t *testing.T) {
 	t.Parallel()
 	_, client := startSecured(t)
 	ctx := wait.Bounded(t)
+	p := flagprovider.New(client, "other", nats.MirrorOptions{Logger: wait.Logger(t)})
+	defer p.Shutdown()
+	for range 2 {
+		wantMissingPermission(ctx, t, p.InitWithContext(ctx, openfeature.EvaluationContext{}))
+	}
 	_, err := setProvider(ctx, t, client, "other", "")
 	wantMissingPermission(ctx, t, err)
 }
