@@ -3,19 +3,24 @@
 //
 // With the prefix "app", the key app.db.port is db.port. A value that is valid JSON means that JSON, and any other is a
 // string, as for "watchcast import --typed". A number is an int64 or a float64, unless that would change its spelling, as
-// for 1.10. It is then a string, which koanf converts on request.
+// for 1.10. It is then a string, which koanf's getters convert. No Go type keeps the spelling of 30.0 or 1e6 and also fills
+// an int field, so store integers as digits.
 //
 // koanf's Load merges, so a deleted key would stay in an existing instance. Load into a new one after each change.
 package koanfprovider
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strconv"
 	"strings"
+	"sync/atomic"
+	"time"
 
 	natsgo "github.com/nats-io/nats.go"
 
@@ -37,13 +42,18 @@ type Provider struct {
 // that validate rejects are logged and reported, and reach neither Read nor that file. validate may be nil. The context
 // limits only the wait; [nats.OpenSettings] has the details.
 func Open(ctx context.Context, source fanout.Source, prefix string, validate func(map[string]any) error, o nats.MirrorOptions) (*Provider, error) {
+	var empty atomic.Bool
 	settings, err := nats.OpenSettings(ctx, source, prefix, new(json.RawMessage("{}")), func(raw *json.RawMessage) error {
 		tree, err := parse(*raw)
+		empty.Store(len(tree) == 0)
 		if err != nil || validate == nil {
 			return err
 		}
 		return validate(tree)
 	}, o)
+	if empty.Load() && (err != nil || settings.Stale() == nil) {
+		suggestImport(ctx, source, prefix, cmp.Or(o.Logger, slog.Default()))
+	}
 	if errors.Is(err, natsgo.ErrPermissionViolation) {
 		err = fmt.Errorf("%w; add %q to the prefixes that this user may read", err, prefix)
 	}
@@ -53,6 +63,22 @@ func Open(ctx context.Context, source fanout.Source, prefix string, validate fun
 	p := &Provider{settings: settings, first: settings.Get()}
 	p.open, p.close = context.WithCancel(context.Background())
 	return p, nil
+}
+
+// suggestImport warns if the prefix is itself a key, which is where other providers expect a whole document.
+func suggestImport(ctx context.Context, source fanout.Source, prefix string, log *slog.Logger) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	key := strings.TrimSuffix(strings.TrimSuffix(prefix, ">"), ".")
+	m, err := source.Mirror(ctx, fanout.SubjectForm(key))
+	if err != nil {
+		return // this is only advice
+	}
+	defer m.Close()
+	if m.State().Len() > 0 {
+		log.Warn(fmt.Sprintf("ignoring the key %q, because only the keys under it are loaded; delete it, and store the document with "+
+			"watchcast import FILE --prefix %s --typed", key, key))
+	}
 }
 
 // Read returns the last good keys as a nested map, which the caller may modify. It also works during an outage and after Close.

@@ -3,6 +3,7 @@ package test
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/integrations/koanfprovider"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -157,6 +159,31 @@ func TestKoanfRejectsKeysThatAreNoTree(t *testing.T) {
 		wantPort(t, load(t, p), 1)
 		put(t, n, "app.db.port", "1")
 		remove(t, n, key)
+	}
+}
+
+// TestKoanfExplainsADocumentInThePrefixKey: the remedy is also logged if the empty map is rejected, but not without that key.
+func TestKoanfExplainsADocumentInThePrefixKey(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t)
+	put(t, n, "app", `{"db": {"port": 5432}}`)
+	client := dial(t, n.NATSURL())
+	for _, test := range []struct {
+		prefix    string
+		rejection error
+		want      bool
+	}{{"app", nil, true}, {"app.>", errors.New("no port"), true}, {"other", nil, false}} {
+		wait.Unpaused(t, time.Second, func() error {
+			var log natstest.LogBuffer
+			o := nats.MirrorOptions{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+			if p, err := koanfprovider.Open(wait.Bounded(t), client, test.prefix, func(map[string]any) error { return test.rejection }, o); err == nil {
+				p.Close()
+			}
+			if got := strings.Contains(log.String(), "watchcast import FILE --prefix"); got != test.want {
+				return fmt.Errorf("with the prefix %s, the remedy is logged: %v, want %v\n%s", test.prefix, got, test.want, &log)
+			}
+			return nil
+		})
 	}
 }
 
