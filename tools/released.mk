@@ -15,17 +15,17 @@ CLIENTS  := $(NEWEST) $(lastword $(PACKAGED))
 BUILT    := $(BIN)/released
 
 .PHONY: released released-all released-builds released-nodes released-clients released-shared recordings current-names
-.PHONY: $(foreach step,released record names-of examples-of upgrades-of clients-of,$(RELEASES:%=$(step)-%))
+.PHONY: $(foreach step,released record names-of adapters-of examples-of upgrades-of clients-of,$(RELEASES:%=$(step)-%))
 
 released: released-nodes released-clients ## compatibility: every release's recordings and examples, and one build per generation
 released-all: $(RELEASES:%=released-%) ## the same with a build of every release; due before a release
 
 # The parts of released, which .ci/schedule runs at different times.
 released-builds: $(CLUSTERS:%=$(BUILT)/%/node) $(CLIENTS:%=$(BUILT)/%/clients.test) $(BIN)/apidiff
-released-nodes: $(CLUSTERS:%=upgrades-of-%) recordings names-of-$(NEWEST) $(RELEASES:%=examples-of-%)
+released-nodes: $(CLUSTERS:%=upgrades-of-%) recordings names-of-$(NEWEST) adapters-of-$(NEWEST) $(RELEASES:%=examples-of-%)
 released-clients: $(CLIENTS:%=clients-of-%)
 
-$(RELEASES:%=released-%): released-%: recordings names-of-% examples-of-% upgrades-of-%
+$(RELEASES:%=released-%): released-%: recordings names-of-% adapters-of-% examples-of-% upgrades-of-%
 $(PACKAGED:%=released-%): released-%: clients-of-%
 
 recordings: released-shared
@@ -36,6 +36,9 @@ $(RELEASES:%=record-%): record-%: $(BUILT)/%/node released-shared
 
 $(RELEASES:%=names-of-%): names-of-%: $(BUILT)/%/extracted current-names
 	tools/released names $* $(BIN)
+
+$(RELEASES:%=adapters-of-%): adapters-of-%: $(BUILT)/%/extracted $(BIN)/apidiff
+	tools/released adapters $* $(BIN)
 
 $(RELEASES:%=examples-of-%): examples-of-%: $(BUILT)/%/extracted released-shared
 	tools/released examples $* $(BIN)
