@@ -52,6 +52,9 @@ var scenarios = []scenario{
 		idleFor(10), (*deployment).startServers, idleFor(5),
 	}},
 	{name: "maintenance", steps: []step{connect(), (*deployment).compact, (*deployment).restartServers, replaceBackends(syscall.SIGTERM)}},
+	{name: "backends-lose-store", steps: []step{
+		connect(), disconnectBackends(0, 1), idleFor(6), disconnectBackends(2), idleFor(20), stopBackend(2), idleFor(5), restartBackend(2),
+	}},
 	{name: "malformed", steps: []step{connect(), (*deployment).putMalformed, idleFor(10)}},
 	{name: "delete-all", steps: []step{connect(), (*deployment).deleteAll, idleFor(20)}},
 }
@@ -205,6 +208,30 @@ func replaceBackends(signal syscall.Signal) step {
 		}
 		return nil
 	}
+}
+
+// disconnectBackends makes backends lose the store permanently. They keep serving.
+func disconnectBackends(indexes ...int) step {
+	return func(d *deployment, _ context.Context) (err error) {
+		for _, i := range indexes {
+			err = errors.Join(err, d.backends[i].running.Process.Signal(syscall.SIGHUP))
+		}
+		return err
+	}
+}
+
+func stopBackend(i int) step {
+	return func(d *deployment, _ context.Context) error {
+		if err := d.backends[i].running.Process.Signal(syscall.SIGTERM); err != nil {
+			return err
+		}
+		d.backends[i].wait()
+		return nil
+	}
+}
+
+func restartBackend(i int) step {
+	return func(d *deployment, ctx context.Context) error { return d.startBackend(ctx, i) }
 }
 
 func (d *deployment) killLeader(ctx context.Context) error {

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	natsgo "github.com/nats-io/nats.go"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/naming/endpoints"
 	etcdresolver "go.etcd.io/etcd/client/v3/naming/resolver"
@@ -35,8 +36,8 @@ const (
 type registry struct {
 	store  *store
 	prefix string // a backend's key is this and its address
-	// register returns once the backend is listed.
-	register func(ctx context.Context, url, address string) (unregister func(), err error)
+	// register returns once the backend is listed. When connected ends, its connection to the store closes, and the key stays.
+	register func(ctx, connected context.Context, url, address string) (unregister func(), err error)
 	// resolvers returns the variants to compare, by name. It must not wait for the store.
 	resolvers func(ctx context.Context, url, cacheDir string) (_ map[string]resolver.Builder, hangUp func(), _ error)
 	forget    func(context.Context, client) error // discards the history
@@ -46,8 +47,8 @@ type registry struct {
 var watchcastRegistry = &registry{
 	store:  watchcast,
 	prefix: grpcService + ".",
-	register: func(ctx context.Context, url, address string) (func(), error) {
-		c, err := nats.Dial(ctx, url)
+	register: func(ctx, connected context.Context, url, address string) (func(), error) {
+		c, err := nats.Dial(ctx, url, natsgo.ConnectHandler(func(conn *natsgo.Conn) { context.AfterFunc(connected, conn.Close) }))
 		if err != nil {
 			return nil, err
 		}
@@ -97,17 +98,18 @@ var etcdRegistry = &registry{
 }
 
 // registerInEtcd adds an endpoint with a lease, and starts over whenever the lease ends.
-func registerInEtcd(ctx context.Context, url, address string) (unregister func(), err error) {
+func registerInEtcd(ctx, connected context.Context, url, address string) (unregister func(), err error) {
 	c, err := dialEtcd(url)
 	if err != nil {
 		return nil, err
 	}
+	context.AfterFunc(connected, func() { c.Close() })
 	manager, err := endpoints.NewManager(c.Client, grpcService)
 	if err != nil {
 		return nil, err
 	}
 	key, listed := grpcService+"/"+address, make(chan struct{}, 1)
-	holding, stop := context.WithCancel(context.WithoutCancel(ctx))
+	holding, stop := context.WithCancel(connected)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for pause := time.Duration(0); timing.Sleep(holding, pause); pause = 100 * time.Millisecond {
@@ -139,10 +141,12 @@ func init() {
 	programs["grpc-backend"] = func(args []string) int { return fail(os.Stderr, serveBackend(args[0], args[1], args[2])) }
 }
 
-// serveBackend runs a registered gRPC server until SIGTERM.
+// serveBackend runs a registered gRPC server until SIGTERM. SIGHUP disconnects it from the store.
 func serveBackend(store, url, address string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
+	connected, release := signal.NotifyContext(context.Background(), syscall.SIGHUP)
+	defer release()
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
 		return err
@@ -154,7 +158,7 @@ func serveBackend(store, url, address string) error {
 	if store == etcd.name {
 		r = etcdRegistry
 	}
-	unregister, err := r.register(ctx, url, address)
+	unregister, err := r.register(ctx, connected, url, address)
 	if err != nil {
 		return err
 	}
