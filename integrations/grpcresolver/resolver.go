@@ -329,7 +329,8 @@ func (s *service) apply(state *fanout.State) error {
 	}
 	switch {
 	case len(kept) > 0 && anyValid:
-		return fmt.Errorf("watchcast: most keys under %s.> have expired, so their addresses stay in use; check that the backends reach the store", s.name)
+		return fmt.Errorf("watchcast: most keys under %s.> have expired, so their addresses stay in use; "+
+			"check that the backends reach the store", s.name)
 	case !anyValid && (len(s.addresses) > 0 || s.wantCache):
 		return s.noBackend()
 	}
@@ -414,8 +415,9 @@ func (s *service) save(state *fanout.State, expired map[string]backend) {
 		<-ctx.Done()
 		return nil
 	})
-	if m, err := nats.OpenMirror(context.Background(), keys, s.name+".>", nil, nats.MirrorOptions{Cache: s.cache, Logger: s.Logger}); err == nil {
-		m.Close()
+	o := nats.MirrorOptions{Cache: s.cache, Logger: s.Logger}
+	if m, err := nats.OpenMirror(context.Background(), keys, s.name+".>", nil, o); err == nil {
+		m.Close() // waits for the write
 	}
 }
 

@@ -3,9 +3,11 @@
 package grpcresolver_test
 
 import (
+	"crypto/x509"
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,6 +18,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/integrations/grpcresolver"
@@ -88,18 +91,24 @@ func TestStartOrWakeInAnOutage(t *testing.T) {
 }
 
 // TestCacheIsUsedWithinACallsDeadline: the first call in an outage does not wait the 3 s that a mirror normally does.
+// Nor does it wait for the check of the cached backends, which must use the channel's credentials and authority.
 func TestCacheIsUsedWithinACallsDeadline(t *testing.T) {
 	t.Parallel()
 	n, cached := nodetest.Start(t), grpcresolver.Options{CacheDir: t.TempDir()}
 	client := dialStore(t, n.NATSURL())
-	put(t, client, "shop.a", serve(t).address)
-	first := dial(t, client, shop, cached)
+	donor := httptest.NewTLSServer(nil) // for its certificate, which is valid for example.com
+	donor.Close()
+	roots := x509.NewCertPool()
+	roots.AddCert(donor.Certificate())
+	secure := []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewClientTLSFromCert(roots, "")), grpc.WithAuthority("example.com")}
+	put(t, client, "shop.a", serve(t, grpc.Creds(credentials.NewServerTLSFromCert(&donor.TLS.Certificates[0]))).address)
+	first := dial(t, client, shop, cached, secure...)
 	first.mustCall()
 	first.Close()
 	n.Close()
 	wait.Faster(t, "the first call", time.Second, func() time.Duration {
 		began := time.Now()
-		dial(t, client, shop, cached).mustCall()
+		dial(t, client, shop, cached, secure...).mustCall()
 		return time.Since(began)
 	})
 }
