@@ -18,8 +18,8 @@ const (
 // only have lost the store, and dropping them would overload the rest. All clients see the same keys, so none can do better.
 //
 // Killing most backends looks the same. gRPC then keeps dialing their addresses, but sends them no calls. The connection to a
-// hung backend still looks healthy, so each expired address has to accept a new one. A lapse ends when half as many keys are live
-// again, or after maxLapse if any is.
+// hung backend still looks healthy, so each expired address has to accept a new one, once a live backend can take the calls in
+// the meantime. A lapse ends when half as many keys are live again, or after maxLapse if any is.
 type lapse struct {
 	expired map[string]backend // by key; outside a lapse, only the recent ones
 	peak    int                // the most live keys before any of those expired
@@ -37,7 +37,7 @@ func (l *lapse) update(before, now map[string]backend, expired []string) map[str
 	earlier, live := len(l.expired), countLive(now)
 	for _, key := range expired {
 		if b := before[key]; b.address != "" {
-			b.expired, b.epoch = time.Now(), b.epoch+1
+			b.expired = time.Now()
 			l.expired[key] = b
 		}
 	}

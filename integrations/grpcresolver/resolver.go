@@ -26,6 +26,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -125,7 +126,7 @@ type service struct {
 type backend struct {
 	address  string    // the last valid value, or ""
 	revision uint64    // so that each bad value is logged once
-	epoch    uint64    // twice the channel's failures when the key was written, plus 1 once it has expired; see [service.channelState]
+	epoch    uint64    // the channel's failures when the key was written, times 2^32, plus redials after expiry; see [service.channelState]
 	expired  time.Time // set only in a [lapse]
 }
 
@@ -174,9 +175,7 @@ func (s *service) follow(ctx context.Context, checkCache bool) (other *fanout.St
 	defer cancel()
 	wg.Go(func() {
 		if cached {
-			earliest := time.After(min(time.Since(began), cachedStart/2)) // an offline client's mirror may not have waited at all
-			s.awaitConnection(ctx, initial)
-			<-earliest
+			s.awaitConnection(ctx, initial, min(time.Since(began), cachedStart/2)) // an offline client's mirror may not have waited at all
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -193,29 +192,48 @@ func (s *service) follow(ctx context.Context, checkCache bool) (other *fanout.St
 	return other
 }
 
-// awaitConnection returns once a backend accepts a connection like the channel's, or after silentStart.
-func (s *service) awaitConnection(ctx context.Context, state resolver.State) {
-	for _, a := range state.Addresses {
-		proxy, _ := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: a.Addr}})
-		if proxy != nil && s.dial.Dialer == nil {
-			return // gRPC does not tell a resolver whether the channel uses the proxy
+// awaitConnection returns once a backend has accepted a connection like the channel's and grace has passed, or after silentStart.
+//
+// A handshake that has failed by then does not count, because another server may have the port. One that is still in progress
+// does, because the channel has to repeat it, and calls would wait twice as long for a distant backend.
+func (s *service) awaitConnection(ctx context.Context, state resolver.State, grace time.Duration) {
+	earliest := time.After(grace)
+	ctx, cancel := context.WithTimeout(ctx, silentStart)
+	defer cancel()
+	accepted, accept := context.WithCancel(ctx)
+	defer accept()
+	dial := s.dial.Dialer
+	if dial == nil {
+		dial = func(ctx context.Context, address string) (net.Conn, error) {
+			// gRPC does not tell a resolver whether the channel uses the proxy.
+			if proxy, _ := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: address}}); proxy != nil {
+				accept()
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return new(net.Dialer).DialContext(ctx, "tcp", address)
 		}
 	}
 	fixed := manual.NewBuilderWithScheme(scheme)
 	fixed.InitialState(state)
 	conn, err := grpc.NewClient(scheme+":///"+s.name, grpc.WithResolvers(fixed), grpc.WithAuthority(s.dial.Authority),
 		grpc.WithTransportCredentials(s.dial.DialCreds), grpc.WithCredentialsBundle(s.dial.CredsBundle),
-		grpc.WithContextDialer(s.dial.Dialer), grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`))
+		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`),
+		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+			c, err := dial(ctx, address)
+			if err == nil {
+				accept()
+			}
+			return c, err
+		}))
 	if err != nil {
 		return
 	}
 	defer conn.Close()
-	ctx, cancel := context.WithTimeout(ctx, silentStart)
-	defer cancel()
 	conn.Connect()
-	for now := conn.GetState(); now != connectivity.Ready && conn.WaitForStateChange(ctx, now); {
-		now = conn.GetState()
-	}
+	<-accepted.Done()
+	<-earliest
+	conn.WaitForStateChange(ctx, connectivity.TransientFailure) // returns immediately in any other state
 }
 
 // otherCluster waits until the source lists a backend, and returns its keys unless it is the cluster of the cached ones.
@@ -311,14 +329,17 @@ func (s *service) apply(state *fanout.State) error {
 		}
 	}
 	s.addresses = make(map[string]uint64)
+	redial := uint64(1) // the expired addresses; see [lapse]
 	if countLive(s.backends) == 0 && !s.AllowEmpty {
 		maps.Copy(s.addresses, chosen)
+		redial = 0
 	}
-	for _, backends := range []map[string]backend{s.backends, kept} {
-		for _, b := range backends {
-			if b.address != "" {
-				s.addresses[b.address] = max(s.addresses[b.address], b.epoch)
-			}
+	for _, b := range kept {
+		s.addresses[b.address] = max(s.addresses[b.address], b.epoch+redial)
+	}
+	for _, b := range s.backends {
+		if b.address != "" {
+			s.addresses[b.address] = max(s.addresses[b.address], b.epoch)
 		}
 	}
 	if s.expiries != nil {
@@ -350,7 +371,7 @@ func (s *service) parse(state *fanout.State) (anyValid bool) {
 		address, err := s.addressIn(e)
 		switch isNew := e.Revision != b.revision; {
 		case err == nil && (isNew || address != b.address):
-			b.address, b.epoch = address, 2*s.failures.Load()
+			b.address, b.epoch = address, max(s.failures.Load()<<32, s.addresses[address])
 		case isNew:
 			// The value may be a secret that was stored under the wrong prefix, so it is not logged.
 			s.Logger.Warn("ignoring the value of a backend's key", "key", e.Key, "reason", err)
@@ -389,7 +410,12 @@ func (s *service) publish() {
 // If the failure was another backend's, it is reconnected once: calls in flight finish, and new ones wait.
 func (s *service) channelState() (state resolver.State) {
 	type epoch struct{}
-	for _, address := range slices.Sorted(maps.Keys(s.addresses)) {
+	live := make(map[string]int)
+	for _, b := range s.backends {
+		live[b.address] = 1
+	}
+	liveFirst := func(a, b string) int { return cmp.Or(live[b]-live[a], cmp.Compare(a, b)) } // pick_first waits 250 ms for each dead host
+	for _, address := range slices.SortedFunc(maps.Keys(s.addresses), liveFirst) {
 		state.Addresses = append(state.Addresses, resolver.Address{Addr: address, Attributes: attributes.New(epoch{}, s.addresses[address])})
 	}
 	return state

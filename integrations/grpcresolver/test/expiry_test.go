@@ -83,26 +83,89 @@ func TestMostBackendsHang(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
 	survivor := list(t, client, 1)[0]
-	var hung []*backend
-	var links []*faultnet.Link
-	for range 2 {
-		link := faultnet.NewLink(t, serve(t).address)
-		served.Store(link.Addr(), true)
-		hung, links = append(hung, &backend{address: link.Addr()}), append(links, link)
-		if _, err := client.Put(wait.Bounded(t), "shop."+link.Addr(), []byte(link.Addr()), nats.TTL(time.Hour)); err != nil {
-			t.Fatal(err)
-		}
-	}
+	hung, hang := listBehindLinks(t, client, 2)
 	c := dial(t, client, shop, grpcresolver.Options{})
 	c.awaitBackends(survivor, hung[0], hung[1])
-	for _, link := range links {
-		link.Hold(true, true)
-	}
+	hang()
 	expire(t, client, hung...)
 	c.awaitLog("have expired")
 	for range 6 {
 		c.mustCall()
 	}
+}
+
+// TestAllBackendsHang: they keep their connections only until another backend registers.
+func TestAllBackendsHang(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	hung, hang := listBehindLinks(t, client, 3)
+	c := dial(t, client, shop, grpcresolver.Options{})
+	c.awaitBackends(hung...)
+	hang()
+	expire(t, client, hung...)
+	c.awaitLog("no backend is registered")
+	logged := strings.Count(c.log.String(), "have expired")
+	list(t, client, 1)
+	wait.Eventually(t, "the channel has the new backend", func() bool { return strings.Count(c.log.String(), "have expired") > logged })
+	for range 6 {
+		c.mustCall()
+	}
+}
+
+// listBehindLinks is like list, but also returns a function that makes the backends hang.
+func listBehindLinks(t *testing.T, client *nats.Client, n int) (backends []*backend, hang func()) {
+	var links []*faultnet.Link
+	for range n {
+		link := faultnet.NewLink(t, serve(t).address)
+		served.Store(link.Addr(), true)
+		backends, links = append(backends, &backend{address: link.Addr()}), append(links, link)
+		if _, err := client.Put(wait.Bounded(t), "shop."+link.Addr(), []byte(link.Addr()), nats.TTL(time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return backends, func() {
+		for _, link := range links {
+			link.Hold(true, true)
+		}
+	}
+}
+
+// TestLiveBackendsAreDialedFirst: pick_first tries the addresses in order, and waits 250 ms for each host that is gone.
+func TestLiveBackendsAreDialedFirst(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	all := list(t, client, 4)
+	slices.SortFunc(all, func(a, b *backend) int { return strings.Compare(a.address, b.address) })
+	c := dial(t, client, shop, grpcresolver.Options{}, policies["pick_first"])
+	c.mustCall()
+	expire(t, client, all[:3]...)
+	wait.Eventually(t, "the live backend gets the calls", func() bool { return c.mustCall() == all[3].address })
+}
+
+// TestLastBackendKeepsItsConnection: when its key expires and returns, no other backend could take the calls during another
+// handshake.
+func TestLastBackendKeepsItsConnection(t *testing.T) {
+	t.Parallel()
+	client := dialStore(t, nodetest.Start(t).NATSURL())
+	b, c := list(t, client, 1)[0], dial(t, client, shop, grpcresolver.Options{})
+	c.mustCall()
+	wantDials := func(when string, want int64) {
+		t.Helper()
+		marker := "shop." + when
+		put(t, client, marker, "garbage")
+		c.awaitLog(marker)
+		put(t, client, marker+"2", "garbage") // logged once the earlier state has reached the channel
+		c.awaitLog(marker + "2")
+		if c.mustCall(); c.dials.Load() != want {
+			t.Fatalf("%s: the channel has dialed %d times, want %d", when, c.dials.Load(), want)
+		}
+	}
+	expire(t, client, b)
+	wantDials("expired", 1)
+	if _, err := client.Put(wait.Bounded(t), b.key(), []byte(b.address), nats.TTL(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	wantDials("returned", 1)
 }
 
 // scripted is a source with the changes that a test sends.

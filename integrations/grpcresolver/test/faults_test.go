@@ -3,6 +3,7 @@
 package grpcresolver_test
 
 import (
+	"context"
 	"crypto/x509"
 	"fmt"
 	"net"
@@ -19,6 +20,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/integrations/grpcresolver"
@@ -113,6 +115,35 @@ func TestCacheIsUsedWithinACallsDeadline(t *testing.T) {
 	})
 }
 
+// TestCacheDoesNotWaitForASlowHandshake: the first call in an outage waits for one handshake. With distant TLS backends, its
+// deadline may not allow for two.
+func TestCacheDoesNotWaitForASlowHandshake(t *testing.T) {
+	t.Parallel()
+	n, cached := nodetest.Start(t), grpcresolver.Options{CacheDir: t.TempDir()}
+	client := dialStore(t, n.NATSURL())
+	list(t, client, 1)
+	first := dial(t, client, shop, cached)
+	first.mustCall()
+	first.Close()
+	n.Close()
+	wait.Faster(t, "the first call", 2*time.Second, func() time.Duration {
+		began := time.Now()
+		slow := slowHandshake{insecure.NewCredentials(), 1100 * time.Millisecond}
+		dial(t, client, shop, cached, grpc.WithTransportCredentials(slow)).mustCall()
+		return time.Since(began)
+	})
+}
+
+type slowHandshake struct {
+	credentials.TransportCredentials
+	delay time.Duration
+}
+
+func (s slowHandshake) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	time.Sleep(s.delay)
+	return s.TransportCredentials.ClientHandshake(ctx, authority, conn)
+}
+
 // TestCacheFailsNoCallWithADistantStore: after a deployment, the file's backend is gone, or another server has its port. An
 // empty file is also out of date.
 func TestCacheFailsNoCallWithADistantStore(t *testing.T) {
@@ -138,7 +169,7 @@ func TestCacheFailsNoCallWithADistantStore(t *testing.T) {
 			n := nodetest.Start(t)
 			link := faultnet.NewLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"))
 			client := dialStore(t, n.NATSURL())
-			wait.Unpaused(t, 3*time.Second, func() error {
+			wait.Unpaused(t, 125*time.Millisecond, func() error { // the time in which a handshake has to fail
 				link.Heal()
 				deleteAll(t, client)
 				o, stop := grpcresolver.Options{CacheDir: t.TempDir(), AllowEmpty: name == "empty"}, earlier(t, client)

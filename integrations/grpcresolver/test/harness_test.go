@@ -201,7 +201,7 @@ type channel struct {
 
 	mu        sync.Mutex
 	resolver  resolver.Resolver
-	addresses []string
+	addresses []string // sorted
 }
 
 const shop = "watchcast:///shop"
@@ -260,6 +260,7 @@ func (r recordingConn) UpdateState(state resolver.State) error {
 	for _, a := range state.Addresses {
 		r.channel.addresses = append(r.channel.addresses, a.Addr)
 	}
+	slices.Sort(r.channel.addresses)
 	return r.ClientConn.UpdateState(state)
 }
 
