@@ -1,6 +1,7 @@
 /* A watcher in C, which uses only the NATS client library. It prints the changes of all
- * keys that match a pattern. If it has missed a change, it says so and reads the key again.
- * Ctrl-C ends it.
+ * keys that match a pattern. If it has missed a change of a key, it says so and reads the key
+ * again. For a prefix such as 'app.>', the next event also reveals a missed change of any
+ * other key. Ctrl-C ends it.
  *
  *     cc -o watch watch.c -lnats            Debian: apt install libnats-dev
  *     ./watch nats://127.0.0.1:4222 'app.>'
@@ -25,6 +26,9 @@ struct key {
 
 struct watch {
     natsConnection *conn;
+    int tokens;        /* before the pattern's ">"; -1 if the pattern is not a prefix */
+    uint64_t revision; /* of the newest event */
+    int expected;      /* events of that revision that have yet to arrive */
     struct key *keys[BUCKETS];
 };
 
@@ -72,6 +76,29 @@ static void read_again(struct watch *w, const char *name) {
     natsMsg_Destroy(reply);
 }
 
+/* Reports a missed change of any key under the prefix. The event must not be a duplicate. */
+static void check_prefix(struct watch *w, natsMsg *m, uint64_t revision) {
+    const char *link, *batch;
+    if (w->tokens < 0 || natsMsgHeader_Get(m, "Watch-After", &link) != NATS_OK)
+        link = NULL;
+    for (int i = 0; link && i < w->tokens; i++) /* one field per prefix, the shortest first */
+        link = *link ? strchr(link + 1, ' ') : NULL;
+    if (revision > w->revision) {
+        uint64_t after = 0;
+        int events = 1;
+        if (link && natsMsgHeader_Get(m, "Watch-Batch", &batch) == NATS_OK)
+            sscanf(batch, "%*d/%d", &events);
+        if (link) /* a number follows the slash if only part of the batch is under the prefix */
+            sscanf(link, "%" SCNu64 "/%d", &after, &events);
+        if (w->revision && (after > w->revision || w->expected > 0))
+            printf("missed a change under the prefix before revision %" PRIu64 "\n", revision);
+        w->revision = revision;
+        w->expected = events;
+    }
+    if (revision == w->revision)
+        w->expected--;
+}
+
 static void on_event(natsConnection *conn, natsSubscription *sub, natsMsg *m, void *closure) {
     (void)conn, (void)sub;
     struct watch *w = closure;
@@ -89,6 +116,7 @@ static void on_event(natsConnection *conn, natsSubscription *sub, natsMsg *m, vo
                 printf("missed a change of %s above revision %" PRIu64 "\n", name, k->revision);
                 read_again(w, name);
             }
+            check_prefix(w, m, revision);
             k->revision = revision;
             k->alive = strcmp(op, "put") == 0;
         }
@@ -134,6 +162,10 @@ int main(int argc, char **argv) {
     sigaddset(&stop, SIGUSR1);
     sigprocmask(SIG_BLOCK, &stop, NULL);
 
+    for (const char *c = argv[2]; *c; c++)
+        w.tokens += *c == '.';
+    if (strchr(argv[2], '*') || !strchr(argv[2], '>'))
+        w.tokens = -1;
     snprintf(subject, sizeof subject, "watch.%s", argv[2]);
     natsStatus s = natsOptions_Create(&options);
     if (s == NATS_OK)

@@ -161,6 +161,36 @@ func TestLosses(t *testing.T) {
 	publish("_watch.reset", `{"from":33,"to":39}`)
 	p.expect(`may have missed {"from":33,"to":39}`)
 	p.interrupt()
+
+	p = start(t, ctx, broker.ClientURL(), "app.db.>")
+	p.expect("watching watch.app.db.>")
+	for _, e := range []struct {
+		key, revision, batch, after string
+		missed                      bool
+	}{
+		{"a", "5", "", "4 4 2", false},
+		{"b", "8", "0/3", "7 6 5/2", false},
+		{"c", "8", "2/3", "7 6 5/2", false},
+		{"d", "12", "", "11 11 9", true},
+		{"e", "13", "0/2", "12 12 12", false},
+		{"f", "14", "", "13 13 13", true}, // the rest of the batch
+		{"g", "16", "0/2", "", false},
+		{"h", "17", "", "16 16 16", false},
+	} {
+		header := []string{"Watch-Op", "put", "Watch-Rev", e.revision, "Watch-Prev", "0"}
+		if e.batch != "" {
+			header = append(header, "Watch-Batch", e.batch)
+		}
+		if e.after != "" {
+			header = append(header, "Watch-After", e.after)
+		}
+		publish("watch.app.db."+e.key, "x", header...)
+		p.expect("put app.db." + e.key + " rev " + e.revision + " x")
+		if e.missed {
+			p.expect("missed a change under the prefix before revision " + e.revision)
+		}
+	}
+	p.interrupt()
 }
 
 // TestRefused checks that the program ends with an error if the broker refuses it when it
