@@ -14,11 +14,13 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/jwt/v2"
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nkeys"
 
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
@@ -31,6 +33,8 @@ type clientAuth struct {
 	throttle  rights.Throttle
 	reloading atomic.Pointer[recheck] // nil except during a reload
 	sessions  sync.Map                // *session, by client ID
+
+	loginGrace time.Duration // how long a reload that keeps the users waits for credentials, for all clients together
 
 	// Listener settings, which a reload does not change.
 	tls                       *tls.Config // may be nil
@@ -84,6 +88,7 @@ func installClientAuth(alive context.Context, o *server.Options, file *Config) (
 	a := &clientAuth{
 		alive:        alive,
 		throttle:     rights.NewThrottle(),
+		loginGrace:   handshakeGrace,
 		tls:          o.TLSConfig,
 		mapStandard:  o.TLSMap,
 		mapWebsocket: o.Websocket.TLSMap,
@@ -123,10 +128,13 @@ func (a *clientAuth) reload(o *server.Options, file *Config) (reconnecting int64
 	return r.disconnected.Load(), err
 }
 
-// reloadKeepingUsers is reload for options whose users are unchanged, so clients that have logged in are unaffected.
+// reloadKeepingUsers is reload for options whose users are unchanged, so clients that have logged in are unaffected. No
+// operator has asked for it and nothing is revoked, so it also waits for those that are logging in.
 func (a *clientAuth) reloadKeepingUsers(o *server.Options, subjects nats.Subjects) error {
 	s := a.server.(*server.Server)
-	a.reloading.Store(newRecheck(s, subjects))
+	r := newRecheck(s, subjects)
+	r.graceEnd = sync.OnceValue(func() time.Time { return time.Now().Add(a.loginGrace) })
+	a.reloading.Store(r)
 	defer a.reloading.Store(nil)
 	return s.ReloadOptions(o)
 }
@@ -146,6 +154,7 @@ func (a *clientAuth) Check(c server.ClientAuthentication) bool {
 		a.mu.RUnlock()
 		user, err := a.identify(c, users)
 		switch {
+		case errors.Is(err, errTooEarly) && a.awaitLogin(c): // check it again
 		case errors.Is(err, rights.ErrUnchecked), errors.Is(err, errTooEarly):
 			// An authorization error would tell the client that its credentials are wrong, and it might stop retrying.
 			_ = a.server.(*server.Server).DisconnectClientByID(c.GetID()) // an error means that it has already left
@@ -159,6 +168,21 @@ func (a *clientAuth) Check(c server.ClientAuthentication) bool {
 			return true
 		}
 	}
+}
+
+// loginPoll is how often a reload checks whether a client has logged in.
+const loginPoll = 5 * time.Millisecond
+
+// awaitLogin waits until a client has logged in or left, or the reload's grace period ends. It returns false if no time was left.
+func (a *clientAuth) awaitLogin(c server.ClientAuthentication) (waited bool) {
+	r := a.reloading.Load()
+	for r != nil && r.graceEnd != nil && time.Now().Before(r.graceEnd()) && timing.Sleep(a.alive, loginPoll) {
+		waited = true
+		if _, known := a.sessions.Load(c.GetID()); known || c.RemoteAddress() == nil {
+			break
+		}
+	}
+	return waited
 }
 
 // register gives a client the permissions of a user, unless users has been replaced.

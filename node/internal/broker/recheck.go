@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 
@@ -19,6 +20,7 @@ import (
 type recheck struct {
 	reserved      []string                   // the subjects that are denied to every user
 	subscriptions func() map[uint64][]string // by client ID; nil if they are unknown
+	graceEnd      func() time.Time           // until when to wait for clients that are logging in; nil if they are disconnected
 	disconnected  atomic.Int64
 }
 

@@ -1,11 +1,15 @@
 package broker
 
 import (
+	"bufio"
 	"errors"
+	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
@@ -25,28 +29,11 @@ func TestAddingARouteLeavesClientsAlone(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := Options{ID: "n1", Subjects: nats.Subjects{Watch: "watch", KV: "kv"}, Logger: wait.Logger(t), Failed: func(err error) { t.Error(err) }}
-			o.Embedded = Embedded{
-				Listen: "127.0.0.1:0", Routes: "127.0.0.1:0", MaxPayload: 1 << 20, MaxClients: 10, ClientWrite: wait.Timeout,
-				Secrets: func() ([]string, error) { return []string{"secret"}, nil },
-			}
+			b := startWithRoutes(t, c.file)
 			options := []natsgo.Option{natsgo.NoReconnect(), natsgo.Timeout(wait.Timeout)}
 			if c.file != "" {
-				path := filepath.Join(t.TempDir(), "users.conf")
-				err := os.WriteFile(path, []byte(c.file), 0o600)
-				if err == nil {
-					o.Embedded.File, err = ReadConfig(path, o.Subjects)
-				}
-				if err != nil {
-					t.Fatal(err)
-				}
 				options = append(options, natsgo.UserInfo("app", "app"))
 			}
-			b, err := Start(wait.Bounded(t), o)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer b.Close()
 			auth := &pausedAuth{clientAuth: b.auth}
 			b.running.(*server.Options).CustomClientAuthentication = auth
 			conn, err := natsgo.Connect(b.URL(), options...)
@@ -80,4 +67,90 @@ func TestAddingARouteLeavesClientsAlone(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestAddingARouteAwaitsLogins: the reload reaches a client that has been greeted, but whose credentials are still on their way.
+// They are checked as usual once they arrive.
+func TestAddingARouteAwaitsLogins(t *testing.T) {
+	t.Parallel()
+	for password, want := range map[string]string{"app": "PONG\r\n", "wrong": "-ERR 'Authorization Violation'\r\n"} {
+		t.Run(password, func(t *testing.T) {
+			t.Parallel()
+			b := startWithRoutes(t, `authorization { users = [{user: app, password: app}] }`)
+			b.auth.loginGrace = wait.Timeout
+			conn, err := net.Dial("tcp", b.Server.Addr().String())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			lines := bufio.NewReader(conn)
+			if _, err := lines.ReadString('\n'); err != nil {
+				t.Fatal(err)
+			}
+
+			address, reloaded := freeport.Address(t), make(chan error, 1)
+			go func() { reloaded <- b.dialRoutes([]string{address}) }()
+			wait.Eventually(t, "the reload has started", func() bool { return b.auth.reloading.Load() != nil || len(reloaded) > 0 })
+			time.Sleep(100 * time.Millisecond) // the client's round trip
+			_, err = io.WriteString(conn, `CONNECT {"verbose":false,"user":"app","pass":"`+password+`"}`+"\r\nPING\r\n")
+			if err := errors.Join(err, conn.SetDeadline(time.Now().Add(wait.Timeout))); err != nil {
+				t.Fatal(err)
+			}
+			if got, err := lines.ReadString('\n'); got != want {
+				t.Errorf("the server replied %q, %v; want %q", got, err, want)
+			}
+			if err := wait.Within(t, "the reload", func() error { return <-reloaded }); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
+
+// TestAddingARouteAdmitsNoSilentClient: a client that sends nothing delays the reload only briefly, and is then disconnected.
+func TestAddingARouteAdmitsNoSilentClient(t *testing.T) {
+	t.Parallel()
+	b := startWithRoutes(t, `authorization { users = [{user: app, password: app}], timeout: 3600 }`)
+	conn, err := net.Dial("tcp", b.Server.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	lines := bufio.NewReader(conn)
+	if _, err := lines.ReadString('\n'); err != nil {
+		t.Fatal(err)
+	}
+	address := freeport.Address(t)
+	err = wait.Within(t, "the reload", func() error { return b.dialRoutes([]string{address}) })
+	if err := errors.Join(err, conn.SetDeadline(time.Now().Add(wait.Timeout))); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := lines.ReadString('\n'); err != io.EOF {
+		t.Errorf("the silent client read %q, %v; want it disconnected", got, err)
+	}
+}
+
+// startWithRoutes starts an embedded server that listens for routes, with this config file unless it is empty.
+func startWithRoutes(t *testing.T, file string) *Broker {
+	t.Helper()
+	o := Options{ID: "n1", Subjects: nats.Subjects{Watch: "watch", KV: "kv"}, Logger: wait.Logger(t), Failed: func(err error) { t.Error(err) }}
+	o.Embedded = Embedded{
+		Listen: "127.0.0.1:0", Routes: "127.0.0.1:0", MaxPayload: 1 << 20, MaxClients: 10, ClientWrite: wait.Timeout,
+		Secrets: func() ([]string, error) { return []string{"secret"}, nil },
+	}
+	if file != "" {
+		path := filepath.Join(t.TempDir(), "users.conf")
+		err := os.WriteFile(path, []byte(file), 0o600)
+		if err == nil {
+			o.Embedded.File, err = ReadConfig(path, o.Subjects)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	b, err := Start(wait.Bounded(t), o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(b.Close)
+	return b
 }
