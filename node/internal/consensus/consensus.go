@@ -159,9 +159,9 @@ func (p *Participant) Start(ctx context.Context, dir *datadir.Dir, state *fsm.FS
 	}
 	c, logger := p.options, RaftLogger(p.options.Logger)
 	cluster := transport.Cluster{
-		Members:   p.Configuration,
-		HasLeader: func() bool { return p.Leader() != "" },
-		Restores:  func() int { return int(p.restores.Load()) },
+		Members:  p.Configuration,
+		Leader:   p.Leader,
+		Restores: func() int { return int(p.restores.Load()) },
 	}
 	transport, err := p.Listen(logger)
 	if err != nil {

@@ -72,9 +72,9 @@ func NewPeerAuth(o PeerAuthOptions) *PeerAuth {
 
 // Cluster is how a [PeerAuth] learns the state of this node's cluster.
 type Cluster struct {
-	Members   func() []raft.Server
-	HasLeader func() bool
-	Restores  func() int // see [Standing]
+	Members  func() []raft.Server
+	Leader   func() string // its ID, or ""
+	Restores func() int    // see [Standing]
 }
 
 // SetCluster must be called once Raft runs, and before it accepts connections.
@@ -85,6 +85,7 @@ func (a *PeerAuth) SetCluster(c Cluster) { a.cluster.Store(&c) }
 //
 // If two processes share a node ID, the one at the member's address is the member, and the other's connections are
 // closed. An incoming process is refused while the other one is running, unless it has the member's data directory.
+// Even then it has to retry while the leader has that ID, because this node may have missed the replacement of that directory.
 //
 // An earlier process with the same directory has either exited or is no longer the member. Its connections are closed,
 // so that nothing that it still sends is attributed to the member.
@@ -110,13 +111,19 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 		_, directory := CutAddress(s.Address)
 		return string(s.ID) == peer.Node && directory != "" && directory == peer.Directory
 	})
+	cluster := a.cluster.Load()
+	leads := cluster != nil && cluster.Leader() == peer.Node
 	now := time.Now()
 	a.mu.Lock()
 	delete(a.foreign, peer.Node)
 	known, ok := a.peers[peer.Node]
 	other := ok && known.directory != peer.Directory
-	refuse := peer.Node == self.Node && peer.Directory != self.Directory ||
-		other && !isMember && now.Sub(known.heard) < a.Recent
+	contested := other && !dialed && now.Sub(known.heard) < a.Recent
+	refuse := peer.Node == self.Node && peer.Directory != self.Directory || contested && !isMember
+	if !refuse && contested && leads {
+		a.mu.Unlock()
+		return fmt.Errorf("another process with the ID %s is connected, and may be the leader", peer.Node)
+	}
 	if !refuse {
 		other = other || ok && known.run != shown.Run
 		a.peers[peer.Node] = knownPeer{peer.Directory, shown.Run, now}

@@ -27,9 +27,9 @@ func newLayer(t *testing.T, self datadir.Identity, failed *error) *Layer {
 		Fail: func(err error) { *failed = err }, Closed: func(string, bool) {},
 	})
 	a.SetCluster(Cluster{
-		Members:   func() []raft.Server { return []raft.Server{{ID: "n1"}, {ID: "n2"}, {ID: "n3"}} },
-		HasLeader: func() bool { return false },
-		Restores:  func() int { return 0 },
+		Members:  func() []raft.Server { return []raft.Server{{ID: "n1"}, {ID: "n2"}, {ID: "n3"}} },
+		Leader:   func() string { return "" },
+		Restores: func() int { return 0 },
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -176,6 +176,35 @@ func TestReplacedDiskCannotStopTheMember(t *testing.T) {
 	}
 	if err := connect(t, old, self); err == nil || !errors.Is(oldStopped, errs.ErrSameID) {
 		t.Errorf("the old disk reconnected with error %v and stopped with %v; want it refused", err, oldStopped)
+	}
+}
+
+// TestOutdatedConfigurationCannotStopTheLeader: a node that was down while n2's disk was replaced lists the old disk until it has caught
+// up. If that disk returns while the new one is the leader, nobody stops. Without a leader, the configuration decides again.
+func TestOutdatedConfigurationCannotStopTheLeader(t *testing.T) {
+	t.Parallel()
+	var none, oldStopped, leaderStopped error
+	self := newLayer(t, datadir.Identity{Node: "n1", Directory: "d1", Cluster: "A"}, &none)
+	leaderless := *self.Auth.cluster.Load()
+	leaderless.Members = func() []raft.Server { return []raft.Server{{ID: "n2", Address: MemberAddress("n2:7000", "old")}} }
+	led := leaderless
+	led.Leader = func() string { return "n2" }
+	self.Auth.SetCluster(led)
+	self.Auth.Recent = time.Hour
+	old := newLayer(t, datadir.Identity{Node: "n2", Directory: "old", Cluster: "A"}, &oldStopped)
+	leader := newLayer(t, datadir.Identity{Node: "n2", Directory: "new", Cluster: "A"}, &leaderStopped)
+	if err := connect(t, leader, self); err != nil {
+		t.Fatal(err)
+	}
+	if err := connect(t, old, self); err == nil || oldStopped != nil {
+		t.Errorf("the listed disk connected with error %v and stopped with %v; want it refused, but running", err, oldStopped)
+	}
+	if err := errors.Join(connect(t, leader, self), leaderStopped); err != nil {
+		t.Errorf("the leader's next connection: %v", err)
+	}
+	self.Auth.SetCluster(leaderless)
+	if err := connect(t, old, self); err != nil {
+		t.Errorf("connecting the listed disk without a leader: %v", err)
 	}
 }
 
