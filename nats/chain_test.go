@@ -22,6 +22,7 @@ func linkedWatch(t *testing.T, pattern string, newMode func(*Watch) watchMode) *
 	w.sub = newSubscription(w)
 	w.mode = newMode(w)
 	_, w.reportsProgress = w.mode.(*healingMode)
+	_, w.o.Raw = w.mode.(*rawMode)
 	if m, ok := w.mode.(*mirrorMode); ok {
 		w.mode = unconnectedMirror{m}
 	}
@@ -190,4 +191,42 @@ func TestRawWatchReportsALossOnce(t *testing.T) {
 	w.deliver(fanout.Event{Key: "app.b", Revision: 22}, "")
 	w.deliver(fanout.Event{Key: "app.c", Revision: 23}, "22 22")
 	wantUpdates(t, w, "lost 0..0 app.a app.b app.c", noReason)
+}
+
+// TestRawWatchReportsNoFalseLoss: the watch starts within a batch, and its prefix is then quiet for so long that the leader
+// forgets it, and so does the next one.
+func TestRawWatchReportsNoFalseLoss(t *testing.T) {
+	w := linkedWatch(t, "app.>", newRawMode)
+	w.restart()
+	w.taken()
+	w.deliver(fanout.Event{Key: "app.a", Revision: 12, Batch: 1, BatchSize: 2}, "11 11")
+	w.reply(12)
+	w.deliver(fanout.Event{Key: "app.b", Revision: 13}, "12 12")
+	w.observeSummary(summarized(10, 20, "app.b"))
+	w.observeSummary(summarized(20, 500, "other"))
+	w.deliver(fanout.Event{Key: "app.c", Revision: 600}, "599 400")
+	view := leaderView{last: protocol.Beacon{Cluster: "c", Term: 1}}
+	w.suspect(view.gapBefore(&protocol.Beacon{Cluster: "c", Term: 2, Published: 900}, time.Now()))
+	w.deliver(fanout.Event{Key: "app.d", Revision: 901}, "900 800")
+	wantUpdates(t, w, "app.a app.b app.c app.d", noReason)
+}
+
+// TestResetExcusesOnlyItsRange: a raw watch still reports a loss after the range of a reset.
+func TestResetExcusesOnlyItsRange(t *testing.T) {
+	w := linkedWatch(t, "app.>", newRawMode)
+	w.suspect(suspicion{reason: resetAnnounced, loss: true, lostRange: Range{From: 11, To: 11}})
+	w.reply(14)
+	w.deliver(fanout.Event{Key: "app.a", Revision: 15}, "14 14")
+	wantUpdates(t, w, "lost 11..11 lost 12..14 app.a", noReason)
+}
+
+// TestReplyBelowTheChainMeansAnotherStore: a store that was restored from older files reuses revisions that summaries have
+// already covered, so its links would reveal nothing.
+func TestReplyBelowTheChainMeansAnotherStore(t *testing.T) {
+	w := linkedWatch(t, "app.>", newMirrorMode)
+	w.observeSummary(summarized(10, 500, "other"))
+	w.check()
+	w.suspect(suspicion{reason: reconnected, loss: true})
+	w.reply(100)
+	wantUpdates(t, w, "", storeChanged)
 }

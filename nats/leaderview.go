@@ -124,7 +124,7 @@ func (v *leaderView) gapBefore(b *protocol.Beacon, now time.Time) (r suspicion) 
 		// the term's first beacon and the connection has lasted, the watches have missed nothing. Otherwise the
 		// client has missed earlier beacons, and perhaps a reset.
 		lost := b.Resets > 0 || b.After > 0
-		r = suspicion{reason: leaderChanged, loss: lost, canWait: !lost && !v.mayHaveGap}
+		r = suspicion{reason: leaderChanged, loss: lost, canWait: !lost && !v.mayHaveGap, published: b.Published}
 	case b.Resets != last.Resets:
 		r = suspicion{reason: resetAnnounced, loss: true}
 		if b.Reset != nil && b.Resets == last.Resets+1 && b.After <= last.Seq {

@@ -33,6 +33,9 @@ func (q *quietRange) covers(floor, published uint64) bool {
 	return q.after <= floor && published <= q.until
 }
 
+// contains reports whether no key has changed at a revision.
+func (q *quietRange) contains(revision uint64) bool { return q.after < revision && revision <= q.until }
+
 // skipQuiet advances the chain over the range if that continues it, and returns how far the chain has got. After a change of
 // leader, it waits for a verification to show that the store is the same. The caller must hold w.mu.
 func (w *Watch) skipQuiet() (through uint64) {

@@ -14,8 +14,8 @@ type rawMode struct {
 	w              *Watch
 	reportedLost   Range // the last loss that was reported for all keys
 	lossUnreported bool  // the backlog had no room for a change or a loss
-	// excused means that the watch has just started, or reported a loss. The next reply or event shows where the chain
-	// continues, and a gap before that needs no report.
+	// excused means that the watch has just started, or reported a loss without a range. A gap needs no report until the
+	// reply shows where the chain continues.
 	excused bool
 }
 
@@ -59,16 +59,16 @@ func (r *rawMode) handle(e *fanout.Event, l chain.Link) {
 	}
 }
 
-// follow advances the chain to an event, and returns the range of the changes that it skips, or nil. Without a link, it
-// assumes that there are none.
+// follow advances the chain to an event, and returns the range of the changes that it skips, or nil.
 func (r *rawMode) follow(e *fanout.Event, l chain.Link) (skipped *Range) {
-	through, excused := r.through(), r.excused
-	r.excused = false
-	if !l.Known() {
-		r.w.chain.Reach(e.Revision)
-	} else if r.w.chain.Add(e, l) {
-		r.w.chain.Reach(l.After)
-		if !excused {
+	w, through := r.w, r.through()
+	switch {
+	case r.excused || !l.Known():
+		w.chain.Reach(e.Revision)
+		r.excused = r.excused && w.resync.pending() // otherwise the user may not request the revision
+	case w.chain.Add(e, l):
+		w.chain.Reach(l.After)
+		if !w.quiet.contains(l.After) { // otherwise the leader has forgotten the prefix
 			return &Range{From: through + 1, To: l.After}
 		}
 	}
@@ -94,7 +94,8 @@ func (r *rawMode) suspect(s suspicion) {
 	case s.mayPredate && w.phase != settled:
 		w.resync.discardReplies() // the watch starts after the loss, with the reply to its next request
 	case s.loss:
-		r.excused = true
+		w.chain.Reach(s.lostRange.To)
+		r.excused = r.excused || s.lostRange == Range{}
 		w.stats.Losses++
 		if s.lostRange == (Range{}) || s.lostRange != r.reportedLost {
 			r.reportedLost = s.lostRange

@@ -88,5 +88,6 @@ type suspicion struct {
 	lostRange  Range  // revisions of the lost changes, if known
 	canWait    bool   // probably nothing was lost, so the next verification is soon enough
 	mayPredate bool   // the loss may be older than the watch, which then knows all of lostRange
+	published  uint64 // of leaderChanged: what the new leader counts as published
 	upTo       uint64 // if not 0, a resync that is pending or done is enough if it reaches this revision
 }

@@ -65,6 +65,9 @@ func (w *Watch) suspect(s suspicion) {
 	}
 	w.quiet.forget()
 	w.resync.noteFreeze(s)
+	if w.o.Raw { // it cannot check the links of a leader that has forgotten its prefix, and would report a false loss
+		w.chain.Reach(s.published)
+	}
 	switch {
 	case s.mayPredate && w.phase == settled && w.keys.Floor >= s.lostRange.To:
 	case s.canWait:
@@ -88,7 +91,7 @@ func (w *Watch) beginResync(published uint64, heard bool) (t resyncTask, due boo
 	s := &w.resync
 	t = resyncTask{
 		kind: s.kind, wanted: s.wanted, epoch: s.epoch, first: s.done == 0, verification: !s.pending(),
-		floor: w.keys.Floor, newest: max(w.origin.newest, w.keys.Floor),
+		floor: w.keys.Floor, newest: max(w.origin.newest, w.keys.Floor, w.chain.Through()),
 	}
 	switch {
 	case w.resyncBlocked():

@@ -76,7 +76,8 @@ static void read_again(struct watch *w, const char *name) {
     natsMsg_Destroy(reply);
 }
 
-/* Reports a missed change of any key under the prefix. The event must not be a duplicate. */
+/* Reports that a change of any key under the prefix may be missing. The event must not be a
+ * duplicate. */
 static void check_prefix(struct watch *w, natsMsg *m, uint64_t revision) {
     const char *link, *batch;
     if (w->tokens < 0 || natsMsgHeader_Get(m, "Watch-After", &link) != NATS_OK)
@@ -91,7 +92,7 @@ static void check_prefix(struct watch *w, natsMsg *m, uint64_t revision) {
         if (link) /* a number follows the slash if only part of the batch is under the prefix */
             sscanf(link, "%" SCNu64 "/%d", &after, &events);
         if (w->revision && (after > w->revision || w->expected > 0))
-            printf("missed a change under the prefix before revision %" PRIu64 "\n", revision);
+            printf("may have missed a change under the prefix before revision %" PRIu64 "\n", revision);
         w->revision = revision;
         w->expected = events;
     }

@@ -187,7 +187,7 @@ func TestLosses(t *testing.T) {
 		publish("watch.app.db."+e.key, "x", header...)
 		p.expect("put app.db." + e.key + " rev " + e.revision + " x")
 		if e.missed {
-			p.expect("missed a change under the prefix before revision " + e.revision)
+			p.expect("may have missed a change under the prefix before revision " + e.revision)
 		}
 	}
 	p.interrupt()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -199,7 +200,7 @@ func (m *Mirror) Chained() {
 		switch {
 		case u.Kind == nats.Lost && u.Key != "":
 			told[u.Key] = true
-		case u.Kind == nats.Lost:
+		case u.Kind == nats.Lost && !strings.Contains(u.Cause, "under the prefix"): // that comes in addition
 			for key := range seen {
 				told[key] = true
 			}

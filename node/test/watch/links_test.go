@@ -28,9 +28,12 @@ func TestMirrorWaitsForWhatItMissed(t *testing.T) {
 					config = clustertest.OnBroker(t, clustertest.ExternalBroker(t))
 				}
 				n := clustertest.StartReady(t, config)
-				var losing atomic.Bool
+				var losing, restoring atomic.Bool
 				var lost atomic.Int64
 				link := faultnet.NewLossyLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), func(subject string) bool {
+					if restoring.Load() && strings.HasPrefix(subject, "_watch.") {
+						return true
+					}
 					if !losing.Load() || !hasEvents(subject) {
 						return false
 					}
@@ -56,6 +59,7 @@ func TestMirrorWaitsForWhatItMissed(t *testing.T) {
 				backup, _ := clustertest.BackupOf(t, n)
 				put("app.second")
 				if restore {
+					restoring.Store(true) // no beacon announces it
 					clustertest.RestoreInto(t, n, backup)
 				} else {
 					losing.Store(true)

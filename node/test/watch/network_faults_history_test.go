@@ -79,6 +79,9 @@ func (c *claims) check(committed []*fanout.Event) {
 	c.t.Helper()
 	c.stop()
 	c.wg.Wait()
+	if len(c.states) == 0 {
+		c.t.Errorf("the mirror %s showed nothing", c.where)
+	}
 	c.checkStates(matching(c.t, committed, mirroredPrefix))
 	for i, pattern := range positionPatterns {
 		c.checkPositions(pattern, c.updates[i], matching(c.t, committed, pattern))
@@ -114,7 +117,12 @@ func (c *claims) checkStates(changes []*fanout.Event) {
 // checkPositions: when a watch reports a position, it has returned each key's last change up to there, or a later one.
 func (c *claims) checkPositions(pattern string, updates []nats.Update, changes []*fanout.Event) {
 	c.t.Helper()
-	returned := map[string]fanout.Event{}
+	returned, all := map[string]fanout.Event{}, len(changes)
+	defer func() {
+		if len(changes) == all && pattern == positionPatterns[0] {
+			c.t.Errorf("the position of the watch of %s %s passed none of the %d changes", pattern, c.where, all)
+		}
+	}()
 	for _, u := range updates {
 		if u.Kind == nats.Changed {
 			returned[u.Event.Key] = *u.Event
