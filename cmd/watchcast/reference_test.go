@@ -131,7 +131,7 @@ var guides = map[string]string{
 	"watchcast lock":    "[Locks and held keys](locks.md)",
 	"watchcast import":  "[Import and export](import-export.md)",
 	"watchcast backup":  "[Backup and restore](backup.md)",
-	"watchcast restore": "[Backup and restore](backup.md#restore-deleted-keys)",
+	"watchcast restore": "[Restore the whole store](backup.md#restore-the-whole-store) and [deleted keys](backup.md#restore-deleted-keys)",
 	"watchcast certs":   "[Node certificates](security.md#node-certificates)",
 }
 

@@ -21,7 +21,7 @@ import (
 	"github.com/watchcast/watchcast/internal/lastgood"
 )
 
-const syncText = `Keeps files in sync with the keys that match a pattern, and runs a command when they change.
+const syncText = `Keeps files in sync with the keys that match a pattern, and runs the command after -- when they change.
 
     watchcast sync 'app.>' conf/ -- ./reload   one file per key: app.site.conf is conf/site.conf
     watchcast sync 'app.>' app.env             one file; also .json, .yaml, .toml and .properties

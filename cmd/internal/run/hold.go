@@ -18,7 +18,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const holdText = `Keeps a key in the store while a program runs, such as the address of a service.
+const holdText = `Keeps a key in the store while the program after -- runs, such as the address of a service.
 
     watchcast hold svc.web.1 10.0.0.5:80 -- ./server
     watchcast hold svc.web.1 10.0.0.5:80 --check http://10.0.0.5/health --drain 5s -- ./server

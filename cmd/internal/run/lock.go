@@ -17,7 +17,7 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-const lockText = `Runs a program while holding a lock, so that it runs on one host at a time.
+const lockText = `Runs the program after -- while holding a lock, so that it runs on one host at a time.
 
     watchcast lock jobs.nightly -- ./report.sh
     watchcast lock jobs.nightly --wait 0 -- ./report.sh    skip it if the lock is held

@@ -20,7 +20,7 @@ import (
 	"github.com/watchcast/watchcast/internal/lastgood"
 )
 
-const runText = `Runs a program with the values of keys in its environment, and restarts it when they change.
+const runText = `Runs the program after -- with the values of keys in its environment, and restarts it when they change.
 
     watchcast run 'app.>' -- ./server                app.db.host is DB_HOST
     watchcast run 'app.>' --signal HUP -- ./server   a signal instead of a restart; the environment is unchanged
@@ -34,7 +34,7 @@ With --cache, run saves the keys once the program has run with them for --probat
 
 With --report, run reports a change once the restarted program has run for a second, or was sent the signal. With --check, it also waits until the check passes, and reports a failure if it stops passing. A check is an HTTP status of 200 to 399, an accepted TCP connection, or exit code 0 of a command, which gets the program's variables. If the program fails, the report says so for another 30 s. See watchcast rollout --help.
 
-Exit codes: the program's, or 128 plus the number of the signal that killed it; 0 variables printed; 1 no node, rejected by the server, or a key that cannot be a variable; 2 usage error.`
+Exit codes: the program's, or 128 plus the number of the signal that killed it; 0 after --once without a program has printed the variables; 1 no node, rejected by the server, or a key that cannot be a variable; 2 usage error.`
 
 type runFlags struct {
 	Signal    string        `placeholder:"NAME" help:"Send this signal, such as HUP, instead of restarting the program."`
