@@ -33,7 +33,7 @@ func Trust(path string) Trusted {
 
 // TrustParent is like [Trust], but does not follow path if it is itself a link.
 func TrustParent(path string) Trusted {
-	dir, name := filepath.Split(strings.TrimRight(path, "/"+separator))
+	dir, name := filepath.Split(strings.TrimRight(filepath.FromSlash(path), separator))
 	t := Trust(dir)
 	t.resolved = filepath.Join(t.resolved, name)
 	return t
@@ -75,7 +75,7 @@ func (l link) isForeign() bool {
 type resolver struct{ links []link }
 
 func (r *resolver) resolve(path string) string {
-	dir, name := filepath.Split(strings.TrimRight(path, "/"+separator))
+	dir, name := filepath.Split(strings.TrimRight(filepath.FromSlash(path), separator))
 	if name == "" {
 		return filepath.Clean(path)
 	}

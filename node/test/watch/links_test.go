@@ -10,7 +10,6 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -99,7 +98,7 @@ func TestLinksSurviveFailover(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m.Header.Get(nats.HeaderRev) == fmt.Sprint(after) {
+		if m.Header.Get("Watch-Rev") == fmt.Sprint(after) {
 			if got, want := m.Header.Get("Watch-After"), fmt.Sprint(other, before); got != want {
 				t.Errorf("the new leader's first event has Watch-After %q, want %q", got, want)
 			}

@@ -24,7 +24,7 @@ type claims struct {
 	updates [2][]nats.Update // of a watch of each of positionPatterns
 }
 
-const mirroredPrefix = "k.>"
+const mirroredPrefix = "once.>" // no key changes again, so only a link reveals a loss
 
 var positionPatterns = [2]string{"once.>", "*.0.*"}
 

@@ -130,7 +130,7 @@ func (r *trial) routeFaults() {
 
 // routeResets breaks a route between two beacons. No beacon is lost, so events resume before any sign of the loss.
 func (r *trial) routeResets() {
-	for range 4 {
+	for range 8 {
 		leader, others := r.leader()
 		plain, route := r.audience(others[0]).plain, r.RoutePath(leader, others[0])
 		plain.Lock()
