@@ -13,7 +13,8 @@ import (
 
 // These ports are below the range from which Linux assigns ports automatically. A process takes them in
 // blocks, and keeps a listener on the first port of each block, so that no other process takes the same one.
-const first, block, blocks = 10000, 64, 355
+// They start above 10080, which fetch in browsers and Node.js refuses.
+const first, block, blocks = 10128, 64, 353
 
 var claimed struct {
 	sync.Mutex
