@@ -182,23 +182,32 @@ func TestTryLock(t *testing.T) {
 	})
 }
 
-// TestClosedIdleConnections: a connection that the node has closed does not count against the node.
+// TestClosedIdleConnections: a connection that the node has closed does not count against the node, even if the close crosses
+// the next request.
 func TestClosedIdleConnections(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
-	var moved atomic.Bool
-	first := interceptServer(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) { node.ServeHTTP(w, r) })
+	var moved, closing atomic.Bool
+	first := interceptServer(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if closing.Swap(false) {
+			panic(http.ErrAbortHandler)
+		}
+		node.ServeHTTP(w, r)
+	})
 	second := intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 		moved.Store(true)
 		node.ServeHTTP(w, r)
 	})
 	const maxSilence = 2 * time.Second // after which the client leaves a node
-	wait.InTime(t, "the put and the get", maxSilence, func() (time.Duration, error) {
+	wait.InTime(t, "the put and the gets", maxSilence, func() (time.Duration, error) {
 		moved.Store(false)
+		closing.Store(false)
 		d := startDriver(t, python, nil, first.URL, second)
 		began := time.Now()
 		d.do("put", "a", "")
 		first.CloseClientConnections()
+		d.do("get", "a")
+		closing.Store(true)
 		d.do("get", "a")
 		took := time.Since(began)
 		if moved.Load() {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import math
 import ssl
 import time
 from collections import deque
@@ -92,10 +93,11 @@ class Nodes:
         last_error: Error | None = None  # of the last response
         while True:
             signal.check()
-            url, connection, status, now = self.current, None, 0, time.monotonic()
+            url, connection, reused, status, now = self.current, None, False, 0, time.monotonic()
             max_silence = max(limits.max_silence, now - started if failures >= self.size else 0)
             try:
                 connection = self._take(url, max(0.001, min(max_silence, deadline - now)))
+                reused = connection.last_received > -math.inf
                 response = connection.request(method, path, self.headers | headers, body)
                 status, data = response.status, response.read()
             except (OSError, HTTPException) as e:
@@ -104,6 +106,8 @@ class Nodes:
                 if connection:
                     connection.disconnect()
                     maybe_applied = True
+                if reused and not status and isinstance(e, ConnectionError) and time.monotonic() < deadline:
+                    continue  # the request may have crossed the close of an idle connection, so try a new one
             else:
                 if not response.will_close:
                     self._idle.append(connection)
