@@ -142,7 +142,7 @@ func TestBundleRevealsLoss(t *testing.T) {
 	w := linkedWatch(t, "app.>", newMirrorMode)
 	w.sub.source = fromBundles
 	bundle := func(after uint64, events ...fanout.Event) {
-		m := &nats.Msg{Header: nats.Header{protocol.HeaderAfterRev: {strconv.FormatUint(after, 10)}, protocol.HeaderMatching: {"13=1"}}}
+		m := &nats.Msg{Reply: strconv.FormatUint(after, 10), Header: nats.Header{protocol.HeaderMatching: {"13=1"}}}
 		for _, e := range events {
 			e.Op = fanout.Put
 			m.Data = protocol.AppendEvent(m.Data, &e)

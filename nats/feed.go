@@ -150,7 +150,7 @@ func (s *subscription) receiveBundle(m *nats.Msg) {
 	if len(events) == 0 {
 		return
 	}
-	link := chain.Parse(m.Header.Get(protocol.HeaderAfterRev), 0, events[0].Revision, 1)
+	link := chain.Parse(m.Reply, 0, events[0].Revision, 1)
 	matching := parseMatching(m.Header.Get(protocol.HeaderMatching))
 	w.mode.lockForEvents()
 	defer w.mu.Unlock()

@@ -20,8 +20,8 @@ const maxBundle = 64 << 10
 // eventOverhead is the maximum encoded size of an event, excluding its key and value.
 const eventOverhead = 1 + 7*binary.MaxVarintLen64
 
-// headerOverhead is more than the size of a bundle's headers with one batch.
-const headerOverhead = 120
+// headerOverhead is more than the size of a bundle's header with one batch.
+const headerOverhead = 80
 
 // bundle collects the events under one key prefix, for the subscribers that watch the whole prefix.
 type bundle struct {
@@ -29,7 +29,7 @@ type bundle struct {
 	data     []byte
 	matching []byte         // value of [protocol.HeaderMatching], with a leading space
 	events   protocol.Range // revisions of the events
-	after    uint64         // value of [protocol.HeaderAfterRev]
+	after    uint64         // link of the first event
 }
 
 // bundling reports whether events are also published in bundles.
@@ -91,11 +91,12 @@ func (s *session) publishBundle(b *bundle) error {
 	if len(b.data) == 0 {
 		return nil
 	}
-	m := nats.Msg{Subject: b.subject, Data: b.data, Header: nats.Header{}}
+	// The link takes the place of the reply subject, because a header would nearly double what each subscriber allocates.
+	m := nats.Msg{Subject: b.subject, Reply: strconv.FormatUint(b.after, 10), Data: b.data}
 	if len(b.matching) > 0 {
-		m.Header[protocol.HeaderMatching] = []string{string(b.matching[1:])}
+		m.Header = nats.Header{protocol.HeaderMatching: {string(b.matching[1:])}}
 	}
-	err := s.publishLinked(&m, strconv.FormatUint(b.after, 10))
+	err := s.p.o.Conn.PublishMsg(&m)
 	b.data, b.matching = b.data[:0], b.matching[:0]
 	if cap(b.data) > 2*maxBundle {
 		b.data = nil

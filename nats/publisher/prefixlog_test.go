@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -89,7 +90,7 @@ func (b *bridge) commit(keys []string, sizes ...int) {
 	}
 }
 
-// subscribe returns a function that checks the Watch-After headers of the next messages on a subject.
+// subscribe returns a function that checks the links of the next messages on a subject.
 func (b *bridge) subscribe(subject string) (wantLinks func(...string)) {
 	conn := natstest.Dial(b.t, b.broker.ClientURL())
 	sub, err := conn.SubscribeSync(subject)
@@ -105,7 +106,13 @@ func (b *bridge) subscribe(subject string) (wantLinks func(...string)) {
 			if err != nil {
 				b.t.Fatalf("after the links %q on %s: %v", got, subject, err)
 			}
-			got = append(got, m.Header.Get(protocol.HeaderAfterRev))
+			link := m.Header.Get(protocol.HeaderAfterRev)
+			if strings.HasPrefix(subject, "_watch_bundles.") {
+				if link = m.Reply; m.Header != nil {
+					b.t.Errorf("a bundle without a batch has the header %v, which every subscriber has to decode", m.Header)
+				}
+			}
+			got = append(got, link)
 		}
 		if !slices.Equal(got, want) {
 			b.t.Errorf("the links on %s are %q, want %q", subject, got, want)

@@ -233,7 +233,7 @@ func (s *session) countMatching(prefix string) uint32 {
 	return s.matching[prefix]
 }
 
-// publishLinked publishes an event or a bundle with its links, or without them if only that fits in a message.
+// publishLinked publishes an event with its links, or without them if only that fits in a message.
 func (s *session) publishLinked(m *nats.Msg, links string) error {
 	m.Header[protocol.HeaderAfterRev] = []string{links}
 	err := s.p.o.Conn.PublishMsg(m)
