@@ -190,6 +190,29 @@ func TestPositionPassesQuietPatternOnlyWithProof(t *testing.T) {
 	}
 }
 
+// TestRestoredValueHasNoNewPosition: the store did not have that value at a position that the watch reached before the restore.
+func TestRestoredValueHasNoNewPosition(t *testing.T) {
+	t.Parallel()
+	set := &watchSet{updates: make(chan update, 1), positions: make([]progress, 1)}
+	var p progress
+	for i, step := range []struct {
+		update nats.Update
+		want   uint64
+	}{
+		{nats.Update{Kind: nats.Synced, Revision: 5}, 5},
+		{nats.Update{Kind: nats.Changed, Event: &fanout.Event{Revision: 6}, Revision: 6}, 6},
+		{nats.Update{Kind: watchprogress.Kind, Revision: 10}, 10},
+		{nats.Update{Kind: nats.Changed, Event: &fanout.Event{Revision: 2}, Revision: 12, Asked: true}, 6},
+		{nats.Update{Kind: nats.Changed, Event: &fanout.Event{Revision: 13}, Revision: 13}, 13},
+	} {
+		p.record(step.update, "a")
+		set.updates <- update{Update: step.update, progress: p}
+		if u, err := set.next(t.Context(), nil); err != nil || u.position.Revision != step.want {
+			t.Errorf("position of step %d = %s, %v; want %d", i, u.position, err, step.want)
+		}
+	}
+}
+
 // TestResumedWatchPrintsRestoredValues: a restore brings back values whose revisions are older than the watch's start.
 func TestResumedWatchPrintsRestoredValues(t *testing.T) {
 	t.Parallel()

@@ -22,6 +22,7 @@ type watchSet struct {
 	wg      sync.WaitGroup
 
 	positions []progress // of each watch, as of the last update that next has returned
+	shown     uint64     // revision of the last position that was printed
 }
 
 // update is an update and the index of its watch.
@@ -189,6 +190,13 @@ func (f *watchSet) next(ctx context.Context, tick <-chan time.Time) (update, err
 	case u := <-f.updates:
 		f.positions[u.watch] = u.progress
 		u.position = earliest(f.positions, u.progress.at.Cluster)
+		switch {
+		case u.Asked && u.Revision > u.progress.at.Revision:
+			// A later list may bring back a value from before the position, so it must not come with a new one.
+			u.position.Revision = min(u.position.Revision, f.shown)
+		case u.Kind == nats.Changed || u.Kind == nats.Synced:
+			f.shown = u.position.Revision
+		}
 		return u, nil
 	case <-tick:
 		return update{}, nil
