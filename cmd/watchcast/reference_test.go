@@ -124,22 +124,25 @@ var guides = map[string]string{
 	"watchcast revert":  "[History and undo](history.md#revert-one-key)",
 	"watchcast watch": "[Watch from the command line](nats.md#watch-from-the-command-line) and " +
 		"[Run a command on each change](sync.md#run-a-command-on-each-change)",
-	"watchcast sync":    "[Sync and run](sync.md#sync-keys-to-files)",
-	"watchcast run":     "[Sync and run](sync.md#run-a-program-with-keys-in-its-environment)",
-	"watchcast rollout": "[Rollouts](rollout.md)",
-	"watchcast hold":    "[Register a service](locks.md#register-a-service)",
-	"watchcast lock":    "[Locks and held keys](locks.md)",
-	"watchcast import":  "[Import and export](import-export.md)",
-	"watchcast backup":  "[Backup and restore](backup.md)",
-	"watchcast restore": "[Restore the whole store](backup.md#restore-the-whole-store) and [deleted keys](backup.md#restore-deleted-keys)",
-	"watchcast certs":   "[Node certificates](security.md#node-certificates)",
+	"watchcast sync":      "[Sync and run](sync.md#sync-keys-to-files)",
+	"watchcast run":       "[Sync and run](sync.md#run-a-program-with-keys-in-its-environment)",
+	"watchcast rollout":   "[Rollouts](rollout.md)",
+	"watchcast hold":      "[Register a service](locks.md#register-a-service)",
+	"watchcast lock":      "[Locks and held keys](locks.md)",
+	"watchcast import":    "[Import and export](import-export.md)",
+	"watchcast export":    "[Import and export](import-export.md)",
+	"watchcast restart":   "[Rolling upgrade](upgrading.md#rolling-upgrade)",
+	"watchcast retention": "[What is kept](history.md#what-is-kept)",
+	"watchcast backup":    "[Backup and restore](backup.md)",
+	"watchcast restore":   "[Restore the whole store](backup.md#restore-the-whole-store) and [deleted keys](backup.md#restore-deleted-keys)",
+	"watchcast certs":     "[Node certificates](security.md#node-certificates)",
 }
 
 // statedAtTop matches the sentences that each command's help needs, but that the top of docs/cli.md states for all.
 var statedAtTop = regexp.MustCompile(`(The node's address comes from|The node need not be the leader,|--http can also be set with|Every flag can also be set) [^.]*\. ?`)
 
 // obviousArgument matches the help of an argument that adds nothing to its name, its command's text and the top of docs/cli.md.
-var obviousArgument = regexp.MustCompile(`^(Key, in NATS subject form|Key or pattern|Value|Node ID|Backup file|.* are NATS wildcards)\.$`)
+var obviousArgument = regexp.MustCompile(`^(Key, in NATS subject form|Key or pattern|Value|Node ID|Backup file|Where to write the backup|Turn history on or off|.* are NATS wildcards)\.$`)
 
 // flagGroup is a set of flags that several commands share, and that the reference lists once.
 type flagGroup struct {
