@@ -217,6 +217,35 @@ func TestClosedIdleConnections(t *testing.T) {
 	})
 }
 
+// TestClosedConnectionOfDeadNode: a proxy closes the connection and accepts a new one, but its node is silent. The client must
+// still reach the next node within a timeout that is shorter than the silence that it tolerates.
+func TestClosedConnectionOfDeadNode(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t)
+	const timeout = 1900 * time.Millisecond
+	wait.Unpaused(t, timeout, func() error {
+		var requests atomic.Int64
+		first := intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			switch requests.Add(1) {
+			case 1:
+				node.ServeHTTP(w, r)
+			case 2:
+				panic(http.ErrAbortHandler)
+			default:
+				<-r.Context().Done()
+			}
+		})
+		d := startDriver(t, python, options{"timeout": timeout.Seconds()}, first, n.HTTPURL())
+		for _, command := range [][]any{{"put", "a", ""}, {"get", "a"}} {
+			d.send(command...)
+			if r := d.receive(); r.Error != "" {
+				return fmt.Errorf("%v failed with %s: %s", command, r.Error, r.Message)
+			}
+		}
+		return nil
+	})
+}
+
 // TestValueFarTooLarge: the client reads the rejection, although the node stops reading the request.
 func TestValueFarTooLarge(t *testing.T) {
 	each(t, func(t *testing.T, l language) {

@@ -89,12 +89,14 @@ class Nodes:
         started = time.monotonic()
         deadline = started + limits.timeout
         signal, backoff = limits.signal or Signal(), limits.backoff or Backoff(urgent=FAILOVER)
-        maybe_applied, rejected, failures, busy = False, False, 0, 0
+        maybe_applied, rejected, reopening, failures, busy = False, False, False, 0, 0
         last_error: Error | None = None  # of the last response
         while True:
             signal.check()
             url, connection, reused, status, now = self.current, None, False, 0, time.monotonic()
             max_silence = max(limits.max_silence, now - started if failures >= self.size else 0)
+            if reopening:  # the node may be dead after all, so leave time for the next one
+                max_silence, reopening = min(max_silence, deadline - now) / 4, False
             try:
                 connection = self._take(url, max(0.001, min(max_silence, deadline - now)))
                 reused = connection.last_received > -math.inf
@@ -107,7 +109,8 @@ class Nodes:
                     connection.disconnect()
                     maybe_applied = True
                 if reused and not status and isinstance(e, ConnectionError) and time.monotonic() < deadline:
-                    continue  # the request may have crossed the close of an idle connection, so try a new one
+                    reopening = True  # the request may have crossed the close of an idle connection
+                    continue
             else:
                 if not response.will_close:
                     self._idle.append(connection)
