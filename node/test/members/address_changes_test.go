@@ -365,7 +365,8 @@ func TestMovedNodeKeepsAddressDespiteStalePeers(t *testing.T) {
 // transfers leadership to a reachable node, and the others learn its new address.
 func TestMovedLeaderTransfersLeadership(t *testing.T) {
 	t.Parallel()
-	nodes := clustertest.StartCluster(t, 3)
+	leader, followers := clustertest.Split(t, clustertest.StartCluster(t, 3))
+	nodes := []*node.Node{followers[0], followers[1], leader} // it stops last, so no log is newer than its own
 	for _, n := range nodes {
 		clustertest.Stop(t, n)
 	}
