@@ -196,6 +196,27 @@ func TestWatchPosition(t *testing.T) {
 	})
 }
 
+// TestPositionBeforeSyncedCausesReset: a consumer that has discarded its keys gets all of them again, even at a node that could
+// still resume from its earlier position.
+func TestPositionBeforeSyncedCausesReset(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		want := []event{{Op: "reset"}, write(t, n, "app.a", "1"), write(t, n, "app.b", "1")}
+		forgetful := intercept(t, n, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			r.Header.Set("Last-Event-ID", "0")
+			next.ServeHTTP(w, r)
+		})
+		stopped, resumed := startDriver(t, l, nil, forgetful), startDriver(t, l, nil, n.HTTPURL())
+		stopped.do("watch", "app.>", options{"initial": true, "after": positionOf(t, n)})
+		write(t, n, "app.c", "1") // what a watch without a reset would yield first
+		for _, e := range want {
+			stopped.expectEvents(e)
+			resumed.do("watch", "app.>", options{"initial": true, "after": result[string](stopped, "position")})
+			resumed.expectEvents(want...)
+		}
+	})
+}
+
 // TestStaleEvents: a watch that asks for it is told of an outage, and is fresh only after the changes that it has missed.
 // Other watches receive only the changes.
 func TestStaleEvents(t *testing.T) {
