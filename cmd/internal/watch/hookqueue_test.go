@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
@@ -28,7 +29,7 @@ func TestHookGetsTheNewest(t *testing.T) {
 		}
 	}
 	add := func(op fanout.Op, key string, revision uint64) {
-		if err := h.add(&fanout.Event{Op: op, Key: key, Revision: revision}, "5f0c2a91"); err != nil {
+		if err := h.add(&fanout.Event{Op: op, Key: key, Revision: revision}, clusterid.At(revision, "5f0c2a91")); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -57,7 +58,7 @@ func hookWith(t *testing.T, keys int, command string, limit time.Duration, stdou
 	stderr := &clitest.Buffer{}
 	h := newHookQueue([]string{"sh", "-c", command}, limit, stdout, connect.NewReporter("watch", stderr))
 	for i := range keys {
-		if err := h.add(&fanout.Event{Key: string(rune('a' + i)), Op: fanout.Put, Revision: uint64(i + 1)}, "5f0c2a91"); err != nil {
+		if err := h.add(&fanout.Event{Key: string(rune('a' + i)), Op: fanout.Put, Revision: uint64(i + 1)}, clusterid.At(uint64(i+1), "5f0c2a91")); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -105,6 +106,21 @@ func TestStopReportsPendingChanges(t *testing.T) {
 		h.finish()
 		if want := "watch: stopped before sh was done with a, b, c and 2 more; --from 0-5f0c2a91 resumes there\n"; stderr.String() != want {
 			t.Errorf("%s: stderr %q; want %q", command, stderr, want)
+		}
+	}
+}
+
+// TestResumeHintPassesNoLostChange: the hint stays at the watch's position, although only a later change is queued.
+func TestResumeHintPassesNoLostChange(t *testing.T) {
+	t.Parallel()
+	for want, reached := range map[string]clusterid.Position{
+		"5-a": clusterid.At(5, "a"), "7-a": clusterid.At(7, "a"), "8-a": clusterid.At(12, "a"), "6": clusterid.At(5, ""),
+	} {
+		h, stderr := hookWith(t, 0, "true", 0, io.Discard)
+		h.put(&fanout.Event{Key: "k", Revision: 9}, clusterid.At(5, reached.Cluster))
+		h.advance(reached)
+		if h.reportDropped(nil); !strings.Contains(stderr.String(), "--from "+want+" resumes") {
+			t.Errorf("at position %s, stderr = %q; want --from %s", reached, stderr, want)
 		}
 	}
 }
