@@ -30,8 +30,8 @@ var textFunctions = template.FuncMap{
 	"replace":      replace,
 	"indent":       indent,
 	"base64Decode": base64Decode,
-	"toYAML":       toYAML,
-	"json":         toJSON,
+	"toYAML":       encoding(toYAML),
+	"json":         encoding(toJSON),
 	"parseJSON":    parseJSON,
 	"int":          toInt,
 	"trim":         ofText(strings.TrimSpace),
@@ -54,7 +54,7 @@ var errTooLarge = fmt.Errorf("the file would be larger than %d MiB", maxFileByte
 // textOf returns the text of a string or a typed value.
 func textOf(value any) (string, error) {
 	switch value.(type) {
-	case string, bool, int, fmt.Stringer:
+	case string, nullText, goText, bool, int, fmt.Stringer:
 		return fmt.Sprint(value), nil
 	case nil:
 		return "", errNull
@@ -62,21 +62,37 @@ func textOf(value any) (string, error) {
 	return "", errors.New("the value is not a string")
 }
 
-func ofText(f func(text string) string) func(any) (string, error) {
-	return func(value any) (string, error) {
+func ofText(f func(text string) string) func(any) (any, error) {
+	return func(value any) (any, error) {
 		text, err := textOf(value)
-		return f(text), err
+		return marked(f(text), value), err
 	}
 }
 
-func ofTextAndPart[T any](f func(text, part string) T) func(part, value any) (T, error) {
-	return func(part, value any) (T, error) {
+// encoding passes on only the mark of a text, because encode has its own notation for nulls, lists and maps.
+func encoding(encode func(any) (string, error)) func(any) (any, error) {
+	return func(value any) (any, error) {
+		text, err := encode(value)
+		switch value.(type) {
+		case nullText, []nullText, goText:
+			return marked(text, value), err
+		}
+		return text, err
+	}
+}
+
+func ofTextAndPart[T any](f func(text, part string) T) func(part, value any) (any, error) {
+	return func(part, value any) (any, error) {
 		partText, partErr := textOf(part)
 		text, err := textOf(value)
 		if kind := reflect.ValueOf(value).Kind(); kind == reflect.Slice || kind == reflect.Map { // its JSON would match too much
 			err = errors.New("the value is a list or a map; use range to test its elements")
 		}
-		return f(text, partText), cmp.Or(partErr, err)
+		result := any(f(text, partText))
+		if rest, ok := result.(string); ok {
+			result = marked(rest, value)
+		}
+		return result, cmp.Or(partErr, err)
 	}
 }
 
@@ -105,8 +121,8 @@ func toInt(value any) (int, error) {
 // value, also with a string such as "80", and two strings are compared as text.
 func ordered(results ...int) func(a, b any) (bool, error) {
 	return func(a, b any) (bool, error) {
-		_, aIsString := a.(string)
-		_, bIsString := b.(string)
+		_, aIsString := unmark(a).(string)
+		_, bIsString := unmark(b).(string)
 		if x, y := numberOf(a), numberOf(b); x != nil && y != nil && !(aIsString && bIsString) {
 			return slices.Contains(results, x.Cmp(y)), nil
 		}
@@ -121,6 +137,13 @@ func split(separator string, value any) (any, error) {
 	text, err := textOf(value)
 	if text == "" && separator != "" {
 		return noParts{}, err
+	}
+	if hasNull(value) {
+		var parts []nullText
+		for part := range strings.SplitSeq(text, separator) {
+			parts = append(parts, nullText(part))
+		}
+		return parts, err
 	}
 	return strings.Split(text, separator), err
 }
@@ -139,7 +162,7 @@ func orDefault(fallback, value any) any {
 }
 
 // join joins the elements of a list, or the values of a result of keys.
-func join(separator string, list any) (string, error) {
+func join(separator string, list any) (any, error) {
 	v := reflect.ValueOf(list)
 	if v.Kind() != reflect.Slice {
 		return "", errors.New("the value is not a list; pass a result of keys, split or parseJSON")
@@ -147,21 +170,18 @@ func join(separator string, list any) (string, error) {
 	if int64(v.Len())*int64(len(separator)) > maxFileBytes {
 		return "", errTooLarge
 	}
-	parts := make([]string, v.Len())
+	parts, elements := make([]string, v.Len()), make([]any, v.Len())
 	for i := range parts {
 		element := v.Index(i).Interface()
 		if k, ok := element.(templateKey); ok {
 			element = k.Value
 		}
-		if hasNull(element) {
-			return "", errNull
-		}
-		parts[i] = fmt.Sprint(element)
+		parts[i], elements[i] = fmt.Sprint(element), element
 	}
-	return strings.Join(parts, separator), nil
+	return marked(strings.Join(parts, separator), elements...), nil
 }
 
-func replace(from string, replacement, value any) (string, error) {
+func replace(from string, replacement, value any) (any, error) {
 	to, toErr := textOf(replacement)
 	text, err := textOf(value)
 	if err := cmp.Or(toErr, err); err != nil {
@@ -170,11 +190,18 @@ func replace(from string, replacement, value any) (string, error) {
 	if int64(strings.Count(text, from))*int64(len(to)) > maxFileBytes {
 		return "", errTooLarge
 	}
-	return strings.ReplaceAll(text, from, to), nil
+	result := strings.ReplaceAll(text, from, to)
+	switch {
+	case !strings.Contains(text, from):
+		return marked(result, value), nil
+	case strings.Contains(from, "<nil>") && !strings.Contains(result, "<nil>") && !strings.Contains(result, badVerb):
+		return marked(result, replacement), nil // the template has removed the placeholder itself
+	}
+	return marked(result, value, replacement), nil
 }
 
 // indent indents every line that is not empty.
-func indent(spaces int, value any) (string, error) {
+func indent(spaces int, value any) (any, error) {
 	text, err := textOf(value)
 	if err != nil {
 		return "", err
@@ -193,11 +220,11 @@ func indent(spaces int, value any) (string, error) {
 		}
 		out.WriteString(line)
 	}
-	return out.String(), nil
+	return marked(out.String(), value), nil
 }
 
 // base64Decode accepts the standard and the URL alphabet, with or without padding and line breaks.
-func base64Decode(value any) (string, error) {
+func base64Decode(value any) (any, error) {
 	text, err := textOf(value)
 	if err != nil {
 		return "", err
@@ -207,10 +234,13 @@ func base64Decode(value any) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("the value is not valid base64: %w", err)
 	}
-	return string(data), nil
+	return marked(string(data), value), nil
 }
 
 func parseJSON(value any) (v any, err error) {
+	if hasNull(value) { // the result would lose the mark
+		return nil, errNull
+	}
 	text, err := textOf(value)
 	if _, null := value.(typedNull); null || err != nil {
 		return value, err

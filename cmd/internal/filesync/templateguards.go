@@ -5,41 +5,45 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"text/template"
 	"text/template/parse"
 )
 
-// Go writes placeholders such as <no value> and %!d(string=a) instead of failing. They are caught where they would arise,
-// because in the output they look the same as a stored value that contains such text.
-
-var errNull = errors.New(`the value is null or missing, or contains a null; use default, if or json, as in {{ .port | default "80" }}`)
-
-// guardFunctions replace the built-in functions that format values, and include those that [guard] inserts.
-var guardFunctions = template.FuncMap{
-	"print":    withoutNull(fmt.Sprint),
-	"println":  withoutNull(fmt.Sprintln),
-	"html":     withoutNull(template.HTMLEscaper),
-	"js":       withoutNull(template.JSEscaper),
-	"urlquery": withoutNull(template.URLQueryEscaper),
-	"printf":   printf,
-	indexable:  asIndexable,
-
-	compared + "print":  fmt.Sprint,
-	compared + "printf": comparedPrintf,
-}
-
-const (
-	indexable = "_indexable" // the name of [asIndexable] in a template
-	compared  = "_compared_" // precedes the name of a function whose result is only compared
+// Go writes placeholders such as <no value> and %!d(string=a) instead of failing. In the output they look the same as a stored
+// value that contains such text, so they are caught where they arise. A template may format a null and never write the result,
+// however, so that text is only marked by its type, which the text functions pass on.
+type (
+	nullText string // made from a null; writing it fails
+	goText   string // made from Go's notation for a list, a map or an item of keys; writing it causes a warning
 )
 
-// guard pipes everything that a template writes through print, and the operands of index and slice through [asIndexable].
+const indexExample = `{{ index . "port" | default "80" }}`
+
+var errNull = errors.New("the value is null or missing, or contains a null; use default, if or json, as in " + indexExample)
+
+// guardFunctions replace the built-in functions that format values, and include those that [guard] inserts into operands.
+var guardFunctions = template.FuncMap{
+	"print":    marking(fmt.Sprint),
+	"println":  marking(fmt.Sprintln),
+	"html":     marking(template.HTMLEscaper),
+	"js":       marking(template.JSEscaper),
+	"urlquery": marking(template.URLQueryEscaper),
+	"printf":   printf,
+	indexable:  asIndexable,
+	unmarked:   unmark,
+}
+
+// The names of the functions that [guard] inserts.
+const (
+	indexable = "_indexable"
+	unmarked  = "_unmarked"
+	written   = "_written_value"
+)
+
+// guard pipes everything that a template writes through [checkWritten], and applies [guardOperands] to each call.
 func guard(node parse.Node) {
-	pipeInto := func(pipe *parse.PipeNode, function string) {
-		name := parse.NewIdentifier(function).SetPos(pipe.Pos)
-		pipe.Cmds = append(pipe.Cmds, &parse.CommandNode{Pos: pipe.Pos, Args: []parse.Node{name}})
-	}
 	switch n := node.(type) {
 	case *parse.ListNode:
 		for i := 0; n != nil && i < len(n.Nodes); i++ {
@@ -61,7 +65,8 @@ func guard(node parse.Node) {
 		guard(n.Node)
 	case *parse.ActionNode:
 		if guard(n.Pipe); len(n.Pipe.Decl) == 0 {
-			pipeInto(n.Pipe, "print")
+			line := &parse.StringNode{Pos: n.Pos, Text: strconv.Itoa(n.Line), Quoted: "(" + n.Pipe.String() + ")"} // errors show Quoted
+			n.Pipe.Cmds = append(n.Pipe.Cmds, callNode(n.Pos, written, line))
 		}
 	case *parse.PipeNode:
 		for i := 0; n != nil && i < len(n.Cmds); i++ {
@@ -69,42 +74,58 @@ func guard(node parse.Node) {
 			for _, arg := range args {
 				guard(arg)
 			}
-			switch f, _ := args[0].(*parse.IdentifierNode); {
-			case f == nil:
-			case f.Ident == "eq" || f.Ident == "ne":
-				allowNull(n.Cmds[:i])
-				for _, arg := range args {
-					if operand, ok := arg.(*parse.PipeNode); ok && len(operand.Decl) == 0 {
-						allowNull(operand.Cmds)
-					}
+			if f, ok := args[0].(*parse.IdentifierNode); ok {
+				guardOperands(f.Ident, args[1:])
+				if i > 0 && isLookedUp(f.Ident, len(args)-1) { // the piped operand
+					n.Cmds = slices.Insert(n.Cmds, i, callNode(f.Pos, unmarked))
+					i++
 				}
-			case len(args) > 1 && (f.Ident == "index" || f.Ident == "slice"):
-				operand, ok := args[1].(*parse.PipeNode)
-				if !ok {
-					operand = &parse.PipeNode{Pos: f.Pos, Cmds: []*parse.CommandNode{{Pos: f.Pos, Args: []parse.Node{args[1]}}}}
-				}
-				pipeInto(operand, indexable)
-				args[1] = operand
 			}
 		}
 	}
 }
 
-// allowNull lets a pipeline that is only compared end by formatting a null, as in eq (print .tls) "true".
-func allowNull(pipeline []*parse.CommandNode) {
-	if len(pipeline) == 0 {
-		return
-	}
-	if f, ok := pipeline[len(pipeline)-1].Args[0].(*parse.IdentifierNode); ok && (f.Ident == "print" || f.Ident == "printf") {
-		f.Ident = compared + f.Ident
+// guardOperands pipes the operands that need it through [asIndexable] or [unmark].
+func guardOperands(function string, operands []parse.Node) {
+	for i, operand := range operands {
+		through, pos := unmarked, operand.Position()
+		if i == 0 && (function == "index" || function == "slice") {
+			through = indexable
+		} else if !isLookedUp(function, i) || operand.Type() == parse.NodeString || operand.Type() == parse.NodeNumber {
+			continue
+		}
+		pipe, ok := operand.(*parse.PipeNode)
+		if !ok || len(pipe.Decl) > 0 {
+			pipe = &parse.PipeNode{Pos: pos, Cmds: []*parse.CommandNode{{Pos: pos, Args: []parse.Node{operand}}}}
+		}
+		pipe.Cmds = append(pipe.Cmds, callNode(pos, through))
+		operands[i] = pipe
 	}
 }
 
-func comparedPrintf(format string, values ...any) (string, error) {
-	if hasNull(values) {
-		return fmt.Sprintf(format, values...), nil
+// isLookedUp reports whether a function only searches for its operand i, which must be a plain string.
+func isLookedUp(function string, i int) bool {
+	return i > 0 && function == "index" || i == 0 && slices.Contains([]string{"key", "keys", "env", "split", "replace"}, function)
+}
+
+func callNode(pos parse.Pos, function string, args ...parse.Node) *parse.CommandNode {
+	return &parse.CommandNode{Pos: pos, Args: append([]parse.Node{parse.NewIdentifier(function).SetPos(pos)}, args...)}
+}
+
+// checkWritten returns the function that formats each value for the output. Go's notation gets only a warning, and only one,
+// because a text such as [a] can be right.
+func checkWritten(path string, warnf func(string, ...any)) func(string, any) (string, error) {
+	warned := false
+	return func(line string, value any) (string, error) {
+		if hasNull(value) {
+			return "", errNull
+		}
+		if !warned && inGoNotation(value) {
+			warned = true
+			warnf("%s:%s writes a list, a map or an item of keys in Go's notation, such as [a b]; use json, join or .Value", path, line)
+		}
+		return fmt.Sprint(value), nil
 	}
-	return printf(format, values...)
 }
 
 // noParts is the result of split for an empty value.
@@ -118,18 +139,42 @@ func asIndexable(v any) any {
 	return v
 }
 
-func withoutNull(format func(...any) string) func(...any) (string, error) {
-	return func(values ...any) (string, error) {
-		if hasNull(values) {
-			return "", errNull
-		}
-		return format(values...), nil
+func marking(format func(...any) string) func(...any) any {
+	return func(values ...any) any { return marked(format(slices.Clone(values)...), values...) } // the escapers overwrite nulls
+}
+
+// marked returns a text that was made from values, as a [nullText], a [goText] or a string.
+func marked(text string, values ...any) any {
+	switch {
+	case hasNull(values):
+		return nullText(text)
+	case slices.ContainsFunc(values, inGoNotation):
+		return goText(text)
 	}
+	return text
+}
+
+func unmark(v any) any {
+	switch v.(type) {
+	case nullText, goText:
+		return fmt.Sprint(v)
+	}
+	return v
+}
+
+func inGoNotation(v any) bool {
+	switch v.(type) {
+	case goText, []any, map[string]any, []string, noParts, templateKey, []templateKey:
+		return true
+	}
+	return false
 }
 
 // hasNull reports whether a value would print as <nil>, in whole or in part. Typed values never do.
 func hasNull(v any) bool {
 	switch v := v.(type) {
+	case nullText, []nullText:
+		return true
 	case []any:
 		return slices.ContainsFunc(v, hasNull)
 	case map[string]any:
@@ -141,9 +186,14 @@ func hasNull(v any) bool {
 // badVerb starts each of fmt's placeholders for a format that does not fit its operands.
 const badVerb = "%!"
 
-func printf(format string, values ...any) (string, error) {
-	if hasNull(values) && format != "%T" {
-		return "", errNull
+func printf(formatValue any, values ...any) (any, error) {
+	format, err := textOf(formatValue)
+	if format == "%T" && len(values) == 1 {
+		return fmt.Sprintf("%T", unmark(values[0])), nil
+	}
+	text := marked(fmt.Sprintf(format, values...), append(values, formatValue)...)
+	if err != nil || hasNull(text) {
+		return text, err
 	}
 	probes := slices.Clone(values)
 	for i, v := range values {
@@ -152,9 +202,12 @@ func printf(format string, values ...any) (string, error) {
 		}
 	}
 	if strings.Contains(fmt.Sprintf(strings.ReplaceAll(format, "%%", "_"), probes...), badVerb) {
+		if slices.Contains(values, any(typedNull(""))) {
+			return nullText(fmt.Sprint(text)), nil
+		}
 		return "", errors.New("the format does not fit the values; pass one value per verb, and use %v for any value, %d with int, and %% for a percent sign")
 	}
-	return fmt.Sprintf(format, values...), nil
+	return text, nil
 }
 
 // verbProbe prints badVerb if a verb does not fit its value, and never any of that value's own text.

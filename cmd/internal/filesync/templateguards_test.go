@@ -74,8 +74,72 @@ func TestTemplateComparesFormattedNull(t *testing.T) {
 		`{{ ne (printf "%v" (index $db "api-key")) "<nil>" }}`:            "false",
 		`{{ $db.password | printf "%s" | eq "a" }}`:                       "false",
 		`{{ eq (printf "%d" $db.port) "5432" }}`:                          `error: at <printf "%d" $db.port>: error calling printf: the format does not fit`,
-		`{{ $db.password | print | json | eq "a" }}`:                      "error: null or missing",
+		`{{ $db.password | print | json | eq "a" }}`:                      "false",
 	})
+}
+
+func TestTemplateFormatsNullWithoutWritingIt(t *testing.T) {
+	const c = `{{ $c := print $db.password }}`
+	renderAll(t, map[string]string{
+		`{{ $c := printf "check %s" $db.password }}a{{ if $db.password }}{{ $c }}{{ end }}`:                 "a",
+		`{{ $hosts := join "," $db.hosts }}{{ $query := urlquery $db.password }}a`:                          "a",
+		c + `{{ eq $c "<nil>" }} {{ lt $c "a" }} {{ contains "nil" $c }} {{ len $c }} {{ printf "%T" $c }}`: "true true true 5 string",
+		c + `{{ key $c "a" }} {{ len (keys (printf "%.4s" $c)) }} ({{ env $c }}{{ $c | env }})`:             "a 0 ()",
+		c + `{{ index $db $c | default "a" }} {{ $c | index $db | default "b" }}`:                           "a b",
+		c + `{{ key "ten" $c }} {{ "a" | default $c }} {{ or "b" $c }} {{ replace "x" $c "c" }}`:            "10 a b c",
+		c + `{{ $d := $c | indent 1 | json | toYAML | split "," | join "," | printf }}a`:                    "a",
+		c + `{{ $c | replace "<nil>" "none" }} {{ "<nil>" }}`:                                               "none <nil>",
+	})
+}
+
+func TestTypedTemplateFormatsNullWithoutWritingIt(t *testing.T) {
+	renderAll(t, map[string]string{
+		`{{ $c := printf "%t" (key "db").password }}a`: "a",
+		`{{ printf "%t" (key "db").password }}`:        "error: null or missing",
+		`({{ printf "%s" (key "db").password }})`:      "()",
+	}, "--typed")
+}
+
+func TestFormattedNullIsNeverWritten(t *testing.T) {
+	const remedy = `error: index . "port" | default`
+	cases := map[string]string{`{{ $db.missing | default "a" }}`: remedy, `{{ $c := print $db.missing }}`: remedy}
+	for _, use := range []string{
+		`$c`, `json $c`, `toYAML $c`, `base64Encode $c`, `base64Encode $c | base64Decode`, `upper $c`, `trimPrefix "a" $c`, `indent 1 $c`,
+		`replace "<" "" $c`, `replace "<nil>" "" $c`, `replace "a" $c "a"`, `split "," $c | json`, `split "," $c | join ","`,
+		`index (split "," $c) 0`, `slice $c 1`, `json $c | parseJSON`, `printf "%x" $c`, `printf $c`, `html $c`, `key "missing" $c`,
+		`default "a" $c`, `or (env ($d := $c)) $d`,
+	} {
+		cases[`{{ $c := printf "a%s" $db.password }}{{ `+use+` }}`] = remedy
+	}
+	renderAll(t, cases)
+}
+
+func TestGoNotationGetsOneWarning(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.list", `[{"env":"prod"}]`)
+	for _, c := range []struct {
+		action, typed, want string
+		warnings            int
+	}{
+		{`$list`, "false", "[map[env:prod]]", 1},
+		{`index $list 0`, "false", "map[env:prod]", 1},
+		{`join "," $list`, "false", "map[env:prod]", 1},
+		{`split "," "a,b" | printf "%s" | indent 1`, "false", " [a b]", 1},
+		{`index (keys "*") 0`, "true", `{list list [{"env":"prod"}]}`, 1},
+		{`key "list"`, "true", `[{"env":"prod"}]`, 0},
+		{`json $list`, "false", `[{"env":"prod"}]`, 0},
+		{`keys "*" | join ","`, "false", `[{"env":"prod"}]`, 0},
+		{`eq (print $list) "[]"`, "false", "false", 0},
+		{`"[a b]"`, "false", "[a b]", 0},
+	} {
+		clitest.WriteFile(t, dir+"/tmpl", `{{ $list := parseJSON (key "list") }}`+strings.Repeat("\n{{ "+c.action+" }}", 2))
+		_, output := syncOnce(t, n, "app.>", dir+"/out", "--template", dir+"/tmpl", "--typed="+c.typed)
+		got, warnings := clitest.ReadFile(dir+"/out"), strings.Count(output, "use json, join or .Value")
+		if got != strings.Repeat("\n"+c.want, 2) || warnings != c.warnings || strings.Count(output, "tmpl:2 ") != c.warnings {
+			t.Errorf("%s rendered %q, stderr %q; want %q twice, and %d warnings with the line", c.action, got, output, c.want, c.warnings)
+		}
+	}
 }
 
 func TestSplitOfEmptyValue(t *testing.T) {

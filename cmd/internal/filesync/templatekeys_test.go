@@ -50,7 +50,7 @@ func TestKeyIndexAgreesWithFilter(t *testing.T) {
 // Allocations stand in for steps: matching a key with a space takes at least one.
 func TestNestedKeysAreLinear(t *testing.T) {
 	const text = `{{ range keys "names.*" }}{{ len (keys (printf "hosts.%s.*" .Name)) }}{{ len (keys (printf "*.%s.>" .Name)) }}{{ end }}`
-	file, err := openTemplate(clitest.TempFile(t, "tmpl", text), "app.>", false)
+	file, err := openTemplate(clitest.TempFile(t, "tmpl", text), "app.>", false, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
