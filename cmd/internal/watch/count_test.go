@@ -26,7 +26,11 @@ type script struct {
 // up, and returns standard error.
 func (s *script) expect(count int, want string, live ...string) string {
 	s.t.Helper()
-	c := clitest.Start(s.t, Watch, s.node.NATSURL(), append(strings.Fields(s.args), "--json", "--from="+s.position, "--count", fmt.Sprint(count))...)
+	args := append(strings.Fields(s.args), "--json", "--count", fmt.Sprint(count))
+	if s.position != "" {
+		args = append(args, "--from", s.position)
+	}
+	c := clitest.Start(s.t, Watch, s.node.NATSURL(), args...)
 	if len(live) > 0 {
 		c.AwaitStderr("changes follow")
 		putBatch(s.t, s.node, live...)

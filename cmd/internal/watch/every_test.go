@@ -1,0 +1,78 @@
+package watch
+
+import (
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// TestEveryLoopAdvances: a loop over --every --count 1 gets the current values, and then one whole revision per run, including
+// overwritten values.
+func TestEveryLoopAdvances(t *testing.T) {
+	t.Parallel()
+	for _, pattern := range []string{"job.>", "job.*"} {
+		n := clitest.StartNode(t)
+		s := &script{t: t, node: n, args: pattern + " --every"}
+		putBatch(t, n, "job.b")
+		putBatch(t, n, "job.a")
+		s.expect(1, "job.a job.b")
+		putBatch(t, n, "job.c")
+		putBatch(t, n, "job.c", "job.a", "other")
+		putBatch(t, n, "job.c")
+		s.expect(1, "job.c")
+		s.expect(1, "job.a job.c")
+		s.expect(1, "job.c")
+		s.expect(1, "job.x job.y", "job.x", "job.y", "other")
+		s.expect(1, "job.z", "job.z")
+
+		s.position = "0"
+		s.expect(1, "job.b")
+		s.args, s.position = s.args+" --new", ""
+		s.expect(1, "job.new", "job.new")
+		if want := currentPosition(t, n); s.position != want {
+			t.Errorf("position with --new = %s, want %s", s.position, want)
+		}
+	}
+}
+
+// TestEveryExitsAfterLoss: instead of skipping changes, the watch exits with the reason and the remedy.
+func TestEveryExitsAfterLoss(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, func(c *node.Config) { c.Ring.Slots = 16 })
+	expectExit := func(s *clitest.Command, reason string) {
+		t.Helper()
+		code, stderr := s.Wait(), s.Stderr.String()
+		if code != cli.Failed || s.Stdout.String() != "" || !strings.Contains(stderr, reason) || !strings.Contains(stderr, "start again without --from") {
+			t.Errorf("exit code %d, stdout %q, stderr %q; want 1, no change, %q and the remedy", code, s.Stdout.String(), stderr, reason)
+		}
+	}
+	old := currentPosition(t, n)
+	for range 40 {
+		putBatch(t, n, "a")
+	}
+	for from, reason := range map[string]string{old: "ring", "40-00000000": "cluster", "9999": "ahead"} {
+		expectExit(clitest.Start(t, Watch, n.NATSURL(), "a", "--every", "--from", from), reason)
+	}
+	s := clitest.Start(t, Watch, n.NATSURL(), "a", "--every", "--new")
+	s.AwaitStderr("changes follow")
+	restoreOwnBackup(t, n)
+	expectExit(s, "restored")
+}
+
+func TestEveryRejectsWhatItWouldIgnore(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	putBatch(t, n, "a")
+	for _, args := range []string{"b", "-- true", "--max-keys 5", "--command-timeout=1s", "--report status", "--report-name x"} {
+		var stderr clitest.Buffer
+		code := Watch(t.Context(), strings.Fields("--every --count 1 -s "+n.NATSURL()+" a "+args), io.Discard, &stderr)
+		if text := stderr.String(); code != cli.Usage || strings.Count(text, "\n") != 1 || !strings.Contains(text, "--every") {
+			t.Errorf("%s: exit code %d, stderr %q; want 2 and one line about --every", args, code, text)
+		}
+	}
+}
