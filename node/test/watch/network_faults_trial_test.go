@@ -341,6 +341,9 @@ func (r *trial) judge() {
 	for _, a := range r.audiences {
 		a.check(log, r.start, last)
 		a.claims.check(committed)
+		for _, replayer := range a.replayers {
+			replayer.check(committed, a.gone)
+		}
 	}
 }
 

@@ -33,6 +33,8 @@ type audience struct {
 	crowd  *crowd
 	claims *claims
 	within *localWatcher
+
+	replayers []*replayer
 }
 
 // listen starts an audience at a node. Its clients reach the NATS server through a link.
@@ -47,6 +49,7 @@ func listen(t *testing.T, n *node.Node, k *faultnet.Link) *audience {
 	a.once = clustertest.MirrorOf(t, clustertest.ClientOn(t, others, noVerify), "once.>", nats.WatchOptions{})
 	a.crowd = crowdAt(t, often, *crowdSize/3)
 	a.claims = recordClaims(t, "at "+n.ID(), often)
+	a.replayers = startReplayers(t, "at "+n.ID(), often)
 	a.within = localWatcherOf(t, n)
 	return a
 }
