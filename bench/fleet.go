@@ -29,7 +29,7 @@ var (
 		}},
 	}, size{duration: 5 * time.Second})
 
-	startStores   = []*store{watchcast, watchcastMirror, httpWatch, httpList, httpResume, etcd, etcdMap, jetStreamSynced}
+	startStores   = []*store{watchcast, watchcastMirror, watchcastReplay, httpWatch, httpList, httpResume, etcd, etcdMap, jetStreamSynced}
 	latencyStores = []*store{watchcast, watchcastPlain, httpWatch, etcd, jetStreamSynced, bareNATS}
 )
 
@@ -54,7 +54,7 @@ func fleetMeasure(c comparison, full size) *measure {
 // startComparison measures how long a fleet takes to read 5,000 keys, and how much that disturbs writes.
 func startComparison() *measure {
 	ours := []*store{watchcast, httpWatch, httpList, httpResume}
-	putGoals, electionGoals := append([]ratio{{watchcast, atMost(1), etcd}}, limitFor(0.3, ours...)...), limitFor(0, ours...)
+	putGoals, electionGoals := append([]ratio{{watchcast, atMost(1), etcd}, {watchcastReplay, atMost(2), watchcast}}, limitFor(0.3, ours...)...), limitFor(0, ours...)
 	return fleetMeasure(comparison{
 		name:   "fleet-start",
 		title:  "900 clients connect and read 5,000 keys",

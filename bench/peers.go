@@ -21,7 +21,7 @@ var (
 		name:   "peers-3",
 		title:  "Three nodes",
 		nodes:  3,
-		stores: []*store{watchcast, watchcastPlain, etcd, jetStreamSynced, jetStreamDefault},
+		stores: []*store{watchcast, watchcastPlain, watchcastReplay, etcd, jetStreamSynced, jetStreamDefault},
 		trials: []trial{
 			{puts, storesOfThree, []column{
 				{"puts", "puts/s", "puts/s, 64 writers", []ratio{{watchcast, atLeast(3.5), etcd}, {watchcast, atLeast(2), jetStreamSynced}, {watchcast, atLeast(1), jetStreamDefault}}},
@@ -30,8 +30,8 @@ var (
 				{"latency-p50", "ms", "put to watcher: p50, ms", []ratio{{watchcast, atMost(0.6), etcd}, {watchcast, atMost(1), jetStreamSynced}}},
 				{"latency-p99", "ms", "p99, ms", nil},
 			}},
-			{deliveries(300), append(storesOfThree, watchcastPlain), []column{
-				{"deliveries", "deliveries/s", "deliveries/s, 300 watchers", []ratio{{watchcast, atLeast(4), etcd}, {watchcast, atLeast(2), jetStreamSynced}, {watchcast, atLeast(2), jetStreamDefault}, {watchcastPlain, atLeast(4), etcd}, {watchcastPlain, atLeast(1.7), jetStreamSynced}}},
+			{deliveries(300), append(storesOfThree, watchcastPlain, watchcastReplay), []column{
+				{"deliveries", "deliveries/s", "deliveries/s, 300 watchers", []ratio{{watchcast, atLeast(4), etcd}, {watchcast, atLeast(2), jetStreamSynced}, {watchcast, atLeast(2), jetStreamDefault}, {watchcastPlain, atLeast(4), etcd}, {watchcastPlain, atLeast(1.7), jetStreamSynced}, {watchcastReplay, atLeast(0.9), watchcast}}},
 			}},
 		},
 	}.measure()

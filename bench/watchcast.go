@@ -33,6 +33,17 @@ var (
 		},
 	}
 
+	// watchcastReplay is Watchcast with clients that use WatchFrom.
+	watchcastReplay = &store{
+		name:    "Watchcast (WatchFrom)",
+		servers: watchcastNodes,
+		term:    watchcastTerm,
+		dial: func(ctx context.Context, url string) (client, error) {
+			c, err := dialWatchcast(ctx, url)
+			return replayClient{c.(watchcastClient)}, err
+		},
+	}
+
 	// watchcastPlain is Watchcast with plain NATS clients.
 	watchcastPlain = &store{
 		name:    "Watchcast (plain clients)",
@@ -132,6 +143,10 @@ func (c watchcastClient) follow(ctx context.Context, prefix string, received fun
 	if err != nil {
 		return 0, err
 	}
+	return consume(w, received)
+}
+
+func consume(w *nats.Watch, received func([]byte)) (keys int, err error) {
 	for u := range w.Updates() {
 		switch u.Kind {
 		case nats.Changed:
@@ -160,6 +175,28 @@ func (c mirrorClient) load(ctx context.Context, _ int, _ func([]byte)) (keys int
 		return 0, err
 	}
 	return m.State().Len(), nil
+}
+
+type replayClient struct{ watchcastClient }
+
+func (c replayClient) watch(ctx context.Context, prefix string, received func([]byte)) error {
+	revision, err := c.Revision(ctx)
+	if err == nil {
+		_, err = c.replay(ctx, prefix, revision, received)
+	}
+	return err
+}
+
+func (c replayClient) load(ctx context.Context, _ int, received func([]byte)) (keys int, err error) {
+	return c.replay(ctx, fleetPrefix, 0, received)
+}
+
+func (c replayClient) replay(ctx context.Context, prefix string, after uint64, received func([]byte)) (events int, err error) {
+	w, err := c.WatchFrom(ctx, prefix+">", fmt.Sprint(after), nats.WatchOptions{})
+	if err != nil {
+		return 0, err
+	}
+	return consume(w, received)
 }
 
 // plainClient sends a request for each put and watches with a subscription, as any NATS client
