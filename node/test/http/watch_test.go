@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -117,6 +118,51 @@ func TestHTTPWatchFromCompactedRevision(t *testing.T) {
 	}
 	s = clustertest.WatchHTTP(t, n.HTTPURL()+"/v1/watch?match=a&initial", s.ID)
 	s.Wants("reset", "put a 99", "synced")
+}
+
+// TestQuietHTTPWatchResumes: other keys, or a restart, have moved the ring past the position of a watch that has missed nothing.
+// A purge is no reason for a reset either, but a restore is.
+func TestQuietHTTPWatchResumes(t *testing.T) {
+	t.Parallel()
+	c := clustertest.SingleWithHTTP(t)
+	c.Ring = fanout.RingOptions{Slots: 16}
+	n := clustertest.StartReady(t, c)
+	id := fmt.Sprint(clustertest.Put(t, n, "a.seen", "1"))
+	resume := func(match string, want ...string) {
+		t.Helper()
+		clustertest.WatchHTTP(t, n.HTTPURL()+"/v1/watch?match="+match, id).Wants(want...)
+	}
+	for range 20 {
+		clustertest.Put(t, n, "other", "")
+	}
+	clustertest.Put(t, n, "a.secret", "2")
+	if _, err := clustertest.NewClient(t, n.NATSURL()).Delete(wait.Bounded(t), "a.secret", nats.Purge()); err != nil {
+		t.Fatal(err)
+	}
+	resume("a.>", "put a.secret 2", "delete a.secret")
+
+	clustertest.TakeSnapshot(t, n)
+	clustertest.Stop(t, n)
+	n = clustertest.Restart(t, n)
+	clustertest.WaitReady(t, n)
+	clustertest.Put(t, n, "a.seen", "3")
+	resume("a.seen", "put a.seen 3")
+	resume("a.>", "reset")
+
+	backup, _ := clustertest.BackupOf(t, n)
+	clustertest.RestoreInto(t, n, backup)
+	resume("never.written", "reset")
+}
+
+// TestEventIDInTheURL: EventSource polyfills reconnect with a parameter. A browser keeps the URL, so its header must win.
+func TestEventIDInTheURL(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
+	url := fmt.Sprint(n.HTTPURL(), "/v1/watch?match=a&lastEventId=", clustertest.Put(t, n, "a", "1"))
+	second := clustertest.Put(t, n, "a", "2")
+	clustertest.Put(t, n, "a", "3")
+	clustertest.WatchHTTP(t, url, "").Wants("put a 2")
+	clustertest.WatchHTTP(t, url, fmt.Sprint(second)).Wants("put a 3")
 }
 
 // TestThousandsOfStreams: a node serves thousands of HTTP watches. An idle one uses little memory, each
