@@ -31,6 +31,49 @@ func ExampleDial() {
 	fmt.Println(errors.Is(err, nats.ErrNotFound)) // true
 }
 
+func ExampleOpenSettings() {
+	ctx := context.Background()
+	client, err := nats.Dial(ctx, "nats://127.0.0.1:4222")
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+	type config struct{ Workers int } // from the key app.workers
+	validate := func(c config) error {
+		if c.Workers < 1 {
+			return errors.New("app.workers must be at least 1")
+		}
+		return nil
+	}
+	settings, err := nats.OpenSettings(ctx, client, "app", config{Workers: 4}, validate, nats.MirrorOptions{})
+	if err != nil {
+		panic(err)
+	}
+	defer settings.Close()
+	fmt.Println(settings.Get().Workers) // the last good value
+}
+
+func ExampleOpenMirror() {
+	ctx := context.Background()
+	client, err := nats.Dial(ctx, "nats://127.0.0.1:4222")
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+	apply := func(s *fanout.State) error {
+		if s.Len() > 100 {
+			return errors.New("there are more than 100 routes") // rejects this state
+		}
+		fmt.Println("serving", s.Len(), "routes")
+		return nil
+	}
+	m, err := nats.OpenMirror(ctx, client, "routes.>", apply, nats.MirrorOptions{})
+	if err != nil {
+		panic(err)
+	}
+	defer m.Close()
+}
+
 func ExampleClient_Watch() {
 	ctx := context.Background()
 	client, err := nats.Dial(ctx, "nats://127.0.0.1:4222")
