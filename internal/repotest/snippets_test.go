@@ -1,11 +1,15 @@
 package repotest
 
 import (
+	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/snippets"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/nodetest"
 
 	// Imported so that go test compiles them before TestSnippets does, instead of both at the same time.
@@ -30,6 +34,41 @@ func TestSnippets(t *testing.T) {
 		t.Run(filepath.Base(p.Page), func(t *testing.T) {
 			t.Parallel()
 			p.Start(t, nodetest.Start(t).NATSURL())
+			if p.Uses("WatchFrom") {
+				checkResumes(t, p)
+			}
 		})
 	}
+}
+
+// checkResumes restarts a program that saves its position, first with the same cluster and then with another.
+func checkResumes(t *testing.T, p *snippets.Program) {
+	dir, n := t.TempDir(), nodetest.Start(t)
+	run := func(want string, values ...string) {
+		for _, value := range values {
+			if _, err := n.Put(t.Context(), "app.a", []byte(value)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		process := proctest.Start(t, p.Command(t.Context(), dir, n.NATSURL()))
+		defer process.Kill()
+		process.AwaitStdout(`\A` + want)
+		revision, err := n.Put(t.Context(), "app.live", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		position := fmt.Sprint(revision, "-", n.ClusterID()[:8])
+		wait.Eventually(t, "the position is saved", func() bool {
+			saved, _ := os.ReadFile(filepath.Join(dir, "app.position"))
+			return string(saved) == position
+		})
+		dir = t.TempDir() // the process may be killed while it writes the file again
+		if err := os.WriteFile(filepath.Join(dir, "app.position"), []byte(position), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	run("starting over\nput app.a 2", "1", "2")
+	run("put app.a 3\nput app.a 4", "3", "4")
+	n = nodetest.Start(t)
+	run("starting over\nput app.a 6", "5", "6")
 }

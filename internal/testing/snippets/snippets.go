@@ -44,13 +44,23 @@ func Find(t *testing.T, page string) (programs []*Program) {
 	return programs
 }
 
+// Uses reports whether the program's source contains a name.
+func (p *Program) Uses(name string) bool { return strings.Contains(p.code, name) }
+
+// Command returns the command that runs the program in dir, against the node at url.
+func (p *Program) Command(ctx context.Context, dir, url string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, p.command[0], p.command[1:]...)
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), "NATS_URL="+url)
+	return cmd
+}
+
 // Start runs the program against the node at url, and checks that it prints what the page shows. Most programs then keep
 // running, until the test ends.
 func (p *Program) Start(t *testing.T, url string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	cmd := exec.CommandContext(ctx, p.command[0], p.command[1:]...)
-	cmd.Dir, cmd.Env, cmd.Stderr = t.TempDir(), append(os.Environ(), "NATS_URL="+url), t.Output()
+	cmd := p.Command(ctx, t.TempDir(), url)
+	cmd.Stderr = t.Output()
 	stdout, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()
