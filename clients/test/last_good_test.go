@@ -583,7 +583,7 @@ func movedLink(t *testing.T, s service) {
 	s.awaitSaved(changed)
 	repoint(next)
 	if root {
-		a.awaitLog("another user's link")
+		a.awaitLog("have each deploy give the link")
 		next.wantFile(old)
 		if err := os.Chown(filepath.Dir(next.path), user, user); err != nil {
 			t.Fatal(err)

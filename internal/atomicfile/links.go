@@ -51,7 +51,8 @@ func Resolve(path string, trusted Trusted) (string, error) {
 	}
 	for _, l := range r.links {
 		if os.Geteuid() == 0 && resolved != trusted.resolved && !slices.Contains(trusted.links, l) && l.isForeign() {
-			return "", fmt.Errorf("%s is another user's link, and leads to a directory that is not theirs; pass the path of its target", l.path)
+			return "", fmt.Errorf("%s is another user's link, and leads to a directory that is not theirs; "+
+				"have each deploy give the link to root or to that directory's owner (chown -h), or run as that owner", l.path)
 		}
 	}
 	return resolved, nil

@@ -298,7 +298,8 @@ class CacheFile {
       if (!uid || process.geteuid() !== 0 || this.#trusted.some(link => link.path === path && link.target === target)) continue;
       const info = await fs.stat(target).catch(() => undefined);
       if ((info?.isDirectory() ? info : await fs.stat(this.#paths.dirname(target))).uid !== uid) {
-        throw new Error("another user's link leads to a directory that is not theirs; pass the path of its target");
+        throw new Error("another user's link leads to a directory that is not theirs; " +
+          "have each deploy give the link to root or to that directory's owner (chown -h), or run as that owner");
       }
     }
     return resolved;
