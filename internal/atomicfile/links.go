@@ -24,6 +24,9 @@ type Trusted struct {
 	links    []link
 }
 
+// Path returns where the path led, without symbolic links.
+func (t Trusted) Path() string { return t.resolved }
+
 // Trust returns where path now leads, for [Resolve].
 func Trust(path string) Trusted {
 	var r resolver
