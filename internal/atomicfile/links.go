@@ -47,18 +47,25 @@ func TrustParent(path string) Trusted {
 // Unless a link is trusted, root follows another user's link only into a directory of that user, who could otherwise have it
 // replace any file. Any link may lead to the trusted place, as each release's link to a shared file does.
 func Resolve(path string, trusted Trusted) (string, error) {
+	resolved, _, err := ResolveLinks(path, trusted)
+	return resolved, err
+}
+
+// ResolveLinks is like [Resolve], and also returns the paths of the links that it has followed.
+func ResolveLinks(path string, trusted Trusted) (resolved string, links []string, _ error) {
 	var r resolver
-	resolved := r.resolve(path)
+	resolved = r.resolve(path)
 	if len(r.links) > maxLinks {
-		return "", pathError("follow", path, syscall.ELOOP)
+		return "", nil, pathError("follow", path, syscall.ELOOP)
 	}
 	for _, l := range r.links {
 		if os.Geteuid() == 0 && resolved != trusted.resolved && !slices.Contains(trusted.links, l) && l.isForeign() {
-			return "", fmt.Errorf("%s is another user's link, and leads to a directory that is not theirs; "+
+			return "", nil, fmt.Errorf("%s is another user's link, and leads to a directory that is not theirs; "+
 				"have each deploy give the link to root or to that directory's owner (chown -h), or run as that owner", l.path)
 		}
+		links = append(links, l.path)
 	}
-	return resolved, nil
+	return resolved, links, nil
 }
 
 // isForeign reports whether a link belongs neither to root nor to the owner of the directory that it leads into.

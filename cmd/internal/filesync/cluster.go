@@ -27,6 +27,9 @@ func readCluster(f *atomicfile.Dir) (string, error) {
 // half of their keys.
 func (d *syncedDir) accepts(keys *follow.Keys) error {
 	f, err := atomicfile.Lock(d.path)
+	if errors.Is(err, fs.ErrNotExist) { // the directory behind a removed link is still written
+		f, err = atomicfile.Lock(*d.sharedDir.Load())
+	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

@@ -213,3 +213,18 @@ func TestSyncLeavesTheWrongCluster(t *testing.T) {
 	s.Await("the right cluster's keys", func() bool { return files(t, dir) == "a=2 " })
 	s.Stop()
 }
+
+func TestAnotherClusterIsNoticedBehindRemovedLink(t *testing.T) {
+	t.Parallel()
+	start, stop := nodeWithData(t)
+	n, link := start(t.TempDir()), filepath.Join(t.TempDir(), "conf")
+	must(t, os.Symlink(t.TempDir(), link))
+	clitest.Put(t, n, "app.a", "1")
+	s := startSync(t, n.NATSURL(), "app.>", link)
+	s.AwaitStderr("written")
+	must(t, os.Remove(link))
+	stop(n)
+	start(t.TempDir())
+	s.AwaitStderr("this one lacks 1 of their 1 keys")
+	s.Stop()
+}
