@@ -3,12 +3,15 @@ package filesync
 import (
 	"bytes"
 	"encoding/binary"
+	"fmt"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 )
 
 // A deleted file that a rollback recreates has its own ACL again, and does not inherit the directory's. Without its ACL,
@@ -40,6 +43,22 @@ func TestRollbackRestoresACL(t *testing.T) {
 		got = got[:max(size, 0)]
 		if !bytes.Equal(got, c.want) {
 			t.Errorf("with %s, the ACL is %x; want %x", c.attribute, got, c.want)
+		}
+	}
+}
+
+func TestRollbackOnFullDisk(t *testing.T) {
+	t.Parallel()
+	for target, file := range map[string]string{"/conf/": "/conf/a", "/app.env": "/app.env"} {
+		n, dir, good := clitest.StartNode(t), smalldisk.New(t, 1<<20).Dir, strings.Repeat("good", 10_000)
+		clitest.Put(t, n, "app.a", good)
+		clitest.Put(t, n, "app.b", "1")
+		mustSync(t, n, "app.>", dir+target)
+		clitest.Put(t, n, "app.a", "typo")
+		clitest.Delete(t, n, "app.b")
+		_, output := syncOnce(t, n, "app.>", dir+target, "--check", fmt.Sprintf("head -c 2000000 /dev/zero > '%s/log'", dir))
+		if !strings.Contains(output, "as it was") || !strings.Contains(clitest.ReadFile(dir+file), good) {
+			t.Errorf("%s was not rolled back: %s", target, output)
 		}
 	}
 }

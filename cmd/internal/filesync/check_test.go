@@ -217,3 +217,24 @@ func TestRejectedKeyOwnsNoFile(t *testing.T) {
 		}
 	}
 }
+
+func TestRecursiveCheckSeesNoOldContent(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	clitest.Put(t, n, "app.a", "typo")
+	mustSync(t, n, "app.>", dir)
+	clitest.Put(t, n, "app.a", "fixed")
+	mustSync(t, n, "app.>", dir, "--check", fmt.Sprintf("! grep -r typo '%s'", dir))
+}
+
+// Earlier releases wrote no padding, and a power failure can leave zeros in it.
+func TestUndoAcceptsAnyPadding(t *testing.T) {
+	t.Parallel()
+	for _, padding := range []string{"", "  ", " \x00"} {
+		dir := t.TempDir()
+		clitest.WriteFile(t, dir+"/"+undoFile, `{"restore":[{"Name":"a","Data":"MQ==","Mode":384}]}`+padding)
+		if err := undoInterrupted(dir, ""); err != nil || files(t, dir) != "a=1 " {
+			t.Errorf("with padding %q: %v; the files are %s", padding, err, files(t, dir))
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package filesync
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -20,7 +21,11 @@ type undoRecord struct {
 	Remove  []string          `json:"remove"`
 }
 
-func saveUndo(ctx context.Context, dir *atomicfile.Dir, u update) error {
+// blockSize is the unit in which most file systems allocate space, in bytes.
+const blockSize = 4096
+
+// saveUndo writes the record, and returns the number of blocks that its files need.
+func saveUndo(ctx context.Context, dir *atomicfile.Dir, u update) (blocks int, _ error) {
 	var r undoRecord
 	names := slices.Clone(u.gone)
 	for _, f := range u.write {
@@ -33,16 +38,32 @@ func saveUndo(ctx context.Context, dir *atomicfile.Dir, u update) error {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("cannot save %s before the check: %w", dir.Path(name), cause(err))
+			return 0, fmt.Errorf("cannot save %s before the check: %w", dir.Path(name), cause(err))
 		}
 		f.Owner = assignable(f.Owner)
 		r.Restore = append(r.Restore, f)
+		blocks += len(f.Data)/blockSize + 1
 	}
 	data, err := json.Marshal(r)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	return dir.Replace(ctx, []atomicfile.File{{Name: sideName(undoFile, u.file), Data: data, Mode: 0o600}})
+	return blocks, dir.Replace(ctx, []atomicfile.File{{Name: sideName(undoFile, u.file), Data: data, Mode: 0o600}})
+}
+
+// padUndo sets the number of blocks of whitespace after the record, which reserve space for a rollback in case the disk
+// fills up during the check. Hard links to the old files would be plain copies to a recursive check. Errors are ignored,
+// because most rollbacks need no reserve.
+func padUndo(dir *atomicfile.Dir, file string, blocks int) {
+	f, err := dir.OpenFile(sideName(undoFile, file), os.O_RDWR, 0)
+	if err != nil {
+		return
+	}
+	defer f.Close()
+	if record := json.NewDecoder(f); record.Decode(&struct{}{}) == nil {
+		f.Truncate(record.InputOffset())
+		f.WriteAt(bytes.Repeat([]byte(" "), blocks*blockSize), record.InputOffset())
+	}
 }
 
 // undo restores the last good files of a target, if unchecked ones are in place.
@@ -53,10 +74,12 @@ func undo(dir *atomicfile.Dir, file string) error {
 		return nil
 	}
 	var r undoRecord
+	data = bytes.TrimRight(data, " \x00") // a power failure can turn the padding into zeros
 	if err == nil && (json.Unmarshal(data, &r) != nil || !r.valid(file)) {
 		err = errors.New("it is corrupt; check the files by hand, and delete it")
 	}
 	if err == nil {
+		padUndo(dir, file, 0)
 		err = dir.Replace(context.Background(), r.Restore, r.Remove...)
 	}
 	if err == nil {
