@@ -293,3 +293,17 @@ func TestSyncEmptiesNothing(t *testing.T) {
 		t.Errorf("with --allow-empty, file = %q and directory = %s; want both empty", clitest.ReadFile(file), files(t, conf))
 	}
 }
+
+// Docker creates a directory if the source of a mount is missing.
+func TestDirectoryNamedLikeFileWarns(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "app.a", "1")
+	for name, want := range map[string]int{"app.env": 1, ".env": 1, "app.yml": 1, "app.env/": 0, "conf.d": 0, "env": 0, ".": 0} {
+		dir := t.TempDir() + "/" + name
+		must(t, os.MkdirAll(dir, 0o755))
+		if code, output := syncOnce(t, n, "app.>", dir); code != cli.OK || strings.Count(output, "is a directory") != want || files(t, dir) != "a=1 " {
+			t.Errorf("%s: exit code %d, stderr %q; want the key's file and %d warnings", name, code, output, want)
+		}
+	}
+}
