@@ -103,7 +103,7 @@ func largeEntries(from, n, size int) (entries []*raft.Log) {
 // sent alone.
 func TestLargeRequestIsSentInChunks(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) { // the fake clock keeps chunksTimeLimit from cutting a request short
+	synctest.Test(t, func(t *testing.T) { // the fake clock keeps ChunksTimeLimit from cutting a request short
 		const mb = 1 << 20
 		for _, c := range []struct {
 			entries []*raft.Log
