@@ -2,6 +2,7 @@ package kvapi
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -13,9 +14,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
 // follower is the Store of a node that is not the leader.
@@ -172,4 +175,47 @@ func TestEmptyValueThroughFollower(t *testing.T) {
 			}
 		}
 	})
+}
+
+// interrupted is a Store whose node loses the leader during each call. It codes its errors like a node.
+type interrupted struct {
+	follower
+	lose func()
+	gone error
+}
+
+func (s interrupted) wait(ctx context.Context, outcome error) error {
+	s.lose()
+	<-ctx.Done()
+	body, status := errs.ToHTTP(errors.Join(outcome, context.Cause(ctx)))
+	return &protocol.Error{Code: protocol.Code(status), Description: body.Text}
+}
+
+func (s interrupted) Gone(time.Time) error { return s.gone }
+
+func (s interrupted) List(ctx context.Context, _ fanout.Filter, _ bool) (service.Listing, error) {
+	return service.Listing{}, s.wait(ctx, nil)
+}
+
+func (s interrupted) Write(ctx context.Context, _ protocol.Operation, _ string) (uint64, error) {
+	return 0, s.wait(ctx, errs.ErrUnknownOutcome)
+}
+
+// TestLeaderIsLostDuringRequest: a read gets 503, which clients retry, and a write that had started gets 504.
+func TestLeaderIsLostDuringRequest(t *testing.T) {
+	unavailable := &protocol.Error{Code: protocol.CodeUnavailable, Description: "use another node"}
+	for _, gone := range []error{nil, unavailable} {
+		for want, r := range map[int]*http.Request{
+			http.StatusServiceUnavailable: httptest.NewRequest("GET", "/v1/kv?match=k", nil),
+			http.StatusGatewayTimeout:     httptest.NewRequest("PUT", "/v1/kv/k", nil),
+		} {
+			admission, end := context.WithCancelCause(t.Context())
+			h := New(interrupted{lose: func() { end(unavailable) }, gone: gone}, service.NewPace(), nil, 1, t.Context(), slog.New(slog.DiscardHandler))
+			h.Admission = func() context.Context { return admission }
+			w := httptest.NewRecorder()
+			if h.ServeHTTP(w, r); w.Code != want {
+				t.Errorf("%s, with Gone = %v: %d %s; want %d", r.Method, gone, w.Code, w.Body, want)
+			}
+		}
+	}
 }
