@@ -6,6 +6,7 @@ import (
 
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/httpapi"
+	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
 // The open-file limit is divided among the kinds of connections and the node itself. Each connection uses a
@@ -28,7 +29,7 @@ const (
 type fileShares struct {
 	clients int // clients of the embedded NATS server
 	http    int
-	raft    int // connections to the Raft port that have not authenticated as nodes
+	raft    transport.Budget
 }
 
 // streams returns how many HTTP connections may serve a watch. The rest are reserved for other requests.
@@ -43,11 +44,13 @@ func (c *Config) share(files int) (fileShares, error) {
 	if need := minFiles + 2*segments; files < need {
 		return fileShares{}, fmt.Errorf("%w: the process may open %d files, but a node needs %d or more; raise the limit (ulimit -n, or systemd's LimitNOFILE); each client uses one file", errs.ErrOpenFiles, files, need)
 	}
-	s := fileShares{http: min(maxAnonymous, files/fileShare), raft: min(maxAnonymous, files/fileShare)}
-	rest := files - s.http - s.raft - max(ownFiles, files/fileShare) - segments
+	s := fileShares{http: min(maxAnonymous, files/fileShare), raft: transport.Budget{Strangers: min(maxAnonymous, files/fileShare)}}
+	rest := files - s.http - s.raft.Strangers - max(ownFiles, files/fileShare) - segments
 	// A high limit gives HTTP more connections for watches, but never at the expense of MaxClients.
 	watches := min(maxHTTPWatches, max(0, files-fileShare*maxAnonymous)/4, max(0, rest-c.MaxClients))
 	s.http += watches
+	// These come out of the node's own eighth, like the connections that it would open as a follower.
+	s.raft.Relayed = min(transport.MaxRelayed, max(0, files/fileShare-ownFiles)/2)
 	s.clients = min(maxClients, rest-watches)
 	return s, nil
 }

@@ -158,7 +158,7 @@ func Participant(t *testing.T) (*consensus.Participant, raft.Transport) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := consensus.New(store, consensus.Options{ID: "n0", Listen: "127.0.0.1:0", Strangers: 256, Auth: NewPeerAuthFor(t, "n0"), Logger: wait.Logger(t)})
+	c := consensus.New(store, consensus.Options{ID: "n0", Listen: "127.0.0.1:0", Budget: transport.Budget{Strangers: 256}, Auth: NewPeerAuthFor(t, "n0"), Logger: wait.Logger(t)})
 	transport, err := c.Listen(consensus.RaftLogger(wait.Logger(t)))
 	if err != nil {
 		t.Fatal(err)

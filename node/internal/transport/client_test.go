@@ -21,7 +21,7 @@ func TestCloseCancelsDials(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { l.Close() })
-		c := NewClient(secretTLS(t, io.Discard, ourSecret), nil, nil, nil)
+		c := NewClient(secretTLS(t, io.Discard, ourSecret), nil, nil, nil, Budget{})
 		asking, end := context.WithCancel(t.Context())
 		asked := make(chan error, 1)
 		go func() { asked <- c.Get(asking, l.Addr().String(), "/", nil) }()

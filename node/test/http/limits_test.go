@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -182,5 +183,39 @@ func TestSlowHeaders(t *testing.T) {
 	}
 	if said, err := io.ReadAll(bufio.NewReader(conn)); err != nil {
 		t.Errorf("the connection was not closed: %v, after reading %q", err, said)
+	}
+}
+
+// TestClientsOfFollowersDoNotFillTheRaftPort: four followers have more writers than the leader has connections for.
+func TestClientsOfFollowersDoNotFillTheRaftPort(t *testing.T) {
+	t.Parallel()
+	var log clustertest.Log
+	nodes := clustertest.StartCluster(t, 5, clustertest.WithHTTP, func(c *node.Config) {
+		clustertest.Tuning(c).OpenFiles, c.Logger = 1024, slog.New(slog.NewTextHandler(&log, nil))
+	})
+	_, followers := clustertest.Split(t, nodes)
+	var writers sync.WaitGroup
+	for i := range 4 * 80 {
+		writers.Go(func() {
+			client := &http.Client{Transport: new(http.Transport)}
+			defer client.CloseIdleConnections()
+			for range 10 {
+				request, _ := http.NewRequest("PUT", followers[i%4].HTTPURL()+"/v1/kv/k", nil)
+				resp, err := client.Do(request)
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				body, _ := io.ReadAll(resp.Body)
+				if resp.Body.Close(); resp.StatusCode != http.StatusOK {
+					t.Errorf("a put got %s %s", resp.Status, body)
+					return
+				}
+			}
+		})
+	}
+	writers.Wait()
+	if lines := log.Lines("refused a connection"); len(lines) > 0 {
+		t.Errorf("the nodes logged %q", lines)
 	}
 }

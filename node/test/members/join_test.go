@@ -243,7 +243,7 @@ func TestJoinWaitsForALeader(t *testing.T) {
 	}()
 	wait.Eventually(t, "the joining node listens", func() bool {
 		var who membership.Introduction
-		return transport.NewClient(nil, nil, nil, nil).Get(wait.Bounded(t), joins.Raft, membership.IdentityPath, &who) == nil && who.ID == "n2"
+		return transport.NewClient(nil, nil, nil, nil, transport.Budget{}).Get(wait.Bounded(t), joins.Raft, membership.IdentityPath, &who) == nil && who.ID == "n2"
 	})
 	select {
 	case r := <-done:

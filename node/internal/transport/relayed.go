@@ -1,0 +1,147 @@
+package transport
+
+import (
+	"net"
+	"net/http"
+	"strconv"
+	"sync"
+)
+
+// Budget holds the connection limits of a Raft port.
+type Budget struct {
+	Strangers int // see [Port.Strangers]
+	Relayed   int // further connections for relayed requests that use TLS or prove the secret
+}
+
+// shared returns how many strangers may carry relayed requests. The rest are for members that connect.
+func (b Budget) shared() int { return b.Strangers * 3 / 4 }
+
+// initial returns how many connections a follower may open without an allowance. Four followers can do so simultaneously.
+func (b Budget) initial() int { return max(1, min(b.shared()/4, (b.Strangers+b.Relayed)/24)) }
+
+// Relayed divides a leader's connections among the followers that call [Client.Relay], so that their clients never fill the port.
+type Relayed struct {
+	port    *Port
+	secrets *Secrets
+	budget  Budget
+
+	mu     sync.Mutex
+	conns  map[net.Conn]*relayedConn
+	pools  map[string]*relayPool // by relayHeader
+	exempt int                   // connections that count toward Budget.Relayed
+}
+
+type relayPool struct {
+	conns   int
+	granted int // how many it may have before its next request arrives
+}
+
+type relayedConn struct {
+	pool   string // "" once it is about to be closed
+	exempt bool
+}
+
+// NewRelayed returns a Relayed for the requests that arrive at port.
+func NewRelayed(port *Port, secrets *Secrets, budget Budget) *Relayed {
+	return &Relayed{port: port, secrets: secrets, budget: budget, conns: make(map[net.Conn]*relayedConn), pools: make(map[string]*relayPool)}
+}
+
+// Handler adds the sender's allowance to each response, and closes its connections beyond a fair share. It must be behind
+// [Secrets.Guard], in a server with [WithConn] and [Relayed.ConnState].
+func (l *Relayed) Handler(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if pool := r.Header.Get(relayHeader); pool != "" {
+			proven := l.port.tls != nil || l.secrets.verified(r)
+			allowance, keep := l.admit(r.Context().Value(connKey{}).(*peekedConn), pool, proven)
+			w.Header().Set(allowanceHeader, strconv.Itoa(allowance))
+			if !keep {
+				w.Header().Set("Connection", "close")
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+func (l *Relayed) admit(conn *peekedConn, pool string, proven bool) (allowance int, keep bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c := l.conns[conn]
+	if c == nil {
+		c = &relayedConn{pool: pool}
+		l.conns[conn] = c
+		if l.pools[pool] == nil {
+			l.pools[pool] = new(relayPool)
+		}
+		l.pools[pool].conns++
+	}
+	capacity := l.budget.shared()
+	if proven {
+		capacity += l.budget.Relayed
+		if !c.exempt && l.exempt < l.budget.Relayed {
+			c.exempt = true
+			l.exempt++
+			conn.leaveLimit()
+		}
+	}
+	own := l.pools[c.pool]
+	fair := l.fairShare(own, capacity)
+	if own == nil || own.conns > fair {
+		l.leavePool(c)
+		return fair, false
+	}
+	own.granted = min(fair, own.conns+l.growth(own))
+	return min(fair, max(own.granted, l.budget.initial())), true
+}
+
+// fairShare divides capacity equally, except that a pool may also use what smaller ones leave.
+func (l *Relayed) fairShare(own *relayPool, capacity int) int {
+	left, large := capacity, 1
+	for _, p := range l.pools {
+		switch {
+		case p == own:
+		case p.conns < capacity/len(l.pools):
+			left -= p.conns
+		default:
+			large++
+		}
+	}
+	return max(1, left/large)
+}
+
+// growth returns how many connections a pool may add. They are strangers at first, so it gets half of the room that no other pool
+// was granted. That room is a little larger than [Budget.shared], so that one pool can grow before another has shrunk.
+func (l *Relayed) growth(own *relayPool) int {
+	room := l.budget.Strangers*13/16 - l.port.Strangers.Count()
+	for _, p := range l.pools {
+		if p != own {
+			room -= max(0, p.granted-p.conns)
+		}
+	}
+	return max(0, min(3*own.conns, (room+1)/2))
+}
+
+func (l *Relayed) leavePool(c *relayedConn) {
+	if p := l.pools[c.pool]; p != nil {
+		p.granted--
+		if p.conns--; p.conns == 0 {
+			delete(l.pools, c.pool)
+		}
+	}
+	c.pool = ""
+}
+
+// ConnState is the ConnState of the HTTP server.
+func (l *Relayed) ConnState(conn net.Conn, state http.ConnState) {
+	if state != http.StateClosed {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if c := l.conns[conn]; c != nil {
+		delete(l.conns, conn)
+		l.leavePool(c)
+		if c.exempt {
+			l.exempt--
+		}
+	}
+}
