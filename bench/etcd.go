@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"path/filepath"
 	"strings"
 
@@ -139,3 +140,12 @@ func (c *etcdClient) load(ctx context.Context, _ int, received func([]byte)) (ke
 }
 
 func (c *etcdClient) close() { c.Close() }
+
+// hasLocally fails unless the client's own server has the key.
+func (c *etcdClient) hasLocally(ctx context.Context, key string) error {
+	r, err := c.Get(ctx, key, clientv3.WithSerializable())
+	if err == nil && r.Count == 0 {
+		return errors.New("the key does not exist")
+	}
+	return err
+}

@@ -23,6 +23,8 @@ var measures = []*measure{
 	peersThree,
 	peersOne,
 	everyday,
+	distance(2),
+	distance(40),
 	fleetStart,
 	fleetScale,
 	fleetLogins,

@@ -90,11 +90,14 @@ func (m *member) addArgs(args ...string) {
 
 func memberID(i int) string { return fmt.Sprintf("n%d", i+1) }
 
+// findAddress returns the ith address of a layout. With n servers, server i%n listens on it.
+var findAddress = func(int) (string, error) { return freeport.Find() }
+
 // freeAddresses returns free addresses that stay reserved while a server is restarted.
 func freeAddresses(n int) (addrs []string, err error) {
 	addrs = make([]string, n)
 	for i := range addrs {
-		if addrs[i], err = freeport.Find(); err != nil {
+		if addrs[i], err = findAddress(i); err != nil {
 			return nil, err
 		}
 	}
