@@ -4,6 +4,7 @@ import (
 	"context"
 	"iter"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -14,38 +15,48 @@ const (
 	maxLapse    = 10 * time.Minute // unless no key is live
 )
 
-// lapse keeps expired addresses in use while expiry has left fewer than half of the keys of the last minute. Their backends may
-// only have lost the store, and dropping them would overload the rest. All clients see the same keys, so none can do better.
+// lapse keeps expired addresses in use while expiry has left fewer than half as many live keys as there were a minute earlier.
+// Their backends may only have lost the store, and dropping them would overload the rest. All clients see the same keys, so none
+// can do better. Keys that were added within that minute may be replacements, so the earlier count excludes them.
 //
 // Killing most backends looks the same. gRPC then keeps dialing their addresses, but sends them no calls. The connection to a
 // hung backend still looks healthy, so each expired address has to accept a new one, once a live backend can take the calls in
 // the meantime. A lapse ends when half as many keys are live again, or after maxLapse if any is.
 type lapse struct {
 	expired map[string]backend // by key; outside a lapse, only the recent ones
-	peak    int                // the most live keys before any of those expired
+	lives   []life             // those that expiry has ended within lapseWindow, even if the key has returned
+	earlier int                // the live keys at the start of that window, except those deleted since; fixed during a lapse
 	began   time.Time          // zero unless there is a lapse
 }
 
+// life is a period in which a key was live.
+type life struct {
+	key         string
+	from, until time.Time
+}
+
 // update records a change of the backends, and returns the expired ones that stay in use.
-func (l *lapse) update(before, now map[string]backend, expired []string) map[string]backend {
+func (l *lapse) update(before, now map[string]backend, removed map[string]fanout.Op) map[string]backend {
+	start := time.Now().Add(-lapseWindow)
+	l.lives = slices.DeleteFunc(l.lives, func(x life) bool { return x.until.Before(start) || removed[x.key] == fanout.Delete })
 	maps.DeleteFunc(l.expired, func(key string, b backend) bool {
-		return now[key].address != "" || l.began.IsZero() && time.Since(b.expired) > lapseWindow
+		return now[key].address != "" || l.began.IsZero() && b.expired.Before(start)
 	})
 	if len(l.expired) == 0 {
-		*l = lapse{expired: make(map[string]backend)}
+		l.expired, l.began = make(map[string]backend), time.Time{}
 	}
-	earlier, live := len(l.expired), countLive(now)
-	for _, key := range expired {
-		if b := before[key]; b.address != "" {
-			b.expired = time.Now()
+	grown, live := false, countLive(now) // a deletion starts no lapse
+	for key, op := range removed {
+		if b := before[key]; b.address != "" && op == fanout.Expire {
+			b.expired, grown = time.Now(), true
 			l.expired[key] = b
+			l.lives = append(l.lives, life{key, b.added, b.expired})
 		}
 	}
-	grown := len(l.expired) > earlier // a deletion starts no lapse
-	if grown {
-		l.peak = max(l.peak, countLive(before))
+	if l.began.IsZero() {
+		l.earlier = l.countAt(start, now)
 	}
-	switch most := live < len(l.expired) && 2*live < l.peak; {
+	switch most := live < len(l.expired) && 2*live < l.earlier; {
 	case l.began.IsZero() && !(most && grown):
 		return nil
 	case l.began.IsZero():
@@ -55,6 +66,21 @@ func (l *lapse) update(before, now map[string]backend, expired []string) map[str
 		return nil
 	}
 	return l.expired
+}
+
+// countAt returns how many of the current and the recently expired keys were live at the start of the window.
+func (l *lapse) countAt(start time.Time, current map[string]backend) (n int) {
+	for _, b := range current {
+		if b.address != "" && !b.added.After(start) {
+			n++
+		}
+	}
+	for _, x := range l.lives {
+		if !x.from.After(start) {
+			n++
+		}
+	}
+	return n
 }
 
 func countLive(backends map[string]backend) (n int) {
@@ -89,19 +115,24 @@ func (x *expiries) pull() bool {
 	return ok
 }
 
-// take returns the keys that have expired since the last call, and that state lacks. The mirror may be ahead of state.
-func (x *expiries) take(state *fanout.State) (keys []string) {
+// take returns the keys that have expired or were deleted since the last call, and that state lacks. The mirror may be ahead
+// of state.
+func (x *expiries) take(state *fanout.State) map[string]fanout.Op {
+	removed := make(map[string]fanout.Op)
 	for x.behind() && x.pull() {
 	}
 	for key, e := range x.last {
 		if e.Op != fanout.Put && state.Entry(key) == nil {
 			delete(x.last, key)
-			if e.Op == fanout.Expire {
-				keys = append(keys, key)
-			}
+			removed[key] = e.Op
 		}
 	}
-	return keys
+	return removed
+}
+
+// created reports whether a key was absent before its last put, even if too briefly for any state to show it.
+func (x *expiries) created(key string) bool {
+	return x != nil && x.last[key] != nil && x.last[key].PrevValue == nil
 }
 
 // behind reports whether the mirror has changes that were not pulled yet. Otherwise pull may block.

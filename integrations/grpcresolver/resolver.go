@@ -54,6 +54,7 @@ const (
 	cachedStart = 250 * time.Millisecond // a mirror loads its cache file after half of this, which leaves the rest for checking it
 	silentStart = 3 * time.Second        // after this, calls fail with a reason instead of waiting for their deadline
 	retryPause  = 2 * time.Second        // after the store has rejected a mirror
+	redialPause = time.Minute            // between two connections that puts over a live key replace
 )
 
 // Options configures [NewBuilder]. Every field is optional.
@@ -94,6 +95,7 @@ func (b *builder) Build(target resolver.Target, cc resolver.ClientConn, o resolv
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &service{builder: b, name: target.Endpoint(), cc: cc, dial: o, cancel: cancel, done: make(chan struct{})}
+	s.redialed = make(map[string]time.Time)
 	if b.CacheDir != "" { // unlike PathEscape, QueryEscape also escapes the colon, which has a meaning on Windows
 		s.cache = filepath.Join(b.CacheDir, url.QueryEscape(s.name)+".keys")
 	}
@@ -118,15 +120,17 @@ type service struct {
 	expiries  *expiries          // of the open mirror; nil while there is none
 	backends  map[string]backend // by key
 	lapse     lapse
-	addresses map[string]uint64 // what the channel should use, each with its backend's epoch; replaced, never modified
-	published map[string]uint64 // what it does use
+	addresses map[string]uint64    // what the channel should use, each with its backend's epoch; replaced, never modified
+	published map[string]uint64    // what it does use
+	redialed  map[string]time.Time // by address, for redialPause; see [service.epochAfterPut]
 }
 
 // backend is what a service remembers about a key.
 type backend struct {
 	address  string    // the last valid value, or ""
 	revision uint64    // so that each bad value is logged once
-	epoch    uint64    // the channel's failures when the key was written, times 2^32, plus redials after expiry; see [service.channelState]
+	epoch    uint64    // the channel's failures at a put, times 2^32, plus redials after expiry; see [service.epochAfterPut]
+	added    time.Time // when the key became live; zero for the channel's first backends, which count as old
 	expired  time.Time // set only in a [lapse]
 }
 
@@ -321,12 +325,14 @@ func (s *service) apply(state *fanout.State) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	before, chosen := s.backends, s.addresses
+	var removed map[string]fanout.Op
+	if s.expiries != nil {
+		removed = s.expiries.take(state)
+	}
 	anyValid := s.parse(state)
 	var kept map[string]backend
-	if s.expiries != nil {
-		if expired := s.expiries.take(state); !s.AllowEmpty {
-			kept = s.lapse.update(before, s.backends, expired)
-		}
+	if s.expiries != nil && !s.AllowEmpty {
+		kept = s.lapse.update(before, s.backends, removed)
 	}
 	s.addresses = make(map[string]uint64)
 	redial := uint64(1) // the expired addresses; see [lapse]
@@ -365,13 +371,17 @@ func (s *service) noBackend() error {
 // parse replaces s.backends, and reports whether the state itself holds any address. A key with a bad value keeps its last
 // address, because its backend cannot correct a key that another client has written.
 func (s *service) parse(state *fanout.State) (anyValid bool) {
+	maps.DeleteFunc(s.redialed, func(_ string, at time.Time) bool { return time.Since(at) >= redialPause })
 	backends := make(map[string]backend, state.Len())
 	for e := range state.All() {
 		b := s.backends[e.Key]
 		address, err := s.addressIn(e)
 		switch isNew := e.Revision != b.revision; {
 		case err == nil && (isNew || address != b.address):
-			b.address, b.epoch = address, max(s.failures.Load()<<32, s.addresses[address])
+			if b.address == "" && len(s.addresses) > 0 {
+				b.added = time.Now()
+			}
+			b.address, b.epoch = address, s.epochAfterPut(address, address == b.address && !s.expiries.created(e.Key))
 		case isNew:
 			// The value may be a secret that was stored under the wrong prefix, so it is not logged.
 			s.Logger.Warn("ignoring the value of a backend's key", "key", e.Key, "reason", err)
@@ -381,6 +391,23 @@ func (s *service) parse(state *fanout.State) (anyValid bool) {
 	}
 	s.backends = backends
 	return anyValid
+}
+
+// epochAfterPut returns the epoch of an address whose key was written, or rewritten with the same address.
+//
+// A resolver cannot end gRPC's backoff, but an address with another epoch is a new one, and is dialed immediately. A put changes
+// the epoch only after some connection has failed. If that was another backend's, a working connection is replaced: calls in
+// flight finish, and new ones wait. Some backends rewrite their keys as a heartbeat, so a rewrite does this only once per
+// redialPause, unless no other address can take the calls. A backend that restarts twice in that time waits for the backoff.
+func (s *service) epochAfterPut(address string, rewritten bool) uint64 {
+	current, next := s.addresses[address], s.failures.Load()<<32
+	if next > current && rewritten && len(s.addresses) > 1 {
+		if _, recently := s.redialed[address]; recently {
+			return current
+		}
+		s.redialed[address] = time.Now()
+	}
+	return max(current, next)
 }
 
 // addressIn returns the address in a key, unless [Register] has written it for another service. That name can be longer, as
@@ -404,10 +431,6 @@ func (s *service) publish() {
 }
 
 // channelState returns the addresses for gRPC, which derives the endpoints.
-//
-// A resolver cannot end gRPC's backoff, but an address with another attribute is a new one, and is dialed immediately. A put
-// changes the epoch only after some connection has failed, so a backend that merely rewrites its key keeps its connection.
-// If the failure was another backend's, it is reconnected once: calls in flight finish, and new ones wait.
 func (s *service) channelState() (state resolver.State) {
 	type epoch struct{}
 	live := make(map[string]int)

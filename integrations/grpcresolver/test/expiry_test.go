@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -168,17 +167,19 @@ func TestLastBackendKeepsItsConnection(t *testing.T) {
 	wantDials("returned", 1)
 }
 
-// scripted is a source with the changes that a test sends.
-type scripted chan *fanout.Event
+// scripted is a source with the revisions that a test sends.
+type scripted chan []*fanout.Event
 
 func (changes scripted) Mirror(ctx context.Context, _ string) (*fanout.Mirror, error) {
 	return fanout.NewMirror(ctx, func(ctx context.Context, w *fanout.MirrorWriter) error {
 		for revision := uint64(1); ; revision++ {
 			w.Commit(revision)
 			select {
-			case e := <-changes:
-				e.Revision = revision + 1
-				w.Apply(e)
+			case events := <-changes:
+				for _, e := range events {
+					e.Revision = revision + 1
+					w.Apply(e)
+				}
 			case <-ctx.Done():
 				return nil
 			}
@@ -186,66 +187,140 @@ func (changes scripted) Mirror(ctx context.Context, _ string) (*fanout.Mirror, e
 	})
 }
 
+// countingConn counts the addresses that gRPC would dial.
 type countingConn struct {
 	resolver.ClientConn
-	addresses atomic.Int64
+	busy      chan struct{} // blocks updates while it is full
+	addresses []resolver.Address
+	dials     int
 }
 
 func (*countingConn) ReportError(error) {}
 
 func (c *countingConn) UpdateState(state resolver.State) error {
-	c.addresses.Store(int64(len(state.Addresses)))
+	c.busy <- struct{}{}
+	for _, a := range state.Addresses {
+		if !slices.ContainsFunc(c.addresses, a.Equal) {
+			c.dials++
+		}
+	}
+	c.addresses = state.Addresses
+	<-c.busy
 	return nil
 }
 
-// TestRuleForExpiredKeys uses a simulated clock. A step is a pause, or puts, expires or deletes the keys with those letters.
+// simulate runs a resolver with a simulated clock. A step is one of these:
+//
+//   - put, expire or delete changes the keys with the given letters one at a time, and batch puts them together.
+//   - fail reports a failed connection.
+//   - block delays the channel's updates until unblock.
+//   - A duration is a pause.
+func simulate(t *testing.T, steps string) (cc *countingConn) {
+	synctest.Test(t, func(t *testing.T) {
+		source := make(scripted)
+		cc = &countingConn{busy: make(chan struct{}, 1)}
+		builder := grpcresolver.NewBuilder(source, grpcresolver.Options{Logger: slog.New(slog.DiscardHandler)})
+		r, err := builder.Build(resolver.Target{URL: url.URL{Path: "/shop"}}, cc, resolver.BuildOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer r.Close()
+		for step := range strings.FieldsSeq(steps) {
+			name, keys, _ := strings.Cut(step, ":")
+			op, _ := fanout.ParseOp(strings.Replace(name, "batch", "put", 1))
+			var events []*fanout.Event
+			for _, key := range keys {
+				events = append(events, &fanout.Event{Op: op, Key: fmt.Sprintf("shop.%c", key), Value: fmt.Appendf(nil, "127.0.0.1:%d", key)})
+				if name != "batch" || len(events) == len(keys) {
+					source <- events
+					events = nil
+					synctest.Wait()
+				}
+			}
+			switch step {
+			case "fail":
+				r.ResolveNow(resolver.ResolveNowOptions{})
+			case "block":
+				cc.busy <- struct{}{}
+			case "unblock":
+				<-cc.busy
+			}
+			pause, _ := time.ParseDuration(step)
+			time.Sleep(pause)
+			synctest.Wait()
+		}
+	})
+	return cc
+}
+
 func TestRuleForExpiredKeys(t *testing.T) {
 	t.Parallel()
 	for steps, want := range map[string]int{
-		"put:abcdef expire:abc":                            3,
-		"put:abcdef expire:abcd":                           6,
-		"put:abcdef expire:abcdef":                         6,
-		"put:abcdef expire:abc 50s expire:d":               6,
-		"put:abcdef expire:abc 70s expire:d":               2,
-		"put:abcdef expire:abcde 9m":                       6,
-		"put:abcdef expire:abcde 11m":                      1,
-		"put:abcdef expire:abcdef 1h":                      6,
-		"put:abcdef expire:abcdef 1h put:g":                1,
-		"put:abcdef expire:abcdef put:ab":                  6,
-		"put:abcdef expire:abcdef put:abc":                 3,
-		"put:abcdef expire:abcdef put:ghi":                 3,
-		"put:abcdef expire:abcdef put:abc expire:a":        6,
-		"put:abcdef expire:abcd delete:e":                  5,
-		"put:abcdef expire:abcde delete:f":                 6,
-		"put:abcdef expire:abcde put:a delete:a":           5,
-		"put:abcdef delete:abcde":                          1,
-		"put:abcdef expire:ab delete:cde":                  1,
-		"put:abcdef delete:abc expire:d":                   2,
-		"put:abcdef expire:a delete:bc expire:d":           2,
-		"put:abc put:def expire:abc":                       3,
-		"put:ab expire:a put:c expire:c put:d expire:d 1s": 1,
+		"put:abcdef 1m expire:abc":                            3,
+		"put:abcdef 1m expire:abcd":                           6,
+		"put:abcdef 1m expire:abcdef":                         6,
+		"put:abcdef 1m expire:abc 50s expire:d":               6,
+		"put:abcdef 1m expire:abc 70s expire:d":               2,
+		"put:abcdef 1m expire:abcde 9m":                       6,
+		"put:abcdef 1m expire:abcde 11m":                      1,
+		"put:abcdef 1m expire:abcdef 1h":                      6,
+		"put:abcdef 1m expire:abcdef 1h put:g":                1,
+		"put:abcdef 1m expire:abcdef put:ab":                  6,
+		"put:abcdef 1m expire:abcdef put:abc":                 3,
+		"put:abcdef 1m expire:abcdef put:ghi":                 3,
+		"put:abcdef 1m expire:abcdef put:abc expire:a":        6,
+		"put:abcdef 1m expire:abcd delete:e":                  5,
+		"put:abcdef 1m expire:abcde delete:f":                 6,
+		"put:abcdef 1m expire:abcde put:a delete:a":           5,
+		"put:abcdef 1m delete:abcde":                          1,
+		"put:abcdef 1m expire:ab delete:cde":                  1,
+		"put:abcdef 1m delete:abc expire:d":                   2,
+		"put:abcdef 1m expire:a delete:bc expire:d":           2,
+		"put:abc 1m put:def expire:abc":                       3,
+		"put:ab 1m expire:a put:c expire:c put:d expire:d 1s": 1,
+
+		// Replacements do not count.
+		"put:abcd 1m put:efg expire:abcd": 3,
+		"batch:abcd put:efg expire:abcd":  3,
+		"put:a 1m put:bc expire:ab":       1,
+		"put:abcd 1m put:e expire:abcd":   5,
+		// For a minute, a service is protected at its first or earlier size.
+		"batch:abcdef expire:abcd":            6,
+		"put:abcdef expire:abcd":              2,
+		"put:abc 1m put:def 59s expire:abcd":  2,
+		"put:abc 1m put:def 59s expire:abcde": 6,
+		// A key counts if it was live a minute earlier, unless it was deleted since.
+		"put:abcdef 1m put:abcdef expire:abcd":                      6,
+		"put:abcdef 1m expire:abc put:abc expire:abcd":              6,
+		"put:abcdef 1m expire:ab 70s put:ab expire:abcd":            2,
+		"put:abcdef 1m delete:ab put:g expire:cde":                  2,
+		"put:abcdef 1m expire:ab put:ab delete:ab put:g expire:cde": 2,
+		// The count is fixed while the rule applies.
+		"put:abcdef 1m expire:abcd 5m expire:e put:g": 7,
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			source, cc := make(scripted), new(countingConn)
-			builder := grpcresolver.NewBuilder(source, grpcresolver.Options{Logger: slog.New(slog.DiscardHandler)})
-			r, err := builder.Build(resolver.Target{URL: url.URL{Path: "/shop"}}, cc, resolver.BuildOptions{})
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer r.Close()
-			for step := range strings.FieldsSeq(steps) {
-				name, keys, _ := strings.Cut(step, ":")
-				op, _ := fanout.ParseOp(name)
-				for _, key := range keys {
-					source <- &fanout.Event{Op: op, Key: fmt.Sprintf("shop.%c", key), Value: fmt.Appendf(nil, "127.0.0.1:%d", key)}
-					synctest.Wait()
-				}
-				pause, _ := time.ParseDuration(step)
-				time.Sleep(pause)
-			}
-			if got := int(cc.addresses.Load()); got != want {
-				t.Errorf("after %s, the channel has %d addresses, want %d", steps, got, want)
-			}
-		})
+		if got := len(simulate(t, steps).addresses); got != want {
+			t.Errorf("after %s, the channel has %d addresses, want %d", steps, got, want)
+		}
+	}
+}
+
+// TestHeartbeatsRarelyReconnect: a put over a live key replaces a connection once a minute, but a key that returns, or the only
+// address, is always dialed.
+func TestHeartbeatsRarelyReconnect(t *testing.T) {
+	t.Parallel()
+	for steps, want := range map[string]int{
+		"put:ab put:a 2m put:a":                                     2,
+		"put:ab put:a fail put:a":                                   3,
+		"put:ab fail put:a fail put:a 59s fail put:a":               3,
+		"put:ab fail put:a 30s fail put:a 30s put:a":                4,
+		"put:ab fail put:ab":                                        4,
+		"put:a fail put:a fail put:a":                               3,
+		"put:ab fail put:a fail delete:a put:a":                     4,
+		"batch:ab fail put:a fail expire:ba put:a":                  5,
+		"put:ab fail put:a fail block put:c delete:a put:a unblock": 5,
+	} {
+		if got := simulate(t, steps).dials; got != want {
+			t.Errorf("after %s, the channel has dialed %d times, want %d", steps, got, want)
+		}
 	}
 }
