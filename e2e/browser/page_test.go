@@ -179,3 +179,30 @@ func TestPageInEveryThemeAndSize(t *testing.T) {
 		}
 	}
 }
+
+// TestLongKeysAreShownWhole: keys can differ anywhere, so no list cuts them off.
+func TestLongKeysAreShownWhole(t *testing.T) {
+	n, ctx := open(t)
+	for _, key := range []string{"eu-west-1.payments.checkout.database.pool.max", "eu-west-1.payments.checkout.database.pool.min", "eu-west-2.payments.checkout.database.pool.min"} {
+		putBy(t, n, "config.production.kubernetes."+key, "32", "ann")
+	}
+	fill(t, ctx, "#find", "pool")
+	for view, selector := range map[string]string{"keys": "#tree .name", "changes": "#changes .key", "history": "#timeline li a"} {
+		visit(t, ctx, "#"+view)
+		keys := `[...document.querySelectorAll(` + quote(selector) + `)].filter(e => e.checkVisibility() && e.textContent.includes(".pool."))`
+		await(t, ctx, view+" lists the keys", `document.body.dataset.view === `+quote(view)+` && `+keys+`.length === 3`)
+		for _, width := range []int64{375, 1440} {
+			do(t, ctx, chromedp.EmulateViewport(width, 800))
+			if ask[bool](t, ctx, keys+`.some(e => e.scrollWidth > e.clientWidth || e.offsetHeight > e.parentNode.offsetHeight)`) {
+				t.Errorf("at %d pixels, the view %s cuts off a key", width, view)
+			}
+		}
+	}
+}
+
+// TestEventRateSaysWhatItCounts: the node does not know how many NATS subscribers receive an event.
+func TestEventRateSaysWhatItCounts(t *testing.T) {
+	_, ctx := open(t)
+	awaitText(t, ctx, "figure:has(#deliveries)", "Events sent/s")
+	awaitText(t, ctx, ".figures .note", "once for all NATS subscribers")
+}
