@@ -60,12 +60,11 @@ type Dir struct {
 	Node string // ID of the node that writes
 }
 
-// List returns a cluster's backups up to the time end, oldest first. Any later one came from a node with a wrong
-// clock.
-func (d Dir) List(cluster string, end time.Time) (all []Backup, err error) {
+// List returns a cluster's backups, ordered by the times in their names.
+func (d Dir) List(cluster string) (all []Backup, err error) {
 	entries, err := os.ReadDir(d.Path)
 	for _, e := range entries {
-		if b, ok := Parse(e.Name()); ok && e.Type().IsRegular() && b.Cluster == short(cluster) && !b.Time.After(end) {
+		if b, ok := Parse(e.Name()); ok && e.Type().IsRegular() && b.Cluster == short(cluster) {
 			all = append(all, b)
 		}
 	}

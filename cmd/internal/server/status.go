@@ -65,7 +65,9 @@ func (p Program) status(ctx context.Context, args []string, stdout, stderr io.Wr
 // backupText describes the newest scheduled backup, and why backups are failing if they are.
 func backupText(b *node.Backups) string {
 	text := "none"
-	if b.File != "" {
+	if b.File != "" && b.Saved.IsZero() {
+		text = b.File + ", dated by a fast clock, so it may lack recent changes"
+	} else if b.File != "" {
 		until := b.Saved.Add(-time.Second) // the time in a file name is rounded up
 		text = fmt.Sprintf("%s, includes every change until %s", b.File, until.UTC().Format(time.DateTime+" UTC"))
 	}

@@ -18,6 +18,9 @@ func TestStatusOfBackup(t *testing.T) {
 	if text := backupText(b); !strings.HasSuffix(text, "includes every change until 2026-01-02 03:04:04 UTC") {
 		t.Errorf("backup status = %q, want it to end with the time of the last check", text)
 	}
+	if text := backupText(&node.Backups{File: "x.backup"}); !strings.Contains(text, "may lack recent changes") {
+		t.Errorf("status of a backup from the future = %q, want a warning", text)
+	}
 }
 
 // TestPrintOntoAFullDisk: a command whose output is truncated fails, so that no script continues with part of
