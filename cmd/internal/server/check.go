@@ -10,6 +10,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/watchcast/watchcast/cmd/internal/admin"
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
@@ -116,8 +117,8 @@ func (s *settings) cut(matches func(arg string) bool) bool {
 }
 
 func (s *settings) load(r io.Reader) (kong.Resolver, error) {
-	resolver, err := loadConfig(r)
-	file, ok := resolver.(configFile)
+	resolver, err := admin.LoadConfig(r)
+	file, ok := resolver.(admin.ConfigFile)
 	if err != nil || !ok {
 		return nil, err
 	}

@@ -72,7 +72,7 @@ func TestListsInFile(t *testing.T) {
 		"peers:\n- n1: 10.0.0.1\n- n2: fd00::2\njoin-routes: a:1,b:2\nnats-url: nats://c,nats://d\n",
 	} {
 		f := inFile(t, text)
-		if !maps.Equal(f.Peers, peers{"n1": "10.0.0.1", "n2": "fd00::2"}) || !slices.Equal(f.config(nil).JoinRoutes, []string{"a:1", "b:2"}) || f.NATSURL != "nats://c,nats://d" {
+		if !maps.Equal(f.Peers, map[string]string{"n1": "10.0.0.1", "n2": "fd00::2"}) || !slices.Equal(f.config(nil).JoinRoutes, []string{"a:1", "b:2"}) || f.NATSURL != "nats://c,nats://d" {
 			t.Errorf("%s is read as %v, %q and %q", text, f.Peers, f.JoinRoutes, f.NATSURL)
 		}
 	}
@@ -98,7 +98,7 @@ func TestWrongTypeInFile(t *testing.T) {
 		"peers: [n1=a, n1=b]":                 `the ID "n1" appears twice, with a and b; give each node its own ID`,
 		"nats-url: &a [*a]":                   "*a contains itself",
 		multiplying:                           "the aliases expand to more than 64 MiB",
-		strings.Repeat("#\n", maxConfigBytes): "it is larger than 1 MiB",
+		strings.Repeat("#\n", 1<<20):          "it is larger than 1 MiB",
 		"http: [::1]:8080":                    "put it in quotes",
 		"peers: [10.0.0.1]":                   `"10.0.0.1" has no ID; write it as ID=ADDRESS`,
 	} {
@@ -112,7 +112,7 @@ func TestWrongTypeInFile(t *testing.T) {
 // TestPeers: spaces around IDs and addresses are ignored, as is a trailing comma. The flag can be repeated.
 func TestPeers(t *testing.T) {
 	f := settingsOf(t, "--peers", " n1 = a:1, n2=b ,", "--peers", "n3=c,n1=a:1")
-	if want := (peers{"n1": "a:1", "n2": "b", "n3": "c"}); !maps.Equal(f.Peers, want) {
+	if want := (map[string]string{"n1": "a:1", "n2": "b", "n3": "c"}); !maps.Equal(f.Peers, want) {
 		t.Errorf("read as %v, want %v", f.Peers, want)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"strings"
 
+	"github.com/watchcast/watchcast/cmd/internal/admin"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 )
@@ -78,6 +79,6 @@ func reachable(listen string) string {
 	if err != nil {
 		return listen
 	}
-	u.Host = net.JoinHostPort(dialHost(host), port)
+	u.Host = net.JoinHostPort(admin.DialHost(host), port)
 	return u.String()
 }

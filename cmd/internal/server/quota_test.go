@@ -27,12 +27,9 @@ func TestStatusShowsQuotaUsage(t *testing.T) {
 	if _, err := n.Put(t.Context(), "k", make([]byte, 1024-256-201)); err != nil {
 		t.Fatal(err)
 	}
-	Program("node").status(t.Context(), []string{"--http", n.HTTPURL()}, &out, &out)
+	Node(t.Context(), []string{"status", "--http", n.HTTPURL()}, &out, &out)
 	if !regexp.MustCompile(`(?m)^data +1.0 KiB of 4.0 KiB \(25%\), including 256 B reserved for history$`).MatchString(out.String()) {
 		t.Errorf("status does not show the expected data line:\n%s", &out)
-	}
-	if text := dataText(node.DataSize{}); !strings.Contains(text, "not reported") {
-		t.Errorf("for an older node, status prints %q", text)
 	}
 }
 

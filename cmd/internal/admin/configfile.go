@@ -1,4 +1,4 @@
-package server
+package admin
 
 import (
 	"errors"
@@ -18,14 +18,15 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// configFile holds a YAML file's values by flag name. The environment takes precedence over the file, which is
+// ConfigFile holds a YAML file's values by flag name. The environment takes precedence over the file, which is
 // the reverse of kong's default.
-type configFile map[string]document.Node
+type ConfigFile map[string]document.Node
 
 // maxConfigBytes prevents reading all of a wrong file, such as a backup or a device.
 const maxConfigBytes = 1 << 20
 
-func loadConfig(r io.Reader) (_ kong.Resolver, err error) {
+// LoadConfig reads a node's config file.
+func LoadConfig(r io.Reader) (_ kong.Resolver, err error) {
 	data, err := io.ReadAll(io.LimitReader(r, maxConfigBytes+1))
 	if err != nil {
 		return nil, err
@@ -46,13 +47,13 @@ func loadConfig(r io.Reader) (_ kong.Resolver, err error) {
 	case err != nil:
 		return nil, err
 	case len(documents) == 0:
-		return configFile{}, nil
+		return ConfigFile{}, nil
 	case len(documents) > 1:
 		return nil, errors.New("it contains several YAML documents, but only one would be read; remove the --- line")
 	case documents[0].Kind != document.Map:
 		return nil, errors.New("it is not a map of options; write one per line, such as id: n1, with a space after the colon")
 	}
-	values := make(configFile)
+	values := make(ConfigFile)
 	for _, m := range documents[0].Children {
 		values[m.Name] = m
 	}
@@ -60,7 +61,7 @@ func loadConfig(r io.Reader) (_ kong.Resolver, err error) {
 }
 
 // Validate rejects keys that are not flags, so that a misspelled setting is noticed.
-func (c configFile) Validate(app *kong.Application) error {
+func (c ConfigFile) Validate(app *kong.Application) error {
 	var names []string
 	for _, f := range app.Flags {
 		if f.Name != "check" { // --check is not a setting
@@ -83,7 +84,7 @@ func (c configFile) Validate(app *kong.Application) error {
 }
 
 // Resolve returns the value of a flag. kong calls it for each flag that is not on the command line.
-func (c configFile) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
+func (c ConfigFile) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
 	for _, name := range flag.Envs {
 		if _, set := os.LookupEnv(name); set {
 			return nil, nil

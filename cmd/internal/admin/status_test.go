@@ -1,4 +1,4 @@
-package server
+package admin
 
 import (
 	"os"
@@ -38,5 +38,11 @@ func TestPrintOntoAFullDisk(t *testing.T) {
 		if code := Program("node").Command(words[0])(t.Context(), words[1:], full, said); code != cli.Failed || !strings.Contains(said.String(), ": write "+os.DevNull) {
 			t.Errorf("%s: exit code %d, stderr %q; want a write error", args, code, said)
 		}
+	}
+}
+
+func TestStatusOfOlderNodeLacksDataSize(t *testing.T) {
+	if text := dataText(node.DataSize{}); !strings.Contains(text, "not reported") {
+		t.Errorf("for an older node, status prints %q", text)
 	}
 }

@@ -1,4 +1,4 @@
-package server
+package admin
 
 import (
 	"context"
@@ -40,7 +40,7 @@ var nodeID = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
 
 type certsFlags struct {
 	Dir   string `arg:"" env:"-" help:"Directory for the CA and the per-node subdirectories."`
-	Peers peers  `placeholder:"ID=HOST,..." help:"Node IDs and addresses, in the format of the nodes' --peers."`
+	Peers Peers  `placeholder:"ID=HOST,..." help:"Node IDs and addresses, in the format of the nodes' --peers."`
 	Renew bool   `env:"-" help:"Replace the node certificates and the CA certificate."`
 }
 
@@ -143,7 +143,7 @@ func (f *certsFlags) write(stdout io.Writer) error {
 
 // findPeers sets Peers to the nodes that have a directory, with the addresses in their certificates.
 func (f *certsFlags) findPeers() error {
-	f.Peers = make(peers)
+	f.Peers = make(Peers)
 	found, err := filepath.Glob(filepath.Join(f.Dir, "*", "node.pem"))
 	if err != nil {
 		return err

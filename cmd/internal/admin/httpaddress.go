@@ -1,4 +1,4 @@
-package server
+package admin
 
 import (
 	"net"
@@ -9,13 +9,13 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// httpAddress converts a value of --http to host:port. The value may be host:port, a bare local port, or a URL.
+// HTTPAddress converts a value of --http to host:port. The value may be host:port, a bare local port, or a URL.
 // Anything else is returned unchanged, for the caller to reject.
-func httpAddress(text string) (address string, encrypted bool) {
+func HTTPAddress(text string) (address string, encrypted bool) {
 	if text == node.Off {
 		return text, false
 	}
-	if address := withHost(text); address != text {
+	if address := WithHost(text); address != text {
 		return address, false
 	}
 	u, err := url.Parse(text)
@@ -42,8 +42,8 @@ func cutPathPrefix(text string) (rest, prefix string) {
 	return u.String(), prefix
 }
 
-// withHost turns a bare port into a loopback address. It returns anything else unchanged.
-func withHost(text string) string {
+// WithHost turns a bare port into a loopback address. It returns anything else unchanged.
+func WithHost(text string) string {
 	if _, err := strconv.ParseUint(text, 10, 16); err != nil {
 		return text
 	}

@@ -1,4 +1,4 @@
-package server
+package admin
 
 import (
 	"io"
@@ -126,24 +126,13 @@ func TestWildcardAddressBecomesLoopback(t *testing.T) {
 		"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "127.0.0.1",
 		"127.0.0.2": "127.0.0.2", "::1": "::1", "n1": "n1", "192.0.2.7": "192.0.2.7",
 	} {
-		if got := dialHost(listen); got != want {
+		if got := DialHost(listen); got != want {
 			t.Errorf("nearby(%q) is %q, want %q", listen, got, want)
-		}
-	}
-	for listen, want := range map[string]string{
-		"nats://0.0.0.0:4222":     "nats://127.0.0.1:4222",
-		"http://[::]:8080":        "http://127.0.0.1:8080",
-		"nats://a:4222,nats://b":  "nats://a:4222,nats://b",
-		"nats://broker.test:4222": "nats://broker.test:4222",
-	} {
-		if got := reachable(listen); got != want {
-			t.Errorf("reachable(%q) is %q, want %q", listen, got, want)
 		}
 	}
 }
 
-// TestHTTPAddress: --http can be an address, a port or a URL, for the node and for the commands that
-// use it.
+// TestHTTPAddress: --http can be an address, a port or a URL.
 func TestHTTPAddress(t *testing.T) {
 	for text, want := range map[string]string{
 		"127.0.0.1:8081":          "http://127.0.0.1:8081/",
@@ -155,18 +144,6 @@ func TestHTTPAddress(t *testing.T) {
 	} {
 		if got, err := (httpFlags{HTTP: text}).url("/"); got != want || err != nil {
 			t.Errorf("%s is queried at %s, %v; want %s", text, got, err, want)
-		}
-		var stdout, stderr strings.Builder
-		f, _, done := parseNode("node", nodeText, []string{"--http", text, "--certs", "dir"}, &stdout, &stderr)
-		if done {
-			t.Fatal(&stderr)
-		}
-		_, host, _ := strings.Cut(strings.TrimSuffix(want, "/"), "://")
-		if text == ":8081" {
-			host = text // the node listens on all addresses
-		}
-		if got := f.config(nil).HTTP; got != host {
-			t.Errorf("with %s the node listens on %s, want %s", text, got, host)
 		}
 	}
 	for _, text := range []string{"n1", "http://", "ftp://n1:80", "http://n1/path?query", "70000"} {

@@ -1,4 +1,4 @@
-package server
+package admin
 
 import (
 	"bufio"
@@ -71,7 +71,7 @@ func TestIncompleteBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	var stdout, stderr strings.Builder
-	code := Node(t.Context(), []string{"backup", "--force", "--data", dir, file}, &stdout, &stderr)
+	code := Program("node").backup(t.Context(), []string{"--force", "--data", dir, file}, &stdout, &stderr)
 	if want := fmt.Sprintf("revision %d, 1 keys", kept); code != cli.Failed || stdout.Len() > 0 || !strings.Contains(stderr.String(), want) {
 		t.Errorf("exit code %d, stdout %q, stderr %q; want a failure with %q", code, &stdout, &stderr, want)
 	}
@@ -104,7 +104,7 @@ func TestBackupAndRestoreReportWhatAdminHandlerServes(t *testing.T) {
 		t.Cleanup(server.Close)
 		for _, args := range [][]string{{"backup", "--force"}, {"restore"}, {"restore", "--only", ">"}} {
 			var stderr strings.Builder
-			code := Node(t.Context(), append(args, "--http", server.URL, file), io.Discard, &stderr)
+			code := Program("node").Command(args[0])(t.Context(), append(args[1:], "--http", server.URL, file), io.Discard, &stderr)
 			if code != cli.Failed || !strings.Contains(stderr.String(), want) {
 				t.Errorf("%q: exit code %d, stderr %q; want a failure with %q", args, code, &stderr, want)
 			}
@@ -134,7 +134,7 @@ func TestBackupWarnsOfAFormerMember(t *testing.T) {
 		for _, n := range nodes {
 			check := func(flags ...string) {
 				var stderr strings.Builder
-				code := Node(t.Context(), append([]string{"backup", filepath.Join(t.TempDir(), "backup")}, flags...), io.Discard, &stderr)
+				code := Program("node").backup(t.Context(), append([]string{filepath.Join(t.TempDir(), "backup")}, flags...), io.Discard, &stderr)
 				if want := n == former; code != cli.OK || strings.Contains(stderr.String(), "not a member") != want {
 					t.Errorf("%q: exit code %d, stderr %q; want success, and a warning: %v", flags, code, &stderr, want)
 				}

@@ -1,4 +1,4 @@
-package server
+package admin
 
 import (
 	"errors"
@@ -27,7 +27,7 @@ func (s nodeSettings) BeforeResolve(ctx *kong.Context, trace *kong.Path) error {
 		return err
 	}
 	defer file.Close()
-	settings, err := loadConfig(file)
+	settings, err := LoadConfig(file)
 	if err == nil {
 		ctx.AddResolver(httpSettings{settings})
 	}

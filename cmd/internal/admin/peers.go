@@ -1,4 +1,4 @@
-package server
+package admin
 
 import (
 	"fmt"
@@ -7,18 +7,18 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// peers maps node IDs to addresses, as in --peers n1=10.0.0.1,n2=10.0.0.2.
-type peers map[string]string
+// Peers maps node IDs to addresses, as in --peers n1=10.0.0.1,n2=10.0.0.2.
+type Peers map[string]string
 
 // Decode parses a value of the flag, ignoring spaces around IDs and addresses. kong calls it for each
 // occurrence of the flag.
-func (p *peers) Decode(ctx *kong.DecodeContext) error {
+func (p *Peers) Decode(ctx *kong.DecodeContext) error {
 	value, err := ctx.Scan.PopValue("ID=ADDRESS")
 	if err != nil {
 		return err
 	}
 	if *p == nil {
-		*p = peers{}
+		*p = Peers{}
 	}
 	for item := range strings.SplitSeq(value.String(), ",") {
 		if item = strings.TrimSpace(item); item == "" {
