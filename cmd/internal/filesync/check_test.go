@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -236,5 +237,22 @@ func TestUndoAcceptsAnyPadding(t *testing.T) {
 		if err := undoInterrupted(dir, ""); err != nil || files(t, dir) != "a=1 " {
 			t.Errorf("with padding %q: %v; the files are %s", padding, err, files(t, dir))
 		}
+	}
+}
+
+// Each file reserves a block, however small it is. The test is not parallel, because it measures the whole process.
+func TestUndoPaddingTakesNoMemory(t *testing.T) {
+	const blocks = 8192
+	dir, err := atomicfile.Lock(t.TempDir())
+	must(t, err)
+	defer dir.Close()
+	clitest.WriteFile(t, dir.Path(undoFile), "{}")
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	padUndo(dir, "", blocks)
+	must(t, undo(dir, ""))
+	runtime.ReadMemStats(&after)
+	if used := after.TotalAlloc - before.TotalAlloc; used >= blocks*blockSize {
+		t.Errorf("padding for %d files allocated %d bytes", blocks, used)
 	}
 }

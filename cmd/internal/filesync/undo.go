@@ -62,24 +62,26 @@ func padUndo(dir *atomicfile.Dir, file string, blocks int) {
 	defer f.Close()
 	if record := json.NewDecoder(f); record.Decode(&struct{}{}) == nil {
 		f.Truncate(record.InputOffset())
-		f.WriteAt(bytes.Repeat([]byte(" "), blocks*blockSize), record.InputOffset())
+		block := bytes.Repeat([]byte(" "), blockSize)
+		for i := range int64(blocks) {
+			f.WriteAt(block, record.InputOffset()+i*blockSize)
+		}
 	}
 }
 
 // undo restores the last good files of a target, if unchecked ones are in place.
 func undo(dir *atomicfile.Dir, file string) error {
 	name := sideName(undoFile, file)
+	padUndo(dir, file, 0)
 	data, err := dir.ReadFile(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	var r undoRecord
-	data = bytes.TrimRight(data, " \x00") // a power failure can turn the padding into zeros
 	if err == nil && (json.Unmarshal(data, &r) != nil || !r.valid(file)) {
 		err = errors.New("it is corrupt; check the files by hand, and delete it")
 	}
 	if err == nil {
-		padUndo(dir, file, 0)
 		err = dir.Replace(context.Background(), r.Restore, r.Remove...)
 	}
 	if err == nil {
