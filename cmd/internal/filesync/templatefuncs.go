@@ -162,7 +162,11 @@ func orDefault(fallback, value any) any {
 }
 
 // join joins the elements of a list, or the values of a result of keys.
-func join(separator string, list any) (any, error) {
+func join(between, list any) (any, error) {
+	separator, err := textOf(between)
+	if err != nil {
+		return "", err
+	}
 	v := reflect.ValueOf(list)
 	if v.Kind() != reflect.Slice {
 		return "", errors.New("the value is not a list; pass a result of keys, split or parseJSON")
@@ -177,6 +181,9 @@ func join(separator string, list any) (any, error) {
 			element = k.Value
 		}
 		parts[i], elements[i] = fmt.Sprint(element), element
+	}
+	if len(parts) > 1 {
+		elements = append(elements, between)
 	}
 	return marked(strings.Join(parts, separator), elements...), nil
 }

@@ -92,6 +92,14 @@ func TestTemplateFormatsNullWithoutWritingIt(t *testing.T) {
 	})
 }
 
+func TestJoinAcceptsFormattedSeparator(t *testing.T) {
+	renderAll(t, map[string]string{
+		`{{ split "," "a,b" | join (print (split "," "x")) }}`: "a[x]b",
+		`{{ split "," "a" | join (print $db.password) }}`:      "a",
+		`{{ split "," "a,b" | join (print $db.password) }}`:    "error: null or missing",
+	})
+}
+
 func TestTypedTemplateFormatsNullWithoutWritingIt(t *testing.T) {
 	renderAll(t, map[string]string{
 		`{{ $c := printf "%t" (key "db").password }}a`: "a",
