@@ -24,6 +24,8 @@ type Backup struct {
 	Time     time.Time // the backup includes no later change; whole seconds
 	Cluster  string    // prefix of the cluster's ID
 	Revision uint64
+
+	Abandoned bool // set by [Dir.List] after [Dir.Abandon]
 }
 
 const timeLayout = "2006-01-02T15-04-05Z"
@@ -32,7 +34,7 @@ var fileName = regexp.MustCompile(`^watchcast-(\d{4}-\d\d-\d\dT\d\d-\d\d-\d\dZ)-
 
 // New describes a backup that was captured before now.
 func New(info fsm.BackupInfo, now time.Time) Backup {
-	return Backup{now.Add(time.Second - 1).UTC().Truncate(time.Second), short(info.Cluster.ID), info.Revision}
+	return Backup{Time: now.Add(time.Second - 1).UTC().Truncate(time.Second), Cluster: short(info.Cluster.ID), Revision: info.Revision}
 }
 
 // short returns the part of a cluster's ID that appears in file names.
@@ -43,6 +45,9 @@ func (b Backup) Name() string {
 	return fmt.Sprintf("watchcast-%s-%s-r%d.backup", b.Time.Format(timeLayout), b.Cluster, b.Revision)
 }
 
+// marker returns the name of the empty file that marks b as abandoned.
+func (b Backup) marker() string { return "." + b.Name() + ".abandoned" }
+
 // Parse returns the backup with this file name. ok is false for all other files.
 func Parse(name string) (b Backup, ok bool) {
 	parts := fileName.FindStringSubmatch(name)
@@ -51,7 +56,7 @@ func Parse(name string) (b Backup, ok bool) {
 	}
 	at, badTime := time.Parse(timeLayout, parts[1])
 	revision, badRevision := strconv.ParseUint(parts[3], 10, 64)
-	return Backup{at, parts[2], revision}, badTime == nil && badRevision == nil
+	return Backup{Time: at, Cluster: parts[2], Revision: revision}, badTime == nil && badRevision == nil
 }
 
 // Dir is a directory with backups.
@@ -65,6 +70,7 @@ func (d Dir) List(cluster string) (all []Backup, err error) {
 	entries, err := os.ReadDir(d.Path)
 	for _, e := range entries {
 		if b, ok := Parse(e.Name()); ok && e.Type().IsRegular() && b.Cluster == short(cluster) {
+			_, b.Abandoned = slices.BinarySearchFunc(entries, b.marker(), func(e os.DirEntry, name string) int { return cmp.Compare(e.Name(), name) })
 			all = append(all, b)
 		}
 	}
@@ -88,10 +94,25 @@ func (d Dir) Add(b Backup, write func(io.Writer) error, accept func(io.Reader) e
 	return err
 }
 
+// Abandon records that the cluster's revision has gone backwards since b was taken.
+func (d Dir) Abandon(b Backup) error {
+	f, err := os.OpenFile(filepath.Join(d.Path, b.marker()), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if errors.Is(err, os.ErrExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return f.Close()
+}
+
 // Remove removes backups that [Dir.List] has returned.
 func (d Dir) Remove(all []Backup) (err error) {
 	for _, b := range all {
-		if removeErr := os.Remove(filepath.Join(d.Path, b.Name())); !errors.Is(removeErr, os.ErrNotExist) { // another node may have removed it
+		removeErr := os.Remove(filepath.Join(d.Path, b.Name()))
+		if removeErr == nil && b.Abandoned {
+			removeErr = os.Remove(filepath.Join(d.Path, b.marker()))
+		}
+		if !errors.Is(removeErr, os.ErrNotExist) { // another node may have removed it
 			err = errors.Join(err, removeErr)
 		}
 	}
