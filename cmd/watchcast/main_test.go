@@ -57,6 +57,7 @@ func TestSession(t *testing.T) {
 		{"get mykey --server nats://127.0.0.1:1", cli.Failed, ``, `cannot connect to nats://127.0.0.1:1: .*is a node running there`},
 		{"gett mykey", cli.Usage, ``, `unknown command "gett"; did you mean get\?`},
 		{"--version", cli.OK, `^watchcast \d+\.`, ``},
+		{"help lock", cli.OK, `^Usage: watchcast lock <name> \[flags\] -- PROGRAM \.\.\.\n\n\w`, ``},
 		{"help put", cli.OK, `^Usage: watchcast put`, ``},
 	} {
 		t.Run(c.args, func(t *testing.T) {

@@ -241,7 +241,7 @@ func commandReference(t *testing.T) string {
 			continue
 		}
 		app := describe(t, name)
-		add(app, app.Summary())
+		add(app, cli.Synopsis(app))
 	}
 	subscriber := cli.Describe(t.Context(), watch.Subscriber)
 	add(subscriber, subscriber.Summary())

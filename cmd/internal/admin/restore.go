@@ -20,10 +20,10 @@ With --only, it restores just the matching keys, as ordinary writes. Watchers se
 
 To bootstrap a new cluster from a backup, start its first node with --from-backup FILE instead.
 
-    {} backup state.backup                      take a backup
-    {} restore state.backup                     replace everything, through the local node
-    {} restore --only 'app.>' -n state.backup   show which keys would be restored
-    {} restore --only 'app.>' state.backup      restore them
+    {} backup state.backup                     # take a backup
+    {} restore state.backup                    # replace everything, through the local node
+    {} restore --only 'app.>' -n state.backup  # show which keys would be restored
+    {} restore --only 'app.>' state.backup     # restore them
 
 --http can also be set with WATCHCAST_HTTP.
 

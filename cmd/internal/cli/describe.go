@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"io"
 
 	"github.com/alecthomas/kong"
@@ -13,6 +14,23 @@ func Describe(ctx context.Context, command func(ctx context.Context, args []stri
 	var r modelRecorder
 	command(ctx, []string{"--help"}, &r, io.Discard)
 	return r.model
+}
+
+// afterDashes is what commands accept after --. They remove it before parsing, so the parser's model lacks it.
+var afterDashes = map[string]string{
+	"watchcast hold":  " [-- COMMAND ...]",
+	"watchcast lock":  " -- PROGRAM ...",
+	"watchcast run":   " [-- COMMAND ...]",
+	"watchcast sync":  " [-- COMMAND ...]",
+	"watchcast watch": " [-- COMMAND ...]",
+}
+
+// Synopsis returns what follows a command's name in its usage line.
+func Synopsis(app *kong.Application) string { return app.Summary() + afterDashes[app.Name] }
+
+func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
+	fmt.Fprintf(ctx.Stdout, "Usage: %s%s\n", ctx.Model.Name, Synopsis(ctx.Model))
+	return kong.DefaultHelpPrinter(options, ctx)
 }
 
 // modelRecorder stands in for standard output. It discards the help, and [Read] stores the parser's model in it.

@@ -18,10 +18,10 @@ import (
 
 const exportText = `Writes the keys that match a pattern to a file. Names omit the part of the pattern before its first wildcard. New files are readable only by you.
 
-    watchcast export 'app.>'               JSON on standard output; app.db.host is {"db": {"host": …}}
-    watchcast export 'app.>' app.yaml      or .json, .toml, .env, .properties
-    watchcast export 'app.>' conf/         a directory with one file per key
-    watchcast import app.yaml --prefix app           restores them
+    watchcast export 'app.>'                # JSON on standard output; app.db.host is {"db": {"host": …}}
+    watchcast export 'app.>' app.yaml       # or .json, .toml, .env, .properties
+    watchcast export 'app.>' conf/          # a directory with one file per key
+    watchcast import app.yaml --prefix app  # restores them
 
 Exit codes: 0 done; 1 failed; 2 usage error; 3 no key matches.`
 

@@ -24,8 +24,8 @@ import (
 const historyText = `Prints the last versions of a key, or the recent changes under a pattern, newest first, with their times and authors. Deletes are included.
 
     watchcast history app.db.host
-    watchcast history --diff nginx.conf       what each change did, line by line
-    watchcast history 'app.>'                 all keys under app., grouped by revision
+    watchcast history --diff nginx.conf  # what each change did, line by line
+    watchcast history 'app.>'            # all keys under app., grouped by revision
 
 For a pattern, it shows up to 20 keys of each write, with the first changed lines of each large value, and the --to with which revert undoes that write and all later ones. It marks where changes are missing from the history. --json lists every key.
 

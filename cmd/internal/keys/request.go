@@ -26,9 +26,9 @@ type request struct {
 	connectionFlags []string // for commands that this one suggests
 }
 
-// ifRevision is the condition of a write.
+// ifRevision is the condition of a write. The command sets ifRev to its help text.
 type ifRevision struct {
-	IfRev *uint64 `name:"if-rev" placeholder:"REVISION" help:"Write only if the key is at this revision; 0 means only if it does not exist."`
+	IfRev *uint64 `name:"if-rev" placeholder:"REVISION" help:"${ifRev}"`
 }
 
 func (c ifRevision) options() (all []nats.WriteOption) {

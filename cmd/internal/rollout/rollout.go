@@ -22,8 +22,8 @@ import (
 
 const rolloutText = `Shows how many consumers have applied the current keys, and lists the others.
 
-    watchcast rollout status.web                         now
-    watchcast rollout status.web --wait 1m --expect 40   until all 40 are current, or one has rejected the change
+    watchcast rollout status.web                        # the current state, without waiting
+    watchcast rollout status.web --wait 1m --expect 40  # until all 40 are current, or one has rejected the change
 
 Consumers report under the prefix if you pass --report to sync, run, watch or hold, or use a reporting mirror. A consumer is current once it has applied every change to its keys that was made before this command started.
 

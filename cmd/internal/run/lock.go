@@ -20,7 +20,7 @@ import (
 const lockText = `Runs the program after -- while holding a lock, so that it runs on one host at a time.
 
     watchcast lock jobs.nightly -- ./report.sh
-    watchcast lock jobs.nightly --wait 0 -- ./report.sh    skip it if the lock is held
+    watchcast lock jobs.nightly --wait 0 -- ./report.sh  # skip it if the lock is held
 
 Waiters get the lock in order of arrival. Their keys are under the lock's name, so choose one outside the patterns that watchcast run and sync follow. Each value identifies a process and its host. For fencing, the program gets the holder's key in WATCHCAST_LOCK_KEY, and its revision, which is higher for each later holder, in WATCHCAST_LOCK_REVISION.
 
