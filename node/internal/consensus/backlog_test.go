@@ -96,6 +96,7 @@ func (r *replication) must(err error) {
 func (r *replication) write(count, size int) {
 	for range count {
 		r.must(r.leader.Apply(make([]byte, size), 0).Error())
+		synctest.Wait()
 	}
 }
 
@@ -140,10 +141,10 @@ func TestBacklogDrainsWithoutTimer(t *testing.T) {
 		response          time.Duration
 		requests, longest int
 	}{
-		"fast follower":               {5000, 1, 0, 8, 2048},
-		"slow follower":               {5000, 1, time.Second, 23, 512},
-		"medium values":               {1500, 10 << 10, 0, 8, 410},
-		"large values, slow follower": {20, 1 << 20, time.Second, 9, 3},
+		"fast follower":               {5000, 1, 0, 9, 2048},
+		"slow follower":               {5000, 1, time.Second, 24, 512},
+		"medium values":               {1500, 10 << 10, 0, 9, 410},
+		"large values, slow follower": {20, 1 << 20, time.Second, 10, 3},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withReplication(t, func(t *testing.T, r *replication) {

@@ -39,6 +39,7 @@ func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r 
 		forwardCtx = httptrace.WithClientTrace(forwardCtx, &httptrace.ClientTrace{GotConn: connected})
 	}
 	request := r.Clone(forwardCtx)
+	request.Close = false // applies only to the client's own connection
 	request.Body, request.ContentLength = http.NoBody, int64(len(body))
 	if len(body) > 0 { // with any other empty body the length would be sent as unknown
 		request.Body = io.NopCloser(bytes.NewReader(body))

@@ -219,3 +219,15 @@ func TestLeaderIsLostDuringRequest(t *testing.T) {
 		}
 	}
 }
+
+// TestClientDoesNotCloseTheLeadersConnection: urllib and many proxies send Connection: close with each request.
+func TestClientDoesNotCloseTheLeadersConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		closes := true
+		client := through(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { closes = r.Close }))
+		client.Transport.(*http.Transport).DisableKeepAlives = true
+		if ask(t, client, "PUT", "/v1/kv/k"); closes {
+			t.Error("the follower asked the leader to close the connection")
+		}
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strconv"
 	"sync"
+	"time"
 )
 
 // Budget holds the connection limits of a Raft port.
@@ -29,6 +30,7 @@ type Relayed struct {
 	conns  map[net.Conn]*relayedConn
 	pools  map[string]*relayPool // by relayHeader
 	exempt int                   // connections that count toward Budget.Relayed
+	swept  time.Time
 }
 
 type relayPool struct {
@@ -39,6 +41,7 @@ type relayPool struct {
 type relayedConn struct {
 	pool   string // "" once it is about to be closed
 	exempt bool
+	idle   time.Time // since when; zero during a request
 }
 
 // NewRelayed returns a Relayed for the requests that arrive at port.
@@ -51,6 +54,9 @@ func NewRelayed(port *Port, secrets *Secrets, budget Budget) *Relayed {
 func (l *Relayed) Handler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if pool := r.Header.Get(relayHeader); pool != "" {
+			for _, conn := range l.unused(pool) {
+				conn.Close()
+			}
 			proven := l.port.tls != nil || l.secrets.verified(r)
 			allowance, keep := l.admit(r.Context().Value(connKey{}).(*peekedConn), pool, proven)
 			w.Header().Set(allowanceHeader, strconv.Itoa(allowance))
@@ -60,6 +66,26 @@ func (l *Relayed) Handler(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// unusedAfter is longer than a round trip, for which even a busy connection looks idle to the leader.
+const unusedAfter = 400 * time.Millisecond
+
+// unused returns the idle connections of other pools, if the port is crowded. A follower that was about to use one retries.
+func (l *Relayed) unused(pool string) (conns []net.Conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.port.Strangers.Count() <= l.budget.Strangers/2 || time.Since(l.swept) < unusedAfter/4 {
+		return nil
+	}
+	l.swept = time.Now()
+	for conn, c := range l.conns {
+		if c.pool != pool && !c.idle.IsZero() && l.swept.Sub(c.idle) > unusedAfter {
+			l.leavePool(c)
+			conns = append(conns, conn)
+		}
+	}
+	return conns
 }
 
 func (l *Relayed) admit(conn *peekedConn, pool string, proven bool) (allowance int, keep bool) {
@@ -132,12 +158,15 @@ func (l *Relayed) leavePool(c *relayedConn) {
 
 // ConnState is the ConnState of the HTTP server.
 func (l *Relayed) ConnState(conn net.Conn, state http.ConnState) {
-	if state != http.StateClosed {
-		return
-	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if c := l.conns[conn]; c != nil {
+	switch c := l.conns[conn]; {
+	case c == nil:
+	case state == http.StateActive:
+		c.idle = time.Time{}
+	case state == http.StateIdle:
+		c.idle = time.Now()
+	default:
 		delete(l.conns, conn)
 		l.leavePool(c)
 		if c.exempt {
