@@ -25,6 +25,7 @@ const (
 type lapse struct {
 	expired map[string]backend // by key; outside a lapse, only the recent ones
 	lives   []life             // those that expiry has ended within lapseWindow, even if the key has returned
+	kept    map[string]backend // those of the latest lapse that have not returned
 	earlier int                // the live keys at the start of that window, except those deleted since; fixed during a lapse
 	began   time.Time          // zero unless there is a lapse
 }
@@ -39,6 +40,7 @@ type life struct {
 func (l *lapse) update(before, now map[string]backend, removed map[string]fanout.Op) map[string]backend {
 	start := time.Now().Add(-lapseWindow)
 	l.lives = slices.DeleteFunc(l.lives, func(x life) bool { return x.until.Before(start) || removed[x.key] == fanout.Delete })
+	l.restoreAges(now)
 	maps.DeleteFunc(l.expired, func(key string, b backend) bool {
 		return now[key].address != "" || l.began.IsZero() && b.expired.Before(start)
 	})
@@ -65,7 +67,21 @@ func (l *lapse) update(before, now map[string]backend, removed map[string]fanout
 		l.began = time.Time{}
 		return nil
 	}
+	l.kept = maps.Clone(l.expired)
 	return l.expired
+}
+
+// restoreAges restores the age of keys that return from a lapse at their old address. They replace nobody, and may soon lose the
+// store again.
+func (l *lapse) restoreAges(now map[string]backend) {
+	for key, old := range l.kept {
+		if b := now[key]; b.address == old.address {
+			b.added = old.added
+			now[key] = b
+			delete(l.kept, key)
+			l.lives = slices.DeleteFunc(l.lives, func(x life) bool { return x.key == key })
+		}
+	}
 }
 
 // countAt returns how many of the current and the recently expired keys were live at the start of the window.
