@@ -1,0 +1,5 @@
+//go:build !linux
+
+package filesync
+
+func fileHandle(string) string { return "" }
