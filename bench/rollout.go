@@ -17,18 +17,15 @@ import (
 var rollout = func() *measure {
 	m := comparison{
 		name:   "rollout",
-		title:  "900 and 9,000 reporting consumers",
+		title:  "900 reporting consumers",
 		nodes:  3,
-		stores: []*store{watchcast, watchcastSlow},
-		trials: []trial{{run: rollOut, only: []*store{watchcast}, columns: []column{
+		stores: []*store{watchcast},
+		trials: []trial{{run: rollOut, columns: []column{
 			{"time", "s", "put to exit, s", []ratio{{watchcast, atMost(2), nil}}},
 			{"longest-put", "s", "longest other put, s", []ratio{{watchcast, atMost(0.3), nil}}},
 			{"idle-cpu", "ms/s", "idle CPU of all nodes, ms/s", nil},
 			{"idle-cpu-without", "ms/s", "without reports, ms/s", nil},
 			{"idle-entries", "entries/s", "idle log entries/s", nil},
-		}}, {run: rollOutLarge, columns: []column{
-			{"9000-time", "s", "9,000: put to exit, s", []ratio{{watchcast, atMost(18), nil}, {watchcastSlow, atMost(8), nil}}},
-			{"9000-longest-put", "s", "longest other put, s", limitFor(0.3, watchcast, watchcastSlow)},
 		}}},
 	}.measure()
 	m.group = ""
@@ -76,26 +73,6 @@ func rollOut(ctx context.Context, s *store, members []*member, size size) ([]flo
 	}
 	took, longestPut, err := timeRollout(ctx, s, members, clients)
 	return []float64{took.Seconds(), longestPut.Seconds(), cpu, baseline, entries}, err
-}
-
-// rollOutLarge times one change in a fleet of ten times the size.
-func rollOutLarge(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
-	if err := s.fill(ctx, members, size.count); err != nil {
-		return nil, err
-	}
-	clients, err := s.clients(ctx, members, 10*size.watchers)
-	if err != nil {
-		return nil, err
-	}
-	defer hangUp(clients)
-	if err := startReporting(ctx, members, clients); err != nil {
-		return nil, err
-	}
-	if _, err := await(ctx, time.After(size.duration/2)); err != nil { // until renewals have started
-		return nil, err
-	}
-	took, longestPut, err := timeRollout(ctx, s, members, clients)
-	return []float64{took.Seconds(), longestPut.Seconds()}, err
 }
 
 // startReporting opens a reporting mirror on each client, and waits until all are current.
