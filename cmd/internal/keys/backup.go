@@ -12,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// ReadBackup returns the keys in a backup that match a pattern, in key order. Package server implements it, because it
+// ReadBackup returns the keys in a backup that match a pattern, in key order. Package admin implements it, because it
 // needs the state machine.
 type ReadBackup func(file, pattern string) (iter.Seq[nats.Change], error)
 
