@@ -15,9 +15,9 @@ const completionText = `Usage: watchcast completion bash|zsh|fish
 
 Prints a shell completion script for watchcast's commands and flags.
 
-  source <(watchcast completion bash)       in ~/.bashrc
-  source <(watchcast completion zsh)        in ~/.zshrc, after compinit
-  watchcast completion fish | source        in ~/.config/fish/config.fish
+  source <(watchcast completion bash)  # in ~/.bashrc
+  source <(watchcast completion zsh)   # in ~/.zshrc, after compinit
+  watchcast completion fish | source   # in ~/.config/fish/config.fish
 
 The Debian package installs these scripts.
 `

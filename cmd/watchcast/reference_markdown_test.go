@@ -43,18 +43,30 @@ func (p *page) helpText(text string) {
 	}
 }
 
-// options renders a table of flags.
+// options renders a table of flags, without its empty columns.
 func (p *page) options(options []option) {
 	if len(options) == 0 {
 		return
 	}
-	p.header("Flag", "Variable", "Default", "Description")
+	rows := [][]string{{"Flag", "Variable", "Default", "Description"}}
 	for _, o := range options {
 		fallback := code(o.fallback)
 		if strings.Contains(o.fallback, " ") {
 			fallback = escape(o.fallback)
 		}
-		p.row(code(o.usage), code(o.variable), fallback, escape(o.help))
+		rows = append(rows, []string{code(o.usage), code(o.variable), fallback, escape(o.help)})
+	}
+	for column := len(rows[0]) - 1; column >= 0; column-- {
+		if slices.ContainsFunc(rows[1:], func(row []string) bool { return row[column] != "" }) {
+			continue
+		}
+		for i := range rows {
+			rows[i] = slices.Delete(rows[i], column, column+1)
+		}
+	}
+	p.header(rows[0]...)
+	for _, row := range rows[1:] {
+		p.row(row...)
 	}
 }
 

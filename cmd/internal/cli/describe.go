@@ -26,7 +26,12 @@ var afterDashes = map[string]string{
 }
 
 // Synopsis returns what follows a command's name in its usage line.
-func Synopsis(app *kong.Application) string { return app.Summary() + afterDashes[app.Name] }
+func Synopsis(app *kong.Application) string {
+	if len(app.Positional) == 1 && app.Positional[0].Name == "command" { // without --, its flags would be parsed as ours
+		return " [flags] -- COMMAND ..."
+	}
+	return app.Summary() + afterDashes[app.Name]
+}
 
 func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	fmt.Fprintf(ctx.Stdout, "Usage: %s%s\n", ctx.Model.Name, Synopsis(ctx.Model))
