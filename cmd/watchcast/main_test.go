@@ -58,7 +58,7 @@ func TestSession(t *testing.T) {
 		{"gett mykey", cli.Usage, ``, `unknown command "gett"; did you mean get\?`},
 		{"--version", cli.OK, `^watchcast \d+\.`, ``},
 		{"help lock", cli.OK, `^Usage: watchcast lock <name> \[flags\] -- PROGRAM \.\.\.\n\n\w`, ``},
-		{"help restart", cli.OK, `^Usage: watchcast restart \[flags\] -- COMMAND \.\.\.\n`, ``},
+		{"help restart", cli.OK, `^Usage: watchcast restart \[flags\] -- <command> \.\.\.\n`, ``},
 		{"help put", cli.OK, `^Usage: watchcast put`, ``},
 	} {
 		t.Run(c.args, func(t *testing.T) {

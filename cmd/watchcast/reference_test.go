@@ -141,7 +141,7 @@ var guides = map[string]string{
 var statedAtTop = regexp.MustCompile(`(The node's address comes from|The node need not be the leader,|--http can also be set with|Every flag can also be set) [^.]*\. ?`)
 
 // obviousArgument matches the help of an argument that adds nothing to its name, its command's text and the top of docs/cli.md.
-var obviousArgument = regexp.MustCompile(`^(Key, in NATS subject form|Key or pattern|Value|Node ID|Backup file|Where to write the backup|Turn history on or off|ID of the new leader|File, directory, or - for standard input|.* are NATS wildcards)\.$`)
+var obviousArgument = regexp.MustCompile(`^(Key, in NATS subject form|Key or pattern|Value|Node ID|Backup file|Where to write the backup|Turn history on or off|ID of the new leader|.* are NATS wildcards)\.$`)
 
 // flagGroup is a set of flags that several commands share, and that the reference lists once.
 type flagGroup struct {

@@ -28,7 +28,7 @@ var afterDashes = map[string]string{
 // Synopsis returns what follows a command's name in its usage line.
 func Synopsis(app *kong.Application) string {
 	if len(app.Positional) == 1 && app.Positional[0].Name == "command" { // without --, its flags would be parsed as ours
-		return " [flags] -- COMMAND ..."
+		return " [flags] -- " + app.Positional[0].Summary()
 	}
 	return app.Summary() + afterDashes[app.Name]
 }
