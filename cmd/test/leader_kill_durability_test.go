@@ -197,7 +197,7 @@ func TestKilledLeaders(t *testing.T) {
 	}
 	l.add(last, map[string]string{"last": "x"})
 	for _, p := range followers {
-		p.until(last)
+		p.untilLast(last, hello)
 		received.add(p.end(l))
 	}
 	store, want := make(map[string]nats.Change), make(map[string]string)

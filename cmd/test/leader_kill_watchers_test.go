@@ -105,6 +105,23 @@ func (p *rawWatcher) until(revision uint64) (when time.Time) {
 	return when
 }
 
+// untilLast waits for the last write. A restarted node disconnects its early subscribers, which can cost them that event.
+// Only a watch that has reported such an interruption gets further writes, to show that it receives events again.
+func (p *rawWatcher) untilLast(revision uint64, writer *nats.Client) {
+	p.t.Helper()
+	wait.Eventually(p.t, fmt.Sprintf("%s receives revision %d", p.name, revision), func() bool {
+		p.mu.Lock()
+		received, interrupted := p.last >= revision, p.missed == math.MaxUint64
+		p.mu.Unlock()
+		if !received && interrupted {
+			if _, err := writer.Put(wait.Bounded(p.t), "hello."+p.name, []byte("x")); err != nil {
+				p.t.Fatal(err)
+			}
+		}
+		return received
+	})
+}
+
 // tally counts what plain subscribers have received.
 type tally struct{ Changes, Repeats, Ranges, Breaks int }
 
