@@ -3,11 +3,13 @@ package walfiles
 import (
 	"bytes"
 	"errors"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -234,4 +236,29 @@ func (w countedWriter) ReadAt(b []byte, at int64) (int, error) {
 	n, err := w.WritableFile.ReadAt(b, at)
 	w.files.read.Add(int64(n))
 	return n, err
+}
+
+// TestFullSegmentDropsItsWriter: the writer keeps a buffer for its largest write. The segment stays readable without it.
+func TestFullSegmentDropsItsWriter(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	found, err := verifyLog(dir, datadir.LogMark{}, 0)
+	must(t, err)
+	s := newSegments(dir, quiet(walfs.New()))
+	log, err := found.open(s, &metadb.BoltMetaDB{}, 1<<20)
+	must(t, err)
+	defer log.Close()
+	must(t, log.StoreLog(entry(1, 1, 10)))
+	writer := weak.Make(s.newest.Load().writer)
+	must(t, log.StoreLog(entry(2, 1, 2<<20)))
+	must(t, log.StoreLog(entry(3, 1, 10)))
+	if runtime.GC(); writer.Value() != nil {
+		t.Error("the writer of a full segment is still in memory")
+	}
+	for i, size := range []int{10, 2 << 20, 10} {
+		var l raft.Log
+		if err := log.GetLog(uint64(i+1), &l); err != nil || !bytes.Equal(l.Data, entry(uint64(i+1), 1, size).Data) {
+			t.Errorf("entry %d has %d bytes, %v; want its %d", i+1, len(l.Data), err, size)
+		}
+	}
 }
