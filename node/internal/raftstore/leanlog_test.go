@@ -136,3 +136,34 @@ func TestLargeRequestIsSentInChunks(t *testing.T) {
 		}
 	})
 }
+
+// TestReplayQueuesFewBytes: Raft queues 32,768 entries for the state machine, so with little memory, even entries of a few
+// kilobytes are read only when they are applied. Entries that arrive after the start are read once.
+func TestReplayQueuesFewBytes(t *testing.T) {
+	t.Parallel()
+	const size = 10_000
+	s, err := Open(nil, nil, nil)
+	if err == nil {
+		err = s.Lean.StoreLogs(largeEntries(1, 101, size))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Last = 100
+	s.FitTo(128 << 20)
+	entries, held := make([]*raft.Log, 101), 0
+	for i := range entries {
+		entries[i] = new(raft.Log)
+		if err := s.Lean.GetLog(uint64(i+1), entries[i]); err != nil {
+			t.Fatal(err)
+		}
+		held += len(entries[i].Data)
+	}
+	if held != size || s.Lean.Fitting(entries) != len(entries) {
+		t.Errorf("Raft holds %d bytes, and %d entries fit in a chunk; want only the new entry's %d, and all", held, s.Lean.Fitting(entries), size)
+	}
+	whole, err := s.Lean.Whole(entries)
+	if err != nil || slices.ContainsFunc(whole, func(l *raft.Log) bool { return len(l.Data) != size }) {
+		t.Errorf("an entry lacks its content when it is applied: %v", err)
+	}
+}
