@@ -134,6 +134,7 @@ func (h *Handler) setRetention(w http.ResponseWriter, r *http.Request) {
 	var body []byte
 	if err == nil {
 		body, err = h.read(w, r)
+		defer h.release(body)
 	}
 	var wanted, now Retention
 	if err == nil {

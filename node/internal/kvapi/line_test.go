@@ -2,6 +2,7 @@ package kvapi
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 	"time"
 	"unicode/utf8"
@@ -17,6 +18,11 @@ func FuzzLine(f *testing.F) {
 	}
 	for i, text := range []string{"", `{"a":"<b>\\"}`, "é\u2027\u2028\u2029\u202a😀", "\u2028", "\u0084\u0085\u0086Å\u0085", "\xe2\x80", "k\xe2"} {
 		f.Add(text, []byte(text), uint64(i+1))
+	}
+	for offset := range 4 { // the boundaries of pieces fall at each byte of a character, and after the last character
+		for _, rest := range []string{"😀", "\u2028\u0085😀z", "\xff" + strings.Repeat("z", pieceBytes)} {
+			f.Add("k", []byte(strings.Repeat("a", pieceBytes-offset)+rest), uint64(1))
+		}
 	}
 	f.Fuzz(func(t *testing.T, key string, value []byte, n uint64) {
 		if fanout.CheckKey(key) != nil {
@@ -48,7 +54,11 @@ func FuzzLine(f *testing.F) {
 		if err := jsonline.NewEncoder(&want).Encode(fields); err != nil {
 			t.Fatal(err)
 		}
-		if got := l.append(nil); !bytes.Equal(got, want.Bytes()) {
+		var got []byte
+		for p := l.pieces(); p.left(); {
+			got = p.appendNext(got)
+		}
+		if !bytes.Equal(got, want.Bytes()) {
 			t.Errorf("got  %swant %s", got, &want)
 		}
 	})
