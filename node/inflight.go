@@ -1,0 +1,197 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
+)
+
+// smallWrite is the size of a command's values up to which only the number of writes in flight is limited, so that large values
+// do not hold up locks and renewals. Keys do not count, because the leader batches renewals.
+const smallWrite = 4 << 10
+
+// errNoRoom rejects a large write while others take their whole share of the memory.
+var errNoRoom = fmt.Errorf("%w: large writes have used up their share of the leader's memory; retry later", ErrBusy)
+
+// largeBytes returns what a command takes of [memoryShares.writes].
+func largeBytes(c *fsm.Command) int64 {
+	size := len(c.Value)
+	for i := range c.Batch {
+		size += len(c.Batch[i].Value)
+	}
+	if size <= smallWrite {
+		return 0
+	}
+	return int64(size)
+}
+
+// apply proposes a command to Raft, unless it is the retry of one in flight. Commands enter the log in the order of the calls. It
+// does not wait for memory, and fails with errNoRoom instead.
+func (n *Node) apply(t *leaderTerm, c fsm.Command) pending {
+	if first := t.attempts.find(c); first != nil {
+		return pending{attempt: first, retry: true}
+	}
+	if !n.config.memory.writes.TryTake(largeBytes(&c)) {
+		return pending{err: errNoRoom}
+	}
+	return n.propose(t, c)
+}
+
+// applyWhenRoom is like [Node.apply], but waits for memory until ctx ends. It is for callers that hold the values anyway.
+func (n *Node) applyWhenRoom(ctx context.Context, t *leaderTerm, c fsm.Command) pending {
+	if p := n.apply(t, c); p.err != errNoRoom {
+		return p
+	}
+	if !n.config.memory.writes.Take(ctx, largeBytes(&c)) {
+		return pending{err: fmt.Errorf("%w: %w", errNoRoom, context.Cause(ctx))}
+	}
+	return n.propose(t, c)
+}
+
+// propose passes a command to Raft, stamped with the term's clock if it needs a timestamp. It releases the memory that the caller
+// has taken for it when the write ends.
+func (n *Node) propose(t *leaderTerm, c fsm.Command) (p pending) {
+	w := &attempt{term: t, id: c.RequestID, bytes: largeBytes(&c)}
+	defer func() {
+		if p.err != nil {
+			w.release()
+		}
+	}()
+	if !n.restore.gate.Enter() {
+		return pending{err: ErrRestoring}
+	}
+	defer n.restore.gate.Leave()
+	err := n.Err()
+	if err != nil { // Raft may still be running
+		return pending{err: err}
+	}
+	if c.NeedsStamp() {
+		c.Stamp = fsm.Stamp{Term: t.term, Time: t.clock.now()}
+	}
+	w.data, w.stamp = c.Append(nil), c.Stamp
+	if len(w.data) > raftstore.MaxCommandBytes {
+		return pending{err: fmt.Errorf("%w: the batch takes %d bytes in the Raft log; the limit is %d; send several batches", fsm.ErrValueTooLarge, len(w.data), raftstore.MaxCommandBytes)}
+	}
+	if w.reserved, err = n.reserve(c); err != nil {
+		return pending{err: err}
+	}
+	if w.proposal, err = n.consensus.Propose(w.data); errors.Is(err, consensus.ErrEnded) {
+		err = n.whyEnded()
+	}
+	if err != nil {
+		return pending{err: err}
+	}
+	t.attempts.add(w)
+	return pending{attempt: w}
+}
+
+// pending is the result of [Node.apply].
+type pending struct {
+	attempt *attempt
+	retry   bool  // an earlier call has proposed the attempt
+	err     error // set if the command was not proposed
+}
+
+// Wait returns the command's revision, or the reason that it was not applied. It must be called, because it ends the attempt.
+func (p pending) Wait() (revision uint64, err error) {
+	if p.err != nil {
+		return 0, p.err
+	}
+	p.attempt.once.Do(p.attempt.await)
+	return p.attempt.revision, p.attempt.err
+}
+
+// attempt is a command that was passed to Raft. Retries share its outcome.
+type attempt struct {
+	term     *leaderTerm
+	id       string // of the request; empty if it has none
+	data     []byte // the command, which Raft holds anyway; guarded by attempts.mu once it is added there
+	stamp    fsm.Stamp
+	bytes    int64 // see largeBytes
+	reserved fsm.Reservation
+	proposal consensus.Proposal
+
+	once sync.Once // of await, which sets the outcome
+	outcome
+}
+
+func (w *attempt) await() {
+	result, err := w.proposal.Wait()
+	w.proposal = consensus.Proposal{} // it refers to the command
+	w.term.attempts.remove(w)
+	w.release()
+	if err != nil {
+		w.err = err
+	} else if r := result.(fsm.Result); errors.Is(r.Err, fsm.ErrStaleStamp) {
+		w.err = fmt.Errorf("%w: %w", ErrNotLeader, r.Err)
+	} else {
+		w.outcome = outcome{r.Revision, r.Err}
+	}
+}
+
+func (w *attempt) release() {
+	w.reserved.Release()
+	w.term.node.config.memory.writes.Release(w.bytes)
+}
+
+// attempts holds a term's writes in flight by request ID. Clients retry after 300 ms, so if each retry were proposed, a slow link
+// or disk would carry every write several times, just when it has no capacity to spare.
+type attempts struct {
+	mu   sync.Mutex
+	byID map[string]*attempt
+}
+
+// find returns the attempt that c retries, or nil. A different write with the same ID is left to the state machine, which rejects it.
+func (a *attempts) find(c fsm.Command) *attempt {
+	if c.RequestID == "" {
+		return nil
+	}
+	a.mu.Lock()
+	first := a.byID[c.RequestID]
+	var data []byte
+	if first != nil {
+		data, c.Stamp = first.data, first.stamp
+	}
+	a.mu.Unlock()
+	if first == nil {
+		return nil
+	}
+	retry := encodedRetries.Get().(*[]byte)
+	defer encodedRetries.Put(retry)
+	if *retry = c.Append((*retry)[:0]); !bytes.Equal(*retry, data) {
+		return nil
+	}
+	return first
+}
+
+// encodedRetries holds buffers for find. Retries come when memory is short, and a handler that allocates then falls behind.
+var encodedRetries = sync.Pool{New: func() any { return new([]byte) }}
+
+func (a *attempts) add(w *attempt) {
+	if w.id == "" {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.byID == nil {
+		a.byID = make(map[string]*attempt)
+	}
+	if a.byID[w.id] == nil { // otherwise the state machine rejects w, or gives it the result of that attempt
+		a.byID[w.id] = w
+	}
+}
+
+// remove also drops the attempt's command, which a retry that awaits its reply must not keep in memory.
+func (a *attempts) remove(w *attempt) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if w.data = nil; a.byID[w.id] == w {
+		delete(a.byID, w.id)
+	}
+}
