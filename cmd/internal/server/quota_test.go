@@ -90,3 +90,12 @@ func TestMemoryLimitComesFromTheCgroup(t *testing.T) {
 		}
 	}
 }
+
+// TestLoweredLimitYieldsToLiveData: the room for the binary is taken only from garbage, so a node that fills its memory keeps all of it.
+func TestLoweredLimitYieldsToLiveData(t *testing.T) {
+	for live, want := range map[int64]int64{0: 190, 160: 190, 176: 206, 200: 230, 300: 230} {
+		if got := loweredLimit(230<<20, live<<20) >> 20; got != want {
+			t.Errorf("with %d MiB live, a limit of 230 MiB becomes %d; want %d", live, got, want)
+		}
+	}
+}
