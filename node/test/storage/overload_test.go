@@ -94,6 +94,7 @@ func TestLargeWritesAreBoundedByMemory(t *testing.T) {
 	s, resume := sender{t, clustertest.Connect(t, n.NATSURL())}, hangDisk(t, n)
 	accepted := []func() (uint64, error){s.send("kv.put.a", megabyte, nil), s.send("kv.put.b", megabyte, nil)}
 	awaitInFlight(t, n, 2, 0)
+	accepted = append(accepted, s.send("kv.put.rest", make([]byte, 2<<20-2*len(megabyte)), nil)) // fills the share exactly
 	accepted = append(accepted, s.send("kv.put.small", make([]byte, 4<<10), nil), s.send("kv.renew.held", nil, natsgo.Header{protocol.HeaderTTL: {"1h"}}))
 	_, err := s.send("kv.put.c", megabyte, nil)()
 	clustertest.WantCode(t, "a third large put", err, nats.CodeBusy)
