@@ -51,6 +51,10 @@ func (n *Node) applyWhenRoom(ctx context.Context, t *leaderTerm, c fsm.Command) 
 	if !n.config.memory.writes.Take(ctx, largeBytes(&c)) {
 		return pending{err: fmt.Errorf("%w: %w", errNoRoom, context.Cause(ctx))}
 	}
+	if first := t.attempts.find(c); first != nil { // it was waiting too
+		n.config.memory.writes.Release(largeBytes(&c))
+		return pending{attempt: first, retry: true}
+	}
 	return n.propose(t, c)
 }
 

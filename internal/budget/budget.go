@@ -43,14 +43,16 @@ func (b *Budget) Take(ctx context.Context, n int64) bool {
 		return false
 	}
 	defer func() { <-b.turn }()
-	for !b.TryTake(n) {
+	for ctx.Err() == nil {
+		if b.TryTake(n) {
+			return true
+		}
 		select {
 		case <-b.freed:
 		case <-ctx.Done():
-			return false
 		}
 	}
-	return true
+	return false
 }
 
 // Release returns n bytes, which may be a part of what was taken.

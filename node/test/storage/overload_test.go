@@ -116,6 +116,32 @@ func TestLargeWritesAreBoundedByMemory(t *testing.T) {
 	awaitInFlight(t, n, 0, 0)
 }
 
+// TestPutWithoutReplyIsNotRejected: its publisher would not see a 429, so it waits, and keeps its place.
+func TestPutWithoutReplyIsNotRejected(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Single(t)
+	roomForTwo(&c)
+	n := clustertest.StartReady(t, c)
+	before := clustertest.Put(t, n, "k", "")
+	s, resume := sender{t, clustertest.Connect(t, n.NATSURL())}, hangDisk(t, n)
+	for range 5 {
+		if err := s.conn.Publish("kv.put.k", megabyte); err != nil {
+			t.Fatal(err)
+		}
+	}
+	last := s.send("kv.put.k", nil, nil)
+	if err := s.conn.FlushTimeout(wait.Timeout); err != nil {
+		t.Fatal(err)
+	}
+	_, err := s.send("kv.batch", nil, nil)() // on another subscription; once it is rejected, the node has received the puts
+	clustertest.WantCode(t, "an empty batch", err, nats.CodeBadRequest)
+	awaitInFlight(t, n, 2, 0)
+	resume()
+	if revision, err := last(); err != nil || revision != before+6 {
+		t.Errorf("the put after 5 without a reply got revision %d, %v; want %d", revision, err, before+6)
+	}
+}
+
 // TestRetrySharesItsAttempt: retries over NATS and HTTP get the first attempt's revision, and take neither log entries nor memory.
 // A different write with the same ID is still rejected.
 func TestRetrySharesItsAttempt(t *testing.T) {
