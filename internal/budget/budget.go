@@ -55,6 +55,12 @@ func (b *Budget) Take(ctx context.Context, n int64) bool {
 	return false
 }
 
+// Overdraw counts n bytes that are already in memory, even beyond the limit.
+func (b *Budget) Overdraw(n int64) { b.used.Add(n) }
+
+// Limit returns the limit in bytes.
+func (b *Budget) Limit() int64 { return b.limit }
+
 // Release returns n bytes, which may be a part of what was taken.
 func (b *Budget) Release(n int64) {
 	if n > 0 {

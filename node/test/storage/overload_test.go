@@ -235,24 +235,24 @@ func putOver(ctx context.Context, client *http.Client, url string) error {
 	return nil
 }
 
-// TestWaitingUploadsDoNotBlockTheirConnection: over HTTP/2, bodies that wait for memory share a connection with the admitted ones.
-func TestWaitingUploadsDoNotBlockTheirConnection(t *testing.T) {
+// TestUploadsOverHTTP2DoNotWait: a body that waited would fill the window of its connection, and block the other requests.
+func TestUploadsOverHTTP2DoNotWait(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleInMemory(t)
 	roomForTwo(&c)
 	files := clustertest.NewAuthority(t).Issue()
 	c.HTTPTLS = node.HTTPTLS{Cert: files.Cert, Key: files.Key}
-	url := clustertest.StartReady(t, c).HTTPURL() + "/v1/kv/k"
-	client := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, MaxConnsPerHost: 1, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	n := clustertest.StartReady(t, c)
+	client := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	defer client.CloseIdleConnections()
-	results := make(chan error, 30)
-	for range cap(results) {
-		go func() { results <- putOver(wait.Bounded(t), client, url) }()
+	bodies := clustertest.Inside(n).Bodies
+	bodies.Overdraw(bodies.Limit())
+	if err := putOver(wait.Bounded(t), client, n.HTTPURL()+"/v1/kv/k"); err != nil {
+		t.Errorf("with the share used up: %v; want the put accepted", err)
 	}
-	for range cap(results) {
-		if err := <-results; err != nil {
-			t.Error(err)
-		}
+	bodies.Overdraw(bodies.Limit())
+	if err := putOver(wait.Bounded(t), client, n.HTTPURL()+"/v1/kv/k"); err == nil || !strings.HasPrefix(err.Error(), "429") {
+		t.Errorf("with twice the share used up: %v; want 429", err)
 	}
 }
 
