@@ -35,15 +35,17 @@ const binaryRoom = 40 << 20
 // raises the limit again as far as the live data needs, or a node that just fits would collect continuously. Call it after
 // the node has started, because the node's own limits follow the full one.
 func leaveRoomForBinary(limit int64) {
-	used := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
+	used := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}, {Name: "/gc/scan/total:bytes"}}
 	metrics.Read(used)
-	if next := loweredLimit(limit, int64(used[0].Value.Uint64()+used[1].Value.Uint64())); next != debug.SetMemoryLimit(-1) {
+	live, scanned := used[0].Value.Uint64()+used[1].Value.Uint64(), used[2].Value.Uint64()
+	if next := loweredLimit(limit, int64(live), int64(scanned)); next != debug.SetMemoryLimit(-1) {
 		debug.SetMemoryLimit(next) // stops the world, so it is skipped in most calls
 	}
 	runtime.AddCleanup(new(*byte), leaveRoomForBinary, limit) // runs after the next collection
 }
 
-// loweredLimit returns the limit for that many live bytes. It leaves the collector an eighth more, and the runtime 8 MiB.
-func loweredLimit(limit, live int64) int64 {
-	return min(max(limit-binaryRoom, live+live/8+8<<20), limit)
+// loweredLimit returns the limit for that many live bytes. A collection costs in proportion to the bytes that it scans, which exclude
+// values, so the limit leaves room for twice as much garbage, and 20 MiB for the runtime.
+func loweredLimit(limit, live, scanned int64) int64 {
+	return min(max(limit-binaryRoom, live+2*scanned+20<<20), limit)
 }

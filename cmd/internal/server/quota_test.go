@@ -93,9 +93,13 @@ func TestMemoryLimitComesFromTheCgroup(t *testing.T) {
 
 // TestLoweredLimitYieldsToLiveData: the room for the binary is taken only from garbage, so a node that fills its memory keeps all of it.
 func TestLoweredLimitYieldsToLiveData(t *testing.T) {
-	for live, want := range map[int64]int64{0: 190, 160: 190, 176: 206, 200: 230, 300: 230} {
-		if got := loweredLimit(230<<20, live<<20) >> 20; got != want {
-			t.Errorf("with %d MiB live, a limit of 230 MiB becomes %d; want %d", live, got, want)
+	for _, c := range []struct{ limit, live, scanned, want int64 }{
+		{230, 10, 5, 190}, {230, 150, 10, 190}, {230, 170, 10, 210}, {230, 300, 10, 230},
+		{230, 100, 60, 230}, // many keys or clients
+		{57, 16, 10, 56},
+	} {
+		if got := loweredLimit(c.limit<<20, c.live<<20, c.scanned<<20) >> 20; got != c.want {
+			t.Errorf("%+v: the limit becomes %d MiB", c, got)
 		}
 	}
 }
