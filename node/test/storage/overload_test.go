@@ -289,7 +289,7 @@ func TestFullStoreNamesItsLargestPrefixes(t *testing.T) {
 	}
 	wait.Eventually(t, "the leader warns", func() bool { return len(log.Lines("the store is full")) > 0 })
 	clustertest.Stop(t, n)
-	const want = `largest="app.cache.> (60422 bytes), blob (20204 bytes), my%20jobs.> (10209 bytes)"`
+	const want = `largest="app.cache.> (60422 bytes), * (20204 bytes), my%20jobs.> (10209 bytes)"`
 	if lines := log.Lines("the store is full"); len(lines) != 1 || !strings.Contains(lines[0], want) {
 		t.Errorf("the log has %q; want one line with %s", lines, want)
 	}
