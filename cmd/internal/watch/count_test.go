@@ -105,3 +105,30 @@ func TestLastPositionPassesNoLostChange(t *testing.T) {
 		t.Errorf("stderr = %q, want a warning about the position", stderr)
 	}
 }
+
+// TestCountPrintsNoOldDelete: a live change can arrive among the current values. It has no position to prove, and a request for
+// the changes since revision 0 would replace it with a delete from before the start.
+func TestCountPrintsNoOldDelete(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	putBatch(t, n, "job.ancient")
+	clitest.Delete(t, n, "job.ancient")
+	set := &watchSet{updates: make(chan update, 1), positions: make([]progress, 1)}
+	set.updates <- update{Update: nats.Update{Kind: nats.Changed, Event: &fanout.Event{Key: "job.busy", Revision: putBatch(t, n, "job.busy")}}}
+	c := newCountedWatch(set, clientOf(t, n), connect.NewReporter("watch", &clitest.Buffer{}), &watchLoop{patterns: []string{"job.>"}, count: 1}, false)
+	if u, err := c.next(wait.Bounded(t), nil); err != nil || u.Event.Key != "job.busy" {
+		t.Errorf("got %v, %v; want the put of job.busy", u.Event, err)
+	}
+}
+
+// TestCountWithoutPositionsDoesNotWarn: --new prints no positions without --json, so it may split a batch silently.
+func TestCountWithoutPositionsDoesNotWarn(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	c := clitest.Start(t, Watch, n.NATSURL(), "job.>", "--new", "--count", "1")
+	c.AwaitStderr("changes follow")
+	putBatch(t, n, "job.a", "job.b")
+	if code, stderr := c.Wait(), c.Stderr.String(); code != 0 || strings.Contains(stderr, "--count") {
+		t.Errorf("exit code %d, stderr %q; want 0 and no warning", code, stderr)
+	}
+}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -55,13 +57,25 @@ func TestEveryExitsAfterLoss(t *testing.T) {
 	for range 40 {
 		putBatch(t, n, "a")
 	}
-	for from, reason := range map[string]string{old: "ring", "40-00000000": "cluster", "9999": "ahead"} {
+	for from, reason := range map[string]string{
+		old: "ring", "9999": "ahead", "0-" + n.ClusterID()[:8]: "or pass --from 0 ",
+		"1-00000000": "another cluster", "40-00000000": "another cluster", "9999-00000000": "another cluster",
+	} {
 		expectExit(clitest.Start(t, Watch, n.NATSURL(), "a", "--every", "--from", from), reason)
 	}
 	s := clitest.Start(t, Watch, n.NATSURL(), "a", "--every", "--new")
 	s.AwaitStderr("changes follow")
 	restoreOwnBackup(t, n)
 	expectExit(s, "restored")
+}
+
+// TestEveryExplainsIncompleteValues: the list ends like this once the node has dropped it for a reader that paused.
+func TestEveryExplainsIncompleteValues(t *testing.T) {
+	t.Parallel()
+	p := &forwarder{changes: func() (*nats.Changes, error) { return nil, &nats.Error{Code: nats.CodeUnavailable} }}
+	if err := p.runEvery(t.Context(), clusterid.Position{}); err != errValuesIncomplete {
+		t.Errorf("the watch ends with %v, want %v", err, errValuesIncomplete)
+	}
 }
 
 func TestEveryRejectsWhatItWouldIgnore(t *testing.T) {
