@@ -40,7 +40,7 @@ func putAndDelete(t *testing.T, n *node.Node, keys ...string) {
 	}
 }
 
-// clientWithHook returns a client that calls do once, just before it receives a message about which due returns true.
+// clientWithHook returns a client whose link calls due before it passes on a message, and do the first time that returns true.
 func clientWithHook(t *testing.T, n *node.Node, due func() bool, do func()) *nats.Client {
 	t.Helper()
 	once := sync.OnceFunc(do)
@@ -103,7 +103,7 @@ func TestPurgeAllMissesNoKeyThatVanishes(t *testing.T) {
 	}
 }
 
-// TestPurgeAllContinuesPastForbiddenKeys: there are more keys than requests in flight, so some follow the first rejection.
+// TestPurgeAllContinuesPastForbiddenKeys: more keys are forbidden than requests can be in flight, so others follow a rejection.
 func TestPurgeAllContinuesPastForbiddenKeys(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
@@ -116,10 +116,12 @@ func TestPurgeAllContinuesPastForbiddenKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	var allowed []string
-	for i := range nats.MaxOperations {
-		allowed = append(allowed, fmt.Sprint("token.user.", i))
-		putAndDelete(t, n, allowed[i], fmt.Sprint("token.root.", i))
+	for i := range 2 * nats.MaxOperations {
+		if putAndDelete(t, n, fmt.Sprint("token.root.", i)); i%8 == 0 {
+			allowed = append(allowed, fmt.Sprint("token.user.", i))
+		}
 	}
+	putAndDelete(t, n, allowed...)
 	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), append(nats.ClientConn(), natsgo.UserInfo("ops", "secret"))...))
 	if _, err := c.PurgeAll(ctx, "token.>"); !errors.Is(err, nats.ErrRequestForbidden) {
 		t.Errorf("PurgeAll returns %v, want ErrRequestForbidden", err)
