@@ -173,7 +173,8 @@ func (files Image) Clone() Image {
 	return c
 }
 
-// WantUnchanged compares a directory with the image, except for the lock and one other file.
+// WantUnchanged compares a directory with the image, except for the lock and one other file. The saved events may be
+// gone, because every start deletes that cache.
 func (files Image) WantUnchanged(t *testing.T, dir, except string) {
 	t.Helper()
 	now := ReadImage(t, dir)
@@ -189,7 +190,7 @@ func (files Image) WantUnchanged(t *testing.T, dir, except string) {
 		}
 	}
 	for name, data := range files {
-		if name == except {
+		if _, exists := now[name]; name == except || name == "events" && !exists {
 			continue
 		}
 		if got, ok := now[name]; !ok || !bytes.Equal(trim(name, got), trim(name, data)) {
