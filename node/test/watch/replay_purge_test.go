@@ -130,3 +130,21 @@ func TestPurgeAllContinuesPastForbiddenKeys(t *testing.T) {
 		wantNext(t, startFrom(t, c, key, from, nats.WatchOptions{}), "gone")
 	}
 }
+
+// TestPurgeAllSparesRecreatedKeys: the owner of an expired key puts it again once the live keys are gone.
+func TestPurgeAllSparesRecreatedKeys(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	ctx := wait.Bounded(t)
+	expire(t, n, "token.back", "old")
+	clustertest.Put(t, n, "token.live", "secret")
+	c := clientWithHook(t, n, func() bool { _, err := n.Get(ctx, "token.live"); return errors.Is(err, fsm.ErrNotFound) }, func() {
+		if _, err := n.Put(ctx, "token.back", []byte("new")); err != nil {
+			t.Error(err)
+		}
+	})
+	if purged, err := c.PurgeAll(ctx, "token.>"); purged != 1 || err != nil {
+		t.Errorf("PurgeAll = %d, %v; want 1", purged, err)
+	}
+	clustertest.WantEntry(t, n, "token.back", "new")
+}
