@@ -3,6 +3,7 @@ package kvapi
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -19,14 +20,35 @@ type Forward func(*http.Request) (*http.Response, error)
 // requestIDHeader holds a request's ID. Retries with the same ID take effect only once.
 const requestIDHeader = "Idempotency-Key"
 
-// errNoResponse is the outcome of a write that was sent to the leader, which did not respond.
-var errNoResponse error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader did not respond and may have applied the change; read the key to find out"}
+// unappliedHeader marks a 421 whose request has had no effect. A release up to 0.13 never sends it.
+const unappliedHeader = "Watchcast-Unapplied"
+
+// The outcomes of a write that the leader may have applied. With [errors.Is], each matches any unknown outcome.
+var (
+	errNoResponse error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader did not respond and may have applied the change; read the key to find out"}
+	errDeposed    error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader stepped down and may have applied the change; read the key to find out"}
+)
+
+// rejectMisdirected tells a follower to find the new leader. earlier is the result of this node's attempts so far.
+func (h *Handler) rejectMisdirected(w http.ResponseWriter, earlier error) {
+	if !errors.Is(earlier, errNoResponse) {
+		w.Header().Set(unappliedHeader, "true")
+	}
+	h.reject(w, &protocol.Error{Code: http.StatusMisdirectedRequest, Description: "this node is no longer the leader"})
+}
+
+// hidesOutcome reports whether err would tell a client that nothing was changed, although an earlier attempt may have taken effect.
+func hidesOutcome(err, earlier error) bool {
+	e, ok := errors.AsType[*protocol.Error](err)
+	return ok && (e.Code == protocol.CodeBusy || e.Code == protocol.CodeUnavailable) && errors.Is(earlier, errNoResponse)
+}
 
 // forwardToLeader forwards the request and copies the response. ctx limits the time until the response starts. A large
 // one may take longer, as long as it makes progress.
 //
-// The error is [ErrElsewhere] if no leader responded, or errNoResponse if one may have applied the change.
-func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte, requestID string) error {
+// The error is [ErrElsewhere] if no leader served the request, or an unknown outcome if one may have applied the change. earlier is
+// the result of the attempts so far.
+func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte, requestID string, earlier error) error {
 	if r.Context().Value(forwardedKey{}) == nil {
 		return fmt.Errorf("%s needs the leader, but its route is not forwarded", r.URL.Path)
 	}
@@ -35,7 +57,12 @@ func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r 
 	begun := context.AfterFunc(ctx, cancel)
 	outcome := ErrElsewhere
 	if requestID != "" {
-		connected := func(httptrace.GotConnInfo) { outcome = errNoResponse }
+		connected := func(httptrace.GotConnInfo) {
+			if outcome == errNoResponse { // net/http resends the request, because its connection broke
+				earlier = outcome
+			}
+			outcome = errNoResponse
+		}
 		forwardCtx = httptrace.WithClientTrace(forwardCtx, &httptrace.ClientTrace{GotConn: connected})
 	}
 	request := r.Clone(forwardCtx)
@@ -58,10 +85,14 @@ func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r 
 		return outcome
 	}
 	defer resp.Body.Close()
-	if resp.StatusCode == http.StatusMisdirectedRequest {
+	switch misdirected := resp.StatusCode == http.StatusMisdirectedRequest; {
+	case misdirected && errors.Is(earlier, errNoResponse), hidesOutcome(&protocol.Error{Code: protocol.Code(resp.StatusCode)}, earlier):
+		return earlier
+	case misdirected && requestID != "" && resp.Header.Get(unappliedHeader) == "":
+		return errDeposed
+	case misdirected:
 		return ErrElsewhere
-	}
-	if !begun() { // ctx is done, so the response would be truncated
+	case !begun(): // ctx is done, so the response would be truncated
 		return outcome
 	}
 	for _, name := range []string{"Accept-Ranges", "Content-Length", "Content-Range", "Content-Type", "Etag", ttlHeader, RevisionHeader} {

@@ -162,6 +162,81 @@ func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 	})
 }
 
+// scripted is a Store whose writes end with the given errors in turn. The last one repeats.
+type scripted struct {
+	follower
+	results []error
+}
+
+func (s *scripted) Write(context.Context, protocol.Operation, string) (uint64, error) {
+	err := s.results[0]
+	if len(s.results) > 1 {
+		s.results = s.results[1:]
+	}
+	return 1, err
+}
+
+// TestUnknownOutcomeAtTheLeader: once an attempt may have taken effect, no rejection of a later one hides that from the client.
+// The follower still retries, and a write that was never proposed still gets 503.
+func TestUnknownOutcomeAtTheLeader(t *testing.T) {
+	unknown, busy := &protocol.Error{Code: protocol.CodeUnknown}, &protocol.Error{Code: protocol.CodeBusy}
+	leader := func(results ...error) http.Handler {
+		return New(&scripted{results: results}, service.NewPace(), nil, 1, t.Context(), slog.New(slog.DiscardHandler))
+	}
+	responds := func(statuses ...int) http.Handler { // 0 closes the connection
+		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			status := statuses[0]
+			if len(statuses) > 1 {
+				statuses = statuses[1:]
+			}
+			if status == 0 {
+				panic(http.ErrAbortHandler)
+			}
+			w.WriteHeader(status)
+		})
+	}
+	for name, c := range map[string]struct {
+		leader func() http.Handler
+		want   int
+	}{
+		"deposed during the write":    {func() http.Handler { return leader(unknown, ErrElsewhere) }, 504},
+		"deposed before the write":    {func() http.Handler { return leader(ErrElsewhere) }, 503},
+		"elected again":               {func() http.Handler { return leader(unknown, ErrElsewhere, nil) }, 200},
+		"busy at the retry":           {func() http.Handler { return leader(unknown, busy) }, 504},
+		"busy":                        {func() http.Handler { return leader(busy) }, 429},
+		"deposed leader of 0.13":      {func() http.Handler { return responds(421) }, 504},
+		"next leader is unavailable":  {func() http.Handler { return responds(0, 503) }, 504},
+		"next leader is busy":         {func() http.Handler { return responds(0, 429) }, 504},
+		"next leader knows the write": {func() http.Handler { return responds(0, 429, 412) }, 412},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				if status, body := ask(t, through(t, c.leader()), "PUT", "/v1/kv/k"); status != c.want {
+					t.Errorf("response = %d %s, want %d", status, body, c.want)
+				}
+			})
+		})
+	}
+}
+
+// TestUnknownOutcomeOfAResentWrite: net/http itself resends a request without a body if a reused connection breaks.
+func TestUnknownOutcomeOfAResentWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		deposed, requests := New(follower{}, service.NewPace(), nil, 1, t.Context(), slog.New(slog.DiscardHandler)), 0
+		client := through(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if requests++; requests == 2 {
+				panic(http.ErrAbortHandler)
+			} else if requests > 2 {
+				deposed.ServeHTTP(w, r)
+			}
+		}))
+		ask(t, client, "GET", "/v1/kv/k")
+		if status, body := ask(t, client, "DELETE", "/v1/kv/k"); status != http.StatusGatewayTimeout {
+			t.Errorf("response = %d %s, want 504", status, body)
+		}
+	})
+}
+
 // TestEmptyValueThroughFollower: an empty value is forwarded with a length of 0. For a body of unknown length, the
 // leader would reserve memory for the largest value, and reject it if many are in flight.
 func TestEmptyValueThroughFollower(t *testing.T) {
