@@ -66,7 +66,7 @@ func (n *Node) verdict() health.Verdict {
 
 // prepareHealth must be called before the node responds to its peers or over HTTP.
 func (n *Node) prepareHealth() {
-	n.health.survey = health.NewSurvey(n.consensus.NewClient(), n.config.ElectionTimeout, n.warnLater)
+	n.health.survey = health.NewSurvey(n.consensus.NewClient(), n.consensus.Peers, n.config.ElectionTimeout, n.warnLater)
 	n.health.lines = make(chan func(), pendingLines)
 	n.health.data = n.dir.Presence()
 	n.health.confirmed.Store(new(time.Time))

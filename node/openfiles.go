@@ -18,6 +18,7 @@ const (
 	fileShare    = 8
 	ownFiles     = 64  // minimum for the node itself: listeners, log, snapshots, peers, certificates
 	maxAnonymous = 256 // cap on HTTP connections without watches, and on unauthenticated Raft connections
+	maxReserved  = 512 // further Raft connections for the followers' bursts
 
 	segmentBytes   = 64 << 20 // size of a log segment
 	ownSegments    = 8        // segments that ownFiles already covers
@@ -50,7 +51,9 @@ func (c *Config) share(files int) (fileShares, error) {
 	watches := min(maxHTTPWatches, max(0, files-fileShare*maxAnonymous)/4, max(0, rest-c.MaxClients))
 	s.http += watches
 	// These come out of the node's own eighth, like the connections that it would open as a follower.
-	s.raft.Relayed = min(transport.MaxRelayed, max(0, files/fileShare-ownFiles)/2)
+	relayed := min(transport.MaxRelayed, max(0, files/fileShare-ownFiles)/2)
+	s.raft.Reserved = min(maxReserved, relayed/2)
+	s.raft.Relayed = relayed - s.raft.Reserved
 	s.clients = min(maxClients, rest-watches)
 	return s, nil
 }

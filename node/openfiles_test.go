@@ -30,7 +30,7 @@ func TestOpenFileShares(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if own := files - s.clients - s.http - s.raft.Strangers; s.clients < 16 || s.http < 16 || s.raft.Strangers < 16 || own < max(64, files/8)+c.segments || own-s.raft.Relayed < 64+c.segments {
+				if own := files - s.clients - s.http - s.raft.Strangers; s.clients < 16 || s.http < 16 || s.raft.Strangers < 16 || own < max(64, files/8)+c.segments || own-s.raft.Reserved-s.raft.Relayed < 64+c.segments {
 					t.Fatalf("with %d open files, the shares are %+v and %d remain for the node; want each above its minimum", files, s, own)
 				}
 			}

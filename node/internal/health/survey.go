@@ -37,6 +37,7 @@ type Peer struct {
 // Survey polls the other members for their reports. It never blocks, so a silent peer delays nothing.
 type Survey struct {
 	client          *transport.Client
+	relay           *transport.Client // learns from the responses how many connections it may open
 	electionTimeout time.Duration
 	warn            func(msg string, args ...any)
 	requests        sync.WaitGroup
@@ -56,10 +57,10 @@ type polled struct {
 	distant    bool
 }
 
-// NewSurvey returns a Survey that owns client. A shared client's connections could all be busy under load. warn logs a
-// warning, and must not block.
-func NewSurvey(client *transport.Client, electionTimeout time.Duration, warn func(msg string, args ...any)) *Survey {
-	return &Survey{client: client, electionTimeout: electionTimeout, warn: warn, peers: make(map[string]*polled)}
+// NewSurvey returns a Survey that owns client. A shared client's connections could all be busy under load. relay is the
+// client for relayed requests. warn logs a warning, and must not block.
+func NewSurvey(client, relay *transport.Client, electionTimeout time.Duration, warn func(msg string, args ...any)) *Survey {
+	return &Survey{client: client, relay: relay, electionTimeout: electionTimeout, warn: warn, peers: make(map[string]*polled)}
 }
 
 // Poll starts the requests that are due, which with urgent is all that are not in flight. It forgets all other nodes.
@@ -115,6 +116,7 @@ func (s *Survey) fetch(ctx context.Context, address string) (Report, error) {
 		return Report{}, err
 	}
 	defer response.Body.Close()
+	s.relay.NoteReserve(address, response.Header)
 	body, err := io.ReadAll(io.LimitReader(response.Body, maxReportBytes))
 	var report Report
 	if err != nil || response.StatusCode != http.StatusOK || json.Unmarshal(body, &report) != nil {

@@ -10,21 +10,26 @@ import (
 
 // Budget holds the connection limits of a Raft port.
 type Budget struct {
-	Strangers int // see [Port.Strangers]
+	Strangers int // HTTP connections, and those that have not authenticated as a node
+	Reserved  int // further strangers, which the followers may open without an allowance; see [Relayed.Announce]
 	Relayed   int // further connections for relayed requests that use TLS or prove the secret
 }
 
-// shared returns how many strangers may carry relayed requests. The rest are for members that connect.
+// MaxStrangers returns the limit of [Port.Strangers].
+func (b Budget) MaxStrangers() int { return b.Strangers + b.Reserved }
+
+// shared returns how many of Strangers may carry relayed requests. The rest are for members that connect.
 func (b Budget) shared() int { return b.Strangers * 3 / 4 }
 
-// initial returns how many connections a follower may open without an allowance. Four followers can do so simultaneously.
-func (b Budget) initial() int { return max(1, min(b.shared()/4, (b.Strangers+b.Relayed)/24)) }
+// initial returns how many connections a follower may open at a node that has told it nothing. Four followers can do so simultaneously.
+func (b Budget) initial() int { return max(1, min(b.shared()/4, (b.MaxStrangers()+b.Relayed)/24)) }
 
 // Relayed divides a leader's connections among the followers that call [Client.Relay], so that their clients never fill the port.
 type Relayed struct {
 	port    *Port
 	secrets *Secrets
 	budget  Budget
+	members func() int // including this node
 
 	mu     sync.Mutex
 	conns  map[net.Conn]*relayedConn
@@ -44,9 +49,38 @@ type relayedConn struct {
 	idle   time.Time // since when; zero during a request
 }
 
-// NewRelayed returns a Relayed for the requests that arrive at port.
-func NewRelayed(port *Port, secrets *Secrets, budget Budget) *Relayed {
-	return &Relayed{port: port, secrets: secrets, budget: budget, conns: make(map[net.Conn]*relayedConn), pools: make(map[string]*relayPool)}
+// NewRelayed returns a Relayed for the requests that arrive at port. members returns the size of the cluster.
+func NewRelayed(port *Port, secrets *Secrets, budget Budget, members func() int) *Relayed {
+	return &Relayed{
+		port: port, secrets: secrets, budget: budget, members: members,
+		conns: make(map[net.Conn]*relayedConn), pools: make(map[string]*relayPool),
+	}
+}
+
+// Announce adds a follower's reserve to the response to a health check, for [Client.NoteReserve]. An allowance would come too late
+// for a burst, and would not come at all while the follower's first requests wait for a disk.
+func (l *Relayed) Announce(response http.Header) {
+	response.Set(reserveHeader, strconv.Itoa(l.reserve()))
+}
+
+// reserve returns how many connections each follower may open at any time.
+func (l *Relayed) reserve() int {
+	if followers := l.members() - 1; followers > 0 {
+		return l.budget.Reserved / followers
+	}
+	return 0 // a node that has not joined yet does not know how many will ask
+}
+
+// unclaimed returns how much of their reserves the other followers have left, including those without a pool.
+func (l *Relayed) unclaimed(own *relayPool) int {
+	reserve := l.reserve()
+	left := l.budget.Reserved - reserve
+	for _, p := range l.pools {
+		if p != own {
+			left -= min(p.conns, reserve)
+		}
+	}
+	return max(0, left)
 }
 
 // Handler adds the sender's allowance to each response, and closes its connections beyond a fair share. It must be behind
@@ -75,7 +109,7 @@ const unusedAfter = 400 * time.Millisecond
 func (l *Relayed) unused(pool string) (conns []net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.port.Strangers.Count() <= l.budget.Strangers/2 || time.Since(l.swept) < unusedAfter/4 {
+	if l.port.Strangers.Count() <= l.budget.MaxStrangers()/2 || time.Since(l.swept) < unusedAfter/4 {
 		return nil
 	}
 	l.swept = time.Now()
@@ -100,7 +134,9 @@ func (l *Relayed) admit(conn *peekedConn, pool string, proven bool) (allowance i
 		}
 		l.pools[pool].conns++
 	}
-	capacity := l.budget.shared()
+	own := l.pools[c.pool]
+	reserved := l.budget.Reserved - l.unclaimed(own) // the part that is in use, or that this pool may use
+	capacity := l.budget.shared() + reserved
 	if proven {
 		capacity += l.budget.Relayed
 		if !c.exempt && l.exempt < l.budget.Relayed {
@@ -109,13 +145,12 @@ func (l *Relayed) admit(conn *peekedConn, pool string, proven bool) (allowance i
 			conn.leaveLimit()
 		}
 	}
-	own := l.pools[c.pool]
 	fair := l.fairShare(own, capacity)
 	if own == nil || own.conns > fair {
 		l.leavePool(c)
 		return fair, false
 	}
-	own.granted = min(fair, own.conns+l.growth(own))
+	own.granted = min(fair, own.conns+l.growth(own, reserved))
 	return min(fair, max(own.granted, l.budget.initial())), true
 }
 
@@ -136,8 +171,8 @@ func (l *Relayed) fairShare(own *relayPool, capacity int) int {
 
 // growth returns how many connections a pool may add. They are strangers at first, so it gets half of the room that no other pool
 // was granted. That room is a little larger than [Budget.shared], so that one pool can grow before another has shrunk.
-func (l *Relayed) growth(own *relayPool) int {
-	room := l.budget.Strangers*13/16 - l.port.Strangers.Count()
+func (l *Relayed) growth(own *relayPool, reserved int) int {
+	room := l.budget.Strangers*13/16 + reserved - l.port.Strangers.Count()
 	for _, p := range l.pools {
 		if p != own {
 			room -= max(0, p.granted-p.conns)
