@@ -3,8 +3,10 @@ package consensus
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +14,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
@@ -39,7 +43,9 @@ type replication struct {
 	Transport
 	t        *testing.T
 	leader   *raft.Raft
-	received chan raft.RPC // requests with entries
+	machine  *compaction
+	received chan raft.RPC // requests with entries or a snapshot
+	behind   atomic.Bool   // received also gets the empty requests that probe the follower's log
 }
 
 func withReplication(t *testing.T, test func(*testing.T, *replication)) {
@@ -55,15 +61,17 @@ func withReplication(t *testing.T, test func(*testing.T, *replication)) {
 		defer far.Close()
 		r.Transport = Transport{
 			NetworkTransport: near, Acks: NewHeartbeats(), notices: newCommitNotices(), filter: new(rpcFilter), store: store,
-			resigned: new(resignation), address: near.LocalAddr, members: func() []raft.Server { return nil },
-			leads: func(uint64) bool { return r.leader.State() == raft.Leader },
+			resigned: new(resignation), address: near.LocalAddr, quick: 100 * time.Millisecond,
+			members: func() []raft.Server { return []raft.Server{{ID: "follower"}} },
+			leads:   func(uint64) bool { return r.leader.State() == raft.Leader },
 		}
 		go func() {
 			for {
 				select {
 				case rpc := <-far.Consumer():
-					if len(rpc.Command.(*raft.AppendEntriesRequest).Entries) == 0 {
-						acceptRPC(rpc)
+					if request, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && len(request.Entries) == 0 &&
+						(request.PrevLogEntry == 0 || !r.behind.Load()) {
+						rpc.Respond(&raft.AppendEntriesResponse{Term: request.Term, Success: true, LastLog: math.MaxInt64}, nil) // as with uncommitted entries
 					} else {
 						r.received <- rpc
 					}
@@ -72,10 +80,15 @@ func withReplication(t *testing.T, test func(*testing.T, *replication)) {
 				}
 			}
 		}()
+		ring, err := fanout.NewRing(fanout.RingOptions{})
+		r.must(err)
+		state := fsm.New(fsm.Options{Ring: ring})
+		r.machine = newCompaction(state, 1<<40, state.Revision, func() error { return nil },
+			func(uint64, <-chan struct{}) error { return nil }, store.Restoring)
 		conf, stable := raft.DefaultConfig(), raft.NewInmemStore()
 		conf.LocalID, conf.Logger, conf.MaxAppendEntries = "leader", hclog.NewNullLogger(), raftstore.MaxAppendEntries
-		conf.CommitTimeout, conf.SnapshotInterval = time.Hour, time.Hour
-		r.leader, err = raft.NewRaft(conf, new(raft.MockFSM), store.Lean, stable, store.Snapshots(), r.Transport)
+		conf.CommitTimeout = time.Hour
+		r.leader, err = raft.NewRaft(conf, r.machine, store.Lean, stable, store.Snapshots(), r.Transport)
 		r.must(err)
 		defer func() { r.must(r.leader.Shutdown().Error()) }()
 		r.filter.raft.Store(r.leader)
@@ -223,7 +236,7 @@ func TestBacklogEndsAtASnapshot(t *testing.T) {
 				args := r.full()
 				r.must(r.store.Lean.DeleteRange(1, index))
 				r.must(r.store.Lean.GetLog(index, new(raft.Log))) // synthesized
-				for request, err := range r.requests(args, true) {
+				for request, err := range r.requests("follower", args, true) {
 					if r.must(err); request.PrevLogEntry > 0 {
 						t.Errorf("the leader continued with entry %+v", request.Entries[0])
 					}
@@ -242,7 +255,7 @@ func TestCompactedEntryIsNotSentEmpty(t *testing.T) {
 		r.must(r.leader.Snapshot().Error())
 		r.write(1, 1)
 		r.must(r.store.Lean.DeleteRange(1, large.Index))
-		for request, err := range r.requests(&raft.AppendEntriesRequest{Entries: []*raft.Log{&large}}, true) {
+		for request, err := range r.requests("follower", &raft.AppendEntriesRequest{Entries: []*raft.Log{&large}}, true) {
 			if !errors.Is(err, raft.ErrLogNotFound) {
 				t.Errorf("request = %+v, %v; want ErrLogNotFound", request, err)
 			}
@@ -262,7 +275,7 @@ func TestBacklogHasNothingOfTheNextLeader(t *testing.T) {
 			defer func() { deposed = true }()
 			return !deposed
 		}
-		for request, err := range r.requests(args, true) {
+		for request, err := range r.requests("follower", args, true) {
 			r.must(err)
 			if index, term := lastEntry(request); term != args.Term {
 				t.Errorf("the leader of term %d sent entry %d of term %d", args.Term, index, term)
@@ -280,7 +293,7 @@ func TestBacklogReturnsToRaft(t *testing.T) {
 		r.write(300, 1)
 		for i, want := range []int{2, 6} {
 			sent := 0
-			for range r.requests(r.full(), i == 1) {
+			for range r.requests("follower", r.full(), i == 1) {
 				if sent++; sent > want {
 					t.Fatalf("pipelined = %v: more than %d requests", i == 1, want)
 				}
@@ -288,5 +301,53 @@ func TestBacklogReturnsToRaft(t *testing.T) {
 				time.Sleep(raftstore.ChunksTimeLimit / 5)
 			}
 		}
+	})
+}
+
+// TestBacklogLeavesRoomForHeartbeats: on a narrow link, all heartbeats wait behind a request, so it grows only while it is quick.
+func TestBacklogLeavesRoomForHeartbeats(t *testing.T) {
+	for perEntry, longest := range map[time.Duration]int{500 * time.Microsecond: 256, 300 * time.Microsecond: 512, 0: 2048} {
+		withReplication(t, func(t *testing.T, r *replication) {
+			r.write(4000, 1)
+			r.behind.Store(true)
+			r.must(r.leader.AddNonvoter("follower", "follower", 0, 0).Error())
+			var last uint64
+			sent := lengths(r.follow(func(rpc raft.RPC) {
+				request := rpc.Command.(*raft.AppendEntriesRequest)
+				if request.PrevLogEntry > last {
+					rpc.Respond(&raft.AppendEntriesResponse{NoRetryBackoff: true}, nil)
+					return
+				}
+				time.Sleep(time.Duration(len(request.Entries)) * perEntry)
+				last, _ = lastEntry(request)
+				acceptRPC(rpc)
+			}))
+			if slices.Max(sent) != longest || last != r.leader.LastIndex() {
+				t.Errorf("at %v per entry, requests had %v entries; want all of them, and at most %d at a time", perEntry, sent, longest)
+			}
+		})
+	}
+}
+
+// TestBacklogEndsAtARemoval: a follower that is behind when it is removed gets no entry that was written after that.
+func TestBacklogEndsAtARemoval(t *testing.T) {
+	withReplication(t, func(t *testing.T, r *replication) {
+		r.write(3000, 1)
+		args := r.full()
+		r.must(r.leader.AddNonvoter("removed", "follower", 0, 0).Error())
+		r.members = func() []raft.Server { return r.leader.GetConfiguration().Configuration().Servers }
+		var removal raft.IndexFuture
+		for request, err := range r.requests("removed", args, true) {
+			r.must(err)
+			if removal == nil {
+				removal = r.leader.RemoveServer("removed", 0, 0)
+				r.must(removal.Error())
+				r.write(10, 1)
+			}
+			if last, _ := lastEntry(request); last > removal.Index() {
+				t.Errorf("the follower was removed at entry %d, and was sent entry %d", removal.Index(), last)
+			}
+		}
+		r.follow(acceptRPC)
 	})
 }
