@@ -167,10 +167,13 @@ func (k *Link) Sent() int {
 }
 
 // Saw reports whether text was sent to the server. It needs the option [Recording].
-func (k *Link) Saw(text string) bool {
+func (k *Link) Saw(text string) bool { return k.Count(text) > 0 }
+
+// Count returns how often text was sent to the server. It needs the option [Recording].
+func (k *Link) Count(text string) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return bytes.Contains(k.recorded.Bytes(), []byte(text))
+	return bytes.Count(k.recorded.Bytes(), []byte(text))
 }
 
 func (k *Link) accept() {

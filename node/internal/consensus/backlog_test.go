@@ -351,3 +351,26 @@ func TestBacklogEndsAtARemoval(t *testing.T) {
 		r.follow(acceptRPC)
 	})
 }
+
+// TestSearchSendsNoEntries: until a follower has accepted a request, a full one is preceded by an empty one.
+func TestSearchSendsNoEntries(t *testing.T) {
+	withReplication(t, func(t *testing.T, r *replication) {
+		r.write(300, 1)
+		r.behind.Store(true)
+		for _, c := range []struct {
+			respond func(raft.RPC)
+			want    []int
+		}{{rejectRPC, []int{0}}, {acceptRPC, []int{0, 256}}, {rejectRPC, []int{256}}} {
+			args, done := r.full(), make(chan error)
+			args.PrevLogEntry = 1
+			for _, entry := range args.Entries {
+				entry.Index += r.leader.LastIndex() - raftstore.MaxAppendEntries // so that no backlog follows
+			}
+			go func() { done <- r.AppendEntries("follower", "follower", args, new(raft.AppendEntriesResponse)) }()
+			if sent := lengths(r.follow(c.respond)); !slices.Equal(sent, c.want) {
+				t.Errorf("requests had %v entries, want %v", sent, c.want)
+			}
+			r.must(<-done)
+		}
+	})
+}
