@@ -12,11 +12,18 @@ import (
 // clientHost is this process. The hosts before it are the servers.
 const clientHost = 3
 
+const (
+	narrowRate  = 10e6 / 8               // bytes/s
+	narrowQueue = 100 * time.Millisecond // further packets are dropped
+)
+
 // delayedNetwork gives each host a network namespace with a TUN device, and delays the packets between them. A TCP proxy would
 // acknowledge data early, and so hide the limits of socket buffers.
 type delayedNetwork struct {
 	roundTrip      time.Duration
 	distant        [clientHost + 1]atomic.Bool // four times as far from the other servers, and next to the clients
+	cut            [clientHost + 1]atomic.Bool // reaches only the clients
+	narrow         atomic.Bool                 // each link between servers has narrowRate and narrowQueue
 	betweenServers atomic.Int64                // bytes, including packet headers
 	devices        [clientHost + 1]*os.File
 }
@@ -77,6 +84,7 @@ func (n *delayedNetwork) route(from int) {
 			}
 		}()
 	}
+	var idle [len(links)]time.Time // when each link will have sent its queue
 	for data := make([]byte, 1<<16); ; {
 		size, err := n.devices[from].Read(data)
 		if err != nil {
@@ -86,14 +94,22 @@ func (n *delayedNetwork) route(from int) {
 		if version != 4 || to > clientHost {
 			continue
 		}
-		delay, factor := n.roundTrip/2, time.Duration(0)
+		leaves, delay, factor := time.Now(), n.roundTrip/2, time.Duration(0)
 		if from != clientHost && to != clientHost {
+			queued := max(0, idle[to].Sub(leaves))
+			if n.cut[from].Load() || n.cut[to].Load() || queued > narrowQueue {
+				continue
+			}
+			if leaves = leaves.Add(queued); n.narrow.Load() {
+				leaves = leaves.Add(time.Duration(size) * time.Second / narrowRate)
+				idle[to] = leaves
+			}
 			n.betweenServers.Add(int64(size))
 			factor = 4
 		}
 		if n.distant[from].Load() || n.distant[to].Load() {
 			delay *= factor
 		}
-		links[to] <- packet{time.Now().Add(delay), bytes.Clone(data[:size])}
+		links[to] <- packet{leaves.Add(delay), bytes.Clone(data[:size])}
 	}
 }
