@@ -169,6 +169,7 @@ type scripted struct {
 }
 
 func (s *scripted) Write(context.Context, protocol.Operation, string) (uint64, error) {
+	time.Sleep(time.Microsecond) // otherwise the last attempt would start exactly at the request's deadline
 	err := s.results[0]
 	if len(s.results) > 1 {
 		s.results = s.results[1:]
