@@ -3,6 +3,7 @@ package watch_test
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync"
 	"testing"
@@ -103,6 +104,44 @@ func TestPurgeAllMissesNoKeyThatVanishes(t *testing.T) {
 	}
 }
 
+// wantPurgeWarning purges token.> as the user ops, who lacks a permission for subject. That succeeded in 0.13, so it only warns.
+func wantPurgeWarning(t *testing.T, n *node.Node, subject string) *nats.Client {
+	t.Helper()
+	log := new(clustertest.Log)
+	conn := clustertest.Connect(t, n.NATSURL(), append(nats.ClientConn(), natsgo.UserInfo("ops", "secret"))...)
+	c, err := nats.NewClient(nats.ClientOptions{Conn: conn, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	if _, err := c.PurgeAll(wait.Bounded(t), "token.>"); err != nil {
+		t.Errorf("PurgeAll returns %v, want only a warning", err)
+	}
+	if lines := log.Lines("can still be replayed"); len(lines) != 1 || !strings.Contains(lines[0], subject) {
+		t.Errorf("the warnings are %q, want one about %s", lines, subject)
+	}
+	return c
+}
+
+// TestPurgeAllWithoutAcknowledgements: the live keys fit in a reply that needs none, but the remembered deletes do not.
+func TestPurgeAllWithoutAcknowledgements(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleInMemory(t)
+	config.NATSConfig = clustertest.NATSConfigFile(t, `authorization { users = [
+		{user: ops, password: secret, permissions: {publish: {deny: "kv.ack.>"}}}
+	] }`)
+	n := clustertest.StartReady(t, config)
+	if err := n.DisableHistory(wait.Bounded(t)); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 3000 {
+		putAndDelete(t, n, fmt.Sprintf("token.x.%0500d", i))
+	}
+	from := clustertest.Put(t, n, "token.live", "secret") - 1
+	c := wantPurgeWarning(t, n, "kv.ack.")
+	wantNext(t, startFrom(t, c, "token.live", from, nats.WatchOptions{}), "gone")
+}
+
 // TestPurgeAllContinuesPastForbiddenKeys: more keys are forbidden than requests can be in flight, so others follow a rejection.
 func TestPurgeAllContinuesPastForbiddenKeys(t *testing.T) {
 	t.Parallel()
@@ -122,10 +161,7 @@ func TestPurgeAllContinuesPastForbiddenKeys(t *testing.T) {
 		}
 	}
 	putAndDelete(t, n, allowed...)
-	c := clustertest.ClientOn(t, clustertest.Connect(t, n.NATSURL(), append(nats.ClientConn(), natsgo.UserInfo("ops", "secret"))...))
-	if _, err := c.PurgeAll(ctx, "token.>"); !errors.Is(err, nats.ErrRequestForbidden) {
-		t.Errorf("PurgeAll returns %v, want ErrRequestForbidden", err)
-	}
+	c := wantPurgeWarning(t, n, "kv.delete.token.root.")
 	for _, key := range allowed {
 		wantNext(t, startFrom(t, c, key, from, nats.WatchOptions{}), "gone")
 	}
