@@ -81,6 +81,23 @@ func TestSavedEventsAreOnlyACache(t *testing.T) {
 	}
 }
 
+// TestForeignFileNamedEventsStays: an application may keep its own files in the data directory.
+func TestForeignFileNamedEventsStays(t *testing.T) {
+	t.Parallel()
+	const own = "the application's own events\n"
+	config := clustertest.Single(t)
+	path := filepath.Join(config.DataDir, "events")
+	if err := os.WriteFile(path, []byte(own), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n := clustertest.StartReady(t, config)
+	overwriteBeforeSnapshot(t, n)
+	clustertest.Stop(t, n)
+	if got, err := os.ReadFile(path); string(got) != own {
+		t.Errorf("after a start and a stop, the file holds %q, %v; want %q", got, err, own)
+	}
+}
+
 // TestRestartKeepsNoPurgedValue: snapshots omit purges, so a purged value must not be saved, not even as the previous value of
 // a later event.
 func TestRestartKeepsNoPurgedValue(t *testing.T) {
