@@ -28,7 +28,7 @@
 //     no later event follows. Every change in the range is applied before that event can be received, so a
 //     subsequent read includes it.
 //   - Batches are atomic. A watcher receives all matching events of a revision or none. It loses a batch that
-//     has more matching events than its buffer holds.
+//     has more matching events than its buffer holds; see [WithBuffer] for the exception.
 //   - Watchers are independent. A slow consumer fills only its own buffer. Watchers with a waiting consumer
 //     are usually served first.
 //   - A watch starts at an exact revision. A watcher receives every matching event above [Watcher.Start] and
