@@ -18,7 +18,7 @@ import (
 )
 
 // The service has its own constant for the batch limit, which must equal the state machine's.
-var _ = [1]struct{}{}[nats.MaxOperations-fsm.MaxBatch]
+var _, _ = [1]struct{}{}[nats.MaxOperations-fsm.MaxBatch], [1]struct{}{}[nats.MaxLargeOperations-fsm.MaxLargeBatch]
 
 var _ raft.MonotonicLogStore = (*raftstore.CoveredLog)(nil)
 

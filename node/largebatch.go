@@ -1,0 +1,71 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/precheck"
+)
+
+// checkLargeBatch rejects a valid batch of more than [fsm.MaxBatch] operations if this cluster cannot take it.
+func (n *Node) checkLargeBatch(c fsm.Command, cluster fsm.Cluster) error {
+	// Format 4 affects ordinary writes, so a batch must not move the cluster past it.
+	if format := n.machine.Format(); format < fsm.PrefixHistoryFormat {
+		return fmt.Errorf("%w: log format %d allows %d operations in a batch; upgrade all nodes, and then run: watchcast retention on",
+			fsm.ErrOldFormat, format, fsm.MaxBatch)
+	}
+	err := n.checkDeliverable(c.Batch, cluster)
+	if err != nil {
+		if retry, _ := precheck.Run(n.quota, c); retry { // it has already taken effect, and only gets its result
+			return nil
+		}
+	}
+	return err
+}
+
+// checkDeliverable rejects a batch that the next writes could evict from the ring before it is read, or that does not fit in
+// a page of the history, which is one message and never ends within a revision.
+func (n *Node) checkDeliverable(batch []fsm.Command, cluster fsm.Cluster) error {
+	const perEvent, perChange = 192, 48 // bytes besides keys and values, in the ring and in a page
+	var inRing, inPage int64
+	for _, c := range batch {
+		old, _ := n.machine.Get(c.Key) // a missing key has no value to replace
+		inRing += int64(perEvent + len(c.Key) + len(c.Value) + len(old.Value))
+		inPage += int64(perChange + len(fanout.SubjectForm(c.Key)))
+	}
+	ring := n.config.Ring
+	switch slots := cmp.Or(ring.Slots, fanout.DefaultSlots); {
+	case len(batch) > slots/4:
+		return fmt.Errorf("%w: the batch has %d operations, over a quarter of the ring's %d events; split it, or raise --ring-events",
+			fsm.ErrValueTooLarge, len(batch), slots)
+	case inRing > ring.MaxBytes/4:
+		return fmt.Errorf("%w: with the values that it replaces, the batch takes %d bytes, over a quarter of the ring's %d; split it, or raise --ring-bytes",
+			fsm.ErrValueTooLarge, inRing, ring.MaxBytes)
+	case inPage > int64(cluster.MaxValueBytes)/4*3:
+		return fmt.Errorf("%w: the keys of the batch are too long for the history to list; split it", fsm.ErrValueTooLarge)
+	}
+	return nil
+}
+
+// upgradeFor moves the cluster to the format that a command needs. A large batch that would be rejected anyway must not
+// end rollbacks, so it is first checked against the state. Only a write that races with the upgrade can still make it fail.
+func (n *Node) upgradeFor(ctx context.Context, t *leaderTerm, c fsm.Command) error {
+	format := c.Needs()
+	if format == fsm.LargeBatchFormat {
+		if err := n.reads.wait(ctx); err != nil {
+			return err
+		}
+		reserved, err := n.reserve(c)
+		if err == nil {
+			reserved.Release()
+			_, err = precheck.Run(n.quota, c)
+		}
+		if err != nil && n.machine.Format() < format { // after the upgrade, an earlier attempt may be in flight, so the log decides
+			return err
+		}
+	}
+	return n.upgrade(ctx, t, format)
+}
