@@ -31,6 +31,7 @@ var measures = []*measure{
 	fleetLatency,
 	fleetLarge,
 	rollout,
+	largeBatch,
 	millionKeys,
 	growth,
 	bystanders,
