@@ -1,0 +1,30 @@
+//go:build cli
+
+package e2e
+
+import "testing"
+
+// TestDeployFromCI runs the manual's script: alone, and as two pipelines that have planned changes to different keys.
+func TestDeployFromCI(t *testing.T) {
+	script := mustMatch(t, "the script", readPage(t, "docs/import-export.md"), "(?s)## Deploy from CI\n.*?```sh\n(.*?)```")[1]
+	startDeploying(t)
+	writeExecutable(t, "deploy", script)
+	wantExit(t, `seq -f 'k%g: old' 300 > app.yaml && ./deploy`, 0, "300 keys written")
+	wantExit(t, `./deploy`, 0, "0 keys written")
+
+	// Both have planned once both wait for the lock.
+	holder := start(t, "watchcast", "lock", "deploy.app", "--", "sh", "-c", "echo held; exec sleep 1000")
+	holder.waitFor("held")
+	wantExit(t, `for k in k1 k2; do mkdir $k; sed "s/^$k: old/$k: new/" app.yaml > $k/app.yaml; done`, 0, "")
+	var pipelines []*process
+	for _, dir := range []string{"k1", "k2"} {
+		p := start(t, "sh", "-c", "cd "+dir+" && ../deploy")
+		p.waitFor("waiting")
+		pipelines = append(pipelines, p)
+	}
+	holder.stop()
+	if first, second := pipelines[0].exit(), pipelines[1].exit(); min(first, second) != 0 || max(first, second) != 4 {
+		t.Errorf("the pipelines exited with %d and %d, want 0 and 4:\n%s%s", first, second, pipelines[0].output(), pipelines[1].output())
+	}
+	wantExit(t, `watchcast export 'app.>' | grep -c new`, 0, "1\n")
+}
