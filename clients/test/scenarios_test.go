@@ -33,6 +33,7 @@ var scenarios = []struct {
 	{"start at a follower", 3, startAtFollower, ""},
 	{"lock contended", 3, lockContended, ""},
 	{"sums over batches", 3, sumsOverBatches, ""},
+	{"large batch", 3, largeBatch, ""},
 	{"restore", 3, restore, ""},
 	{"reports", 3, reports, ""},
 	{"report after apply", 1, reportAfterApply, ""},
@@ -190,6 +191,31 @@ func sumsOverBatches(t *testing.T, c cluster, readers []*driver) {
 			last = n
 		}
 	})
+}
+
+// largeBatch: every client can send the largest batch, and every mirror shows it as one step.
+func largeBatch(t *testing.T, _ cluster, drivers []*driver) {
+	configuration := func(version string) values {
+		v := values{}
+		for i := range 4096 {
+			v[fmt.Sprint("app.", i)] = version
+		}
+		return v
+	}
+	drivers[0].do("batch", configuration("first"))
+	for _, d := range drivers {
+		d.do("mirror", "app.>")
+		d.awaitState(configuration("first"))
+	}
+	for _, writer := range drivers {
+		want := configuration(string(writer.language))
+		writer.do("batch", want)
+		for _, d := range drivers {
+			if got := result[values](d, "next"); !maps.Equal(got, want) {
+				t.Errorf("%s does not show the batch from %s as one step", d.language, writer.language)
+			}
+		}
+	}
 }
 
 // restore: mirrors go straight to the restored state, and a lock that is not in the backup is lost.

@@ -32,6 +32,12 @@ type terminal struct {
 // run checks a command's exit code, and returns both output streams.
 func (t terminal) run(code int, args ...string) string {
 	t.Helper()
+	return t.runUntil(t.Context(), code, args...)
+}
+
+// runUntil is run for a command that is interrupted when ctx ends.
+func (t terminal) runUntil(ctx context.Context, code int, args ...string) string {
+	t.Helper()
 	withoutInput := func(c clitest.ReadingCommand) func(context.Context, []string, io.Writer, io.Writer) int {
 		return func(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			return c(ctx, args, nil, stdout, stderr)
@@ -42,7 +48,7 @@ func (t terminal) run(code int, args ...string) string {
 		"put": withoutInput(Put), "import": withoutInput(Import),
 	}[args[0]]
 	var out strings.Builder
-	if got := command(t.Context(), append(t.flags[:len(t.flags):len(t.flags)], args[1:]...), &out, &out); got != code {
+	if got := command(ctx, append(t.flags[:len(t.flags):len(t.flags)], args[1:]...), &out, &out); got != code {
 		t.Fatalf("%q: exit code %d, want %d; it printed:\n%s", args, got, code, &out)
 	}
 	return out.String()

@@ -49,7 +49,7 @@ func kindsOfFault() []fault {
 
 // TestFaults disturbs every kind of connection while clients write, and checks what each watcher receives:
 // first with one fault at a time, then with random pairs. It also kills the leader while one of its routes is
-// stalled. By default only two random faults precede that; the long run includes all of them.
+// stalled, and interrupts large batches. By default only two random faults precede the kill; the long run includes all of them.
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	seed := *faultSeed
@@ -57,6 +57,11 @@ func TestFaults(t *testing.T) {
 		seed = rand.Uint64()
 	}
 	t.Logf("-faults.seed %d", seed)
+	t.Run("large batches", func(t *testing.T) {
+		r := newTrial(t, seed)
+		r.largeBatchFaults()
+		r.judge()
+	})
 	if !longtest.On() {
 		killedLeaders(t, seed, func(r *trial) { r.anyFaults(1) })
 		return
