@@ -1,7 +1,10 @@
 package storage_test
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
+	"hash/crc32"
 	"maps"
 	"sync"
 	"testing"
@@ -135,4 +138,34 @@ func TestSnapshotWithinTheLog(t *testing.T) {
 		t.Errorf("the log ends at %d, %v; want %d", kept, err, last.Index+40)
 	}
 	from.Append(n, term, raft.Log{Index: snapshot.Index, Term: term}, 31)
+}
+
+// TestUnloadedSnapshotIsNotAcknowledged: a node whose log a snapshot has replaced stores a second one, but cannot load it. It
+// does not have that state, however often the leader sends it.
+func TestUnloadedSnapshotIsNotAcknowledged(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, clustertest.KeepDeadLeader)
+	leader, others := clustertest.Split(t, nodes)
+	n := others[0]
+	revision := clustertest.Put(t, leader, "k", "v")
+	compactTo(t, leader, 1)
+	snapshot, data := clustertest.NewestSnapshot(t, leader)
+	wait.Eventually(t, "the node applies the write", func() bool { return n.Revision() >= revision })
+	clustertest.Shutdown(t, others[1])
+	clustertest.Shutdown(t, leader)
+	from, last, term := clustertest.Impersonate(t, leader), clustertest.LastEntry(t, n), clustertest.Inside(n).Consensus.CurrentTerm()+2
+	from.Append(n, term-1, last, 40)
+	snapshot.Index, snapshot.Term = last.Index+10, term
+	if answer, err := from.Install(n, term, snapshot, data); err != nil || !answer.Success {
+		t.Fatalf("Install = %+v, %v; want success", answer, err)
+	}
+
+	unknown := []byte("a snapshot in an unknown format")
+	unknown = binary.LittleEndian.AppendUint32(unknown, crc32.Checksum(unknown, crc32.MakeTable(crc32.Castagnoli)))
+	snapshot.Index, snapshot.Size = last.Index+20, int64(len(unknown))
+	for attempt := range 2 {
+		if answer, _ := from.Install(n, term, snapshot, bytes.NewReader(unknown)); answer.Success {
+			t.Fatalf("attempt %d: the node acknowledged a snapshot that it cannot load", attempt+1)
+		}
+	}
 }
