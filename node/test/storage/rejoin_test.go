@@ -140,6 +140,48 @@ func TestSnapshotWithinTheLog(t *testing.T) {
 	from.Append(n, term, raft.Log{Index: snapshot.Index, Term: term}, 31)
 }
 
+// TestRejoinInAnIdleCluster: after a snapshot that ends before its own log, a former leader needs one more entry to be ready and
+// to vote. It gets one although nobody writes.
+func TestRejoinInAnIdleCluster(t *testing.T) {
+	t.Parallel()
+	const uncommitted = 300
+	nodes := clustertest.StartCluster(t, 3, clustertest.KeepDeadLeader, clustertest.NoWaitForRecord, clustertest.QuickClose)
+	former, others := clustertest.Split(t, nodes)
+	putMany(t, former, "common", 200)
+	common := clustertest.Inside(former).Consensus.LastIndex()
+	for _, n := range others {
+		wait.Eventually(t, n.ID()+" applies all entries", func() bool { return clustertest.Inside(n).Consensus.AppliedIndex() >= common })
+		clustertest.Shutdown(t, n)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var puts sync.WaitGroup
+	for range uncommitted {
+		puts.Go(func() { former.Put(ctx, "uncommitted", nil) })
+	}
+	clustertest.Impersonate(t, others[0]).Depose(former, common+uncommitted)
+	cancel()
+	puts.Wait()
+	clustertest.Shutdown(t, former)
+
+	for i, n := range others {
+		others[i] = clustertest.Restart(t, n, clustertest.ShortElectionTimeout)
+	}
+	putMany(t, clustertest.AwaitLeader(t, others), "later", uncommitted/2)
+	if err := clustertest.Inside(clustertest.AwaitLeader(t, others)).Consensus.TransferLeadership(wait.Bounded(t), ""); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.PutAtLeader(t, others, "last", "v")
+	// The leader keeps the end of the common log, but the search overshoots it.
+	leader := clustertest.AwaitLeader(t, others)
+	compactTo(t, leader, clustertest.Inside(leader).Consensus.LastIndex()-common+10)
+
+	former = clustertest.Restart(t, former)
+	wait.Eventually(t, "the former leader is ready", func() bool { return clustertest.Inside(former).Unready() == "" })
+	if keys := former.Status().Keys; keys != 3 {
+		t.Errorf("the former leader has %d keys, want 3", keys)
+	}
+}
+
 // TestUnloadedSnapshotIsNotAcknowledged: a node whose log a snapshot has replaced stores a second one, but cannot load it. It
 // does not have that state, however often the leader sends it.
 func TestUnloadedSnapshotIsNotAcknowledged(t *testing.T) {
