@@ -31,8 +31,9 @@ var largeBatch = func() *measure {
 		nodes:  3,
 		stores: []*store{watchcast},
 		trials: []trial{
-			{run: importTo("go.", followMirror), columns: columns("mirrors", "Go mirrors")},
-			{run: importTo("http.", followHTTP), columns: columns("http", "HTTP watches")},
+			{run: importTo("go.", followMirror, true), columns: columns("mirrors", "Go mirrors")},
+			{run: importTo("new.", followMirror, false), columns: columns("new-mirrors", "before their first change")},
+			{run: importTo("http.", followHTTP, false), columns: columns("http", "HTTP watches")},
 		},
 	}.measure()
 	m.group = ""
@@ -89,19 +90,21 @@ func followHTTP(ctx context.Context, m *member, prefix string) (consumer, error)
 	}, &disconnected}, err
 }
 
-func importTo(prefix string, follow followFunc) workload {
+// importTo returns the trial for a kind of consumer. Unless it is warm, the import is the first change that the fleet receives. That
+// is the worst case, because a mirror changes to bundles only then.
+func importTo(prefix string, follow followFunc, warm bool) workload {
 	return func(ctx context.Context, _ *store, members []*member, size size) ([]float64, error) {
-		one, disconnected, err := timeImport(ctx, members, size, prefix+"one.", follow, size.count)
+		one, disconnected, err := timeImport(ctx, members, size, prefix+"one.", follow, warm, size.count)
 		if err != nil {
 			return nil, err
 		}
-		many, _, err := timeImport(ctx, members, size, prefix+"many.", follow, nats.MaxOperations)
+		many, _, err := timeImport(ctx, members, size, prefix+"many.", follow, warm, nats.MaxOperations)
 		return []float64{one / many, one, disconnected}, err
 	}
 }
 
-// timeImport creates keys for a new fleet. That is the worst case, because a mirror changes to bundles only with its first change.
-func timeImport(ctx context.Context, members []*member, size size, prefix string, follow followFunc, batchSize int) (seconds, disconnected float64, err error) {
+// timeImport creates keys for a new fleet.
+func timeImport(ctx context.Context, members []*member, size size, prefix string, follow followFunc, warm bool, batchSize int) (seconds, disconnected float64, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	debug.FreeOSMemory() // or only the first fleet would pay for growing the heap
@@ -119,6 +122,14 @@ func timeImport(ctx context.Context, members []*member, size size, prefix string
 	}
 	if _, err := await(ctx, time.After(size.duration)); err != nil { // until all have had a beacon
 		return 0, 0, err
+	}
+	if warm {
+		if _, err = writer.Put(ctx, prefix+"first", nil); err == nil {
+			_, err = await(ctx, time.After(size.duration))
+		}
+		if err != nil {
+			return 0, 0, err
+		}
 	}
 	puts := make([]nats.Operation, size.count)
 	for i := range puts {
