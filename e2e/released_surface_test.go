@@ -98,12 +98,13 @@ func surfaceOf(t *testing.T, programs, source string) surface {
 	s.addOutputs(t, programs, n)
 	description, err := os.ReadFile(filepath.Join(source, "node/internal/httpapi/openapi.yaml"))
 	if err == nil {
-		s.addRoutes(t, n, append(s.addDescription(t, description), "GET /", "GET /v1/openapi.yaml"))
+		s.addRoutes(n, append(s.addDescription(t, description), "GET /", "GET /v1/openapi.yaml"))
 	} else { // 0.1 has no description
-		s.addRoutes(t, n, []string{
+		s.addRoutes(n, []string{
 			"GET /", "GET /healthz", "GET /readyz", "GET /metrics", "GET /v1/status", "GET /v1/backup", "PUT /v1/backup", "GET /v1/members",
 			"POST /v1/members", "DELETE /v1/members/{id}", "POST /v1/members/{id}/promote", "POST /v1/members/{id}/demote",
 		})
+
 	}
 	s.addMetrics(t, n, source)
 	return s
@@ -274,7 +275,7 @@ func as[T any](v any) T {
 }
 
 // addRoutes requests each route, and adds whether the node serves it and the fields of its response.
-func (s surface) addRoutes(t *testing.T, n node, routes []string) {
+func (s surface) addRoutes(n node, routes []string) {
 	bodies := map[string]string{
 		"PUT /v1/kv/{key}":  "red",
 		"POST /v1/batch":    `[{"op":"put","key":"b.1","value":"3"}]`,

@@ -443,11 +443,11 @@ func (c *cluster) load(seed uint64, among ...*node) (stop func()) {
 	return stop
 }
 
-// waitForWrites waits until that many more entries have changed something.
-func (c *cluster) waitForWrites(more int) {
+// waitForWrites waits until 100 more entries have changed something.
+func (c *cluster) waitForWrites() {
 	c.t.Helper()
 	before := c.history.len()
-	wait.Eventually(c.t, "more entries are applied", func() bool { return c.history.len() >= before+more })
+	wait.Eventually(c.t, "more entries are applied", func() bool { return c.history.len() >= before+100 })
 }
 
 // waitForBeacons waits until every running node knows how far events were published.

@@ -40,10 +40,10 @@ func TestKilledLeaders(t *testing.T) {
 	l, m := c.listen(), c.mirror()
 	stop := c.load(1)
 	for range 3 {
-		c.waitForWrites(100)
+		c.waitForWrites()
 		c.leader().stop()
 	}
-	c.waitForWrites(100)
+	c.waitForWrites()
 	stop()
 	c.apply("end=1")
 	if resets := l.complete(); len(resets) > 0 {
@@ -69,7 +69,7 @@ func TestOldLeader(t *testing.T) {
 
 	old.isolate()
 	stop := c.load(3, others...)
-	c.waitForWrites(100)
+	c.waitForWrites()
 	stop()
 	c.apply("end=1", others...)
 	m.equals(c.leader(others...))
@@ -391,7 +391,7 @@ func TestPublishDrainsOnExit(t *testing.T) {
 	l, m := c.listen(), c.mirror()
 	link.Refuse()
 	stop := c.load(4)
-	c.waitForWrites(100)
+	c.waitForWrites()
 	stop()
 	n.cancel()
 	link.Allow()
@@ -466,7 +466,7 @@ func TestRollingRestart(t *testing.T) {
 	l, m := c.listen(), c.mirror()
 	stop := c.load(5)
 	for i, n := range c.nodes {
-		c.waitForWrites(100)
+		c.waitForWrites()
 		next := c.nodes[(i+1)%3]
 		next.takeOver(n)
 		n.cancel()
@@ -498,7 +498,7 @@ func TestFullClusterRestart(t *testing.T) {
 	c.waitForBeacons()
 	l, m := c.listen(), c.mirror()
 	stop := c.load(2)
-	c.waitForWrites(100)
+	c.waitForWrites()
 	stop()
 	last := c.apply("end=1")
 	m.equals(c.leader())

@@ -73,14 +73,13 @@ func (h *cachingHost) run(script string, flags ...string) *clitest.Process {
 	return h.start("run", append(flags, "--cache", h.cache, "--report", "status", "--", "sh", "-c", script)...)
 }
 
-// once checks the color that run --once passes to its program, and returns its standard error.
-func (h *cachingHost) once(want string, flags ...string) string {
+// once checks the color that run --once passes to its program.
+func (h *cachingHost) once(want string, flags ...string) {
 	h.t.Helper()
 	p := h.start("run", append(flags, "--once", "--", "printenv", "COLOR")...)
 	if code := p.Wait(); code != cli.OK || p.Stdout.String() != want+"\n" {
 		h.t.Fatalf("%q: exit code %d, printed %q; want %s", flags, code, p.Stdout, want)
 	}
-	return p.Stderr.String()
 }
 
 func (h *cachingHost) cached() *lastgood.Snapshot {

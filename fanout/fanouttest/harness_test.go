@@ -26,8 +26,8 @@ type author struct {
 	last   uint64
 }
 
-func newAuthor(options ...LogOption) *author {
-	return &author{log: NewLog(options...), state: make(State), latest: make(map[string]uint64), events: make(map[uint64][]*fanout.Event)}
+func newAuthor() *author {
+	return &author{log: NewLog(), state: make(State), latest: make(map[string]uint64), events: make(map[uint64][]*fanout.Event)}
 }
 
 // change returns the next change of key, with its revision as the value.

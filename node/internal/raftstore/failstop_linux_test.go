@@ -38,11 +38,11 @@ func TestNoRoomForNextSegment(t *testing.T) {
 	disk.Fill(segment / 2)
 	stored := uint64(0)
 	for len(reasons) == 0 && stored < 2*segment/size {
-		if store.StoreLog(entry(stored+1, 1, size)) == nil {
+		if store.StoreLog(entry(stored+1, size)) == nil {
 			stored++
 		}
 	}
-	if err := store.StoreLog(entry(stored+1, 1, size)); !errors.Is(err, syscall.ENOSPC) {
+	if err := store.StoreLog(entry(stored+1, size)); !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("storing an entry after the first failure = %v, want ENOSPC", err)
 	}
 	if len(reasons) != 1 || !errors.Is(reasons[0], syscall.ENOSPC) || !strings.Contains(reasons[0].Error(), "append to the Raft log: create its next segment") {
@@ -58,11 +58,11 @@ func TestNoRoomForNextSegment(t *testing.T) {
 	}
 	for i := uint64(1); i <= stored; i++ {
 		var got raft.Log
-		if err := store.GetLog(i, &got); err != nil || string(got.Data) != string(entry(i, 1, size).Data) {
+		if err := store.GetLog(i, &got); err != nil || string(got.Data) != string(entry(i, size).Data) {
 			t.Fatalf("entry %d has %d bytes, %v", i, len(got.Data), err)
 		}
 	}
-	if err := store.StoreLog(entry(stored+1, 1, size)); err != nil {
+	if err := store.StoreLog(entry(stored+1, size)); err != nil {
 		t.Error(err)
 	}
 }

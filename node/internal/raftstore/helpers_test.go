@@ -20,8 +20,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func entry(index, term uint64, size int) *raft.Log {
-	return &raft.Log{Index: index, Term: term, Data: []byte(strings.Repeat(fmt.Sprint(index%10), size))}
+func entry(index uint64, size int) *raft.Log {
+	return &raft.Log{Index: index, Term: 1, Data: []byte(strings.Repeat(fmt.Sprint(index%10), size))}
 }
 
 // openSegments opens an intact log whose segments have about size bytes.

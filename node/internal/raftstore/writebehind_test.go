@@ -60,7 +60,7 @@ func withSlowDisk(t *testing.T, f func(t *testing.T, w *writeBehind, leader *ste
 		leader := &steadyLeader{}
 		w := newWriteBehind(&failStop{Log: log, fail: func(error) {}})
 		w.leader = leader
-		if err := w.StoreLogs([]*raft.Log{{Index: 1, Term: 1, Type: raft.LogNoop}, entry(2, 1, 10)}); err != nil {
+		if err := w.StoreLogs([]*raft.Log{{Index: 1, Term: 1, Type: raft.LogNoop}, entry(2, 10)}); err != nil {
 			t.Fatal(err)
 		}
 		gate := make(chan error)
@@ -92,7 +92,7 @@ func wantBlocked(t *testing.T, what string, pass func(), do func() error) {
 func TestDeferredEntriesAreReadableButNotStored(t *testing.T) {
 	withSlowDisk(t, func(t *testing.T, w *writeBehind, _ *steadyLeader, gate chan error) {
 		for i := uint64(3); i <= 5; i++ {
-			if err := w.StoreLog(entry(i, 1, 10)); err != nil {
+			if err := w.StoreLog(entry(i, 10)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -128,7 +128,7 @@ func TestStoredBeforeRaftActs(t *testing.T) {
 		"a deletion":    func(w *writeBehind) error { return w.DeleteRange(3, 3) },
 	} {
 		withSlowDisk(t, func(t *testing.T, w *writeBehind, _ *steadyLeader, gate chan error) {
-			if err := w.StoreLog(entry(3, 1, 10)); err != nil {
+			if err := w.StoreLog(entry(3, 10)); err != nil {
 				t.Fatal(err)
 			}
 			wantBlocked(t, what, func() { close(gate) }, func() error { return do(w) })
@@ -140,7 +140,7 @@ func TestStoredBeforeRaftActs(t *testing.T) {
 // stored. The entry is not reported as stored.
 func TestLeaderStepsDownOnDeferredWriteError(t *testing.T) {
 	withSlowDisk(t, func(t *testing.T, w *writeBehind, leader *steadyLeader, gate chan error) {
-		if err := w.StoreLog(entry(3, 1, 10)); err != nil {
+		if err := w.StoreLog(entry(3, 10)); err != nil {
 			t.Fatal(err)
 		}
 		gate <- syscall.ENOSPC
@@ -148,7 +148,7 @@ func TestLeaderStepsDownOnDeferredWriteError(t *testing.T) {
 		if err := w.await(3); !errors.Is(err, syscall.ENOSPC) {
 			t.Errorf("entry 3: %v; want ENOSPC", err)
 		}
-		if err := w.StoreLog(entry(4, 1, 10)); !errors.Is(err, syscall.ENOSPC) {
+		if err := w.StoreLog(entry(4, 10)); !errors.Is(err, syscall.ENOSPC) {
 			t.Errorf("the next entry: %v; want ENOSPC", err)
 		}
 		synctest.Wait()

@@ -30,10 +30,10 @@ func backupsIn(t *testing.T, dir string) []string {
 	})
 }
 
-// wantBackup waits for a backup in which a key has this value, and returns its name.
-func wantBackup(t *testing.T, dir, key, value string) (name string) {
+// wantBackup waits for a backup in which the key k has this value, and returns its name.
+func wantBackup(t *testing.T, dir, value string) (name string) {
 	t.Helper()
-	wait.Eventually(t, "there is a backup with "+key+"="+value, func() bool {
+	wait.Eventually(t, "there is a backup with k="+value, func() bool {
 		all := backupsIn(t, dir)
 		if len(all) == 0 {
 			return false
@@ -49,7 +49,7 @@ func wantBackup(t *testing.T, dir, key, value string) (name string) {
 		if _, err := into.Restore(wait.Bounded(t), file); err != nil {
 			t.Fatalf("restore %s: %v", name, err)
 		}
-		e, err := into.Get(wait.Bounded(t), key)
+		e, err := into.Get(wait.Bounded(t), "k")
 		return err == nil && string(e.Value) == value
 	})
 	return name
@@ -71,7 +71,7 @@ func TestBackupSchedule(t *testing.T) {
 	config.BackupKeep = 2
 	n := clustertest.StartReady(t, config)
 	clustertest.Put(t, n, "k", "1")
-	first := wantBackup(t, dir, "k", "1")
+	first := wantBackup(t, dir, "1")
 
 	saved := n.Status().Backups.Saved
 	wait.Eventually(t, "two more periods pass", func() bool { return n.Status().Backups.Saved.After(saved.Add(2 * time.Second)) })
@@ -80,9 +80,9 @@ func TestBackupSchedule(t *testing.T) {
 	}
 
 	clustertest.Put(t, n, "k", "2")
-	second := wantBackup(t, dir, "k", "2")
+	second := wantBackup(t, dir, "2")
 	clustertest.Put(t, n, "k", "3")
-	third := wantBackup(t, dir, "k", "3")
+	third := wantBackup(t, dir, "3")
 	twin, _ := archive.Parse(third)
 	twin.Time = twin.Time.Add(time.Second)
 	if err := os.Link(filepath.Join(dir, third), filepath.Join(dir, twin.Name())); err != nil {
@@ -108,7 +108,7 @@ func TestBackupScheduleInCluster(t *testing.T) {
 		leader, _ := clustertest.Split(t, nodes)
 		clustertest.Put(t, leader, "k", "v")
 		for _, n := range nodes {
-			wantBackup(t, clustertest.ConfigOf(n).BackupDir, "k", "v")
+			wantBackup(t, clustertest.ConfigOf(n).BackupDir, "v")
 		}
 	})
 	directories.Run(t, "shared", func(t *testing.T) {
@@ -116,11 +116,11 @@ func TestBackupScheduleInCluster(t *testing.T) {
 		nodes := clustertest.StartCluster(t, 3, everySecond(dir), clustertest.ShortElectionTimeout)
 		leader, others := clustertest.Split(t, nodes)
 		clustertest.Put(t, leader, "k", "1")
-		wantBackup(t, dir, "k", "1")
+		wantBackup(t, dir, "1")
 		clustertest.Stop(t, leader)
 		leader = clustertest.AwaitLeader(t, others)
 		clustertest.Put(t, leader, "k", "2")
-		wantBackup(t, dir, "k", "2")
+		wantBackup(t, dir, "2")
 		for _, n := range others {
 			wait.Eventually(t, n.ID()+" knows the newest backup", func() bool {
 				all := backupsIn(t, dir)
@@ -168,5 +168,5 @@ func TestBackupScheduleAfterRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	clustertest.StartReady(t, config)
-	wantBackup(t, dir, "k", "v")
+	wantBackup(t, dir, "v")
 }

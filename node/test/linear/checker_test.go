@@ -27,9 +27,9 @@ func historyOf(ops []timedOp) *history {
 
 func putOf(key, value string) input { return input{operation: put, key: key, value: value} }
 
-func getOf(key string) input { return input{operation: get, key: key} }
+var getK = input{operation: get, key: "k"}
 
-func removeOf(key string) input { return input{operation: remove, key: key} }
+var removeK = input{operation: remove, key: "k"}
 
 func (in input) at(revision uint64) input {
 	in.condition, in.ifRevision = true, revision
@@ -61,15 +61,15 @@ func TestCheckerRejectsInvalidHistories(t *testing.T) {
 		"stale read": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, 4, putOf("k", "b"), ok(6)},
-			{5, 6, getOf("k"), read("a", 5)}}},
+			{5, 6, getK, read("a", 5)}}},
 		"stale read beside a newer one": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, 20, putOf("k", "b"), ok(6)},
-			{4, 5, getOf("k"), read("b", 6)},
-			{6, 7, getOf("k"), read("a", 5)}}},
+			{4, 5, getK, read("b", 6)},
+			{6, 7, getK, read("a", 5)}}},
 		"lost write": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
-			{3, 4, getOf("k"), gone}}},
+			{3, 4, getK, gone}}},
 		"lost update": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, 6, putOf("k", "b").at(5), ok(6)},
@@ -82,39 +82,39 @@ func TestCheckerRejectsInvalidHistories(t *testing.T) {
 			{3, 4, putOf("k", "b").at(5), refuse}}},
 		"a deleted value comes back": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
-			{3, 4, removeOf("k"), ok(6)},
-			{5, 6, getOf("k"), read("a", 5)}}},
+			{3, 4, removeK, ok(6)},
+			{5, 6, getK, read("a", 5)}}},
 		"a delete of nothing": {search, []timedOp{
-			{1, 2, removeOf("k"), ok(6)}}},
+			{1, 2, removeK, ok(6)}}},
 		"a value nobody put": {search, []timedOp{
-			{1, 2, getOf("k"), read("x", 5)}}},
+			{1, 2, getK, read("x", 5)}}},
 		"the wrong revision": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
-			{3, 4, getOf("k"), read("a", 6)}}},
+			{3, 4, getK, read("a", 6)}}},
 		"revisions of a key go down": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(7)},
 			{3, 4, putOf("k", "b"), ok(6)}}},
 		"an unknown put is seen, and then not": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, never, putOf("k", "b"), lost},
-			{4, 5, getOf("k"), read("b", 6)},
-			{6, 7, getOf("k"), read("a", 5)}}},
+			{4, 5, getK, read("b", 6)},
+			{6, 7, getK, read("a", 5)}}},
 		"an unknown put takes effect twice": {search, []timedOp{
 			{1, never, putOf("k", "b"), lost},
-			{2, 3, getOf("k"), read("b", 6)},
-			{4, 5, removeOf("k"), ok(7)},
-			{6, 7, getOf("k"), read("b", 8)}}},
+			{2, 3, getK, read("b", 6)},
+			{4, 5, removeK, ok(7)},
+			{6, 7, getK, read("b", 8)}}},
 		"an unknown put takes effect before it was sent": {search, []timedOp{
-			{1, 2, getOf("k"), read("b", 6)},
+			{1, 2, getK, read("b", 6)},
 			{3, never, putOf("k", "b"), lost}}},
 		"an unknown put whose condition never held": {search, []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, never, putOf("k", "b").at(4), lost},
-			{4, 5, getOf("k"), read("b", 6)}}},
+			{4, 5, getK, read("b", 6)}}},
 		"an unknown put of two revisions": {search, []timedOp{
 			{1, never, putOf("k", "b"), lost},
-			{2, 3, getOf("k"), read("b", 6)},
-			{4, 5, getOf("k"), read("b", 7)}}},
+			{2, 3, getK, read("b", 6)},
+			{4, 5, getK, read("b", 7)}}},
 		"two changes of one revision": {"the same revision", []timedOp{
 			{1, 2, putOf("k", "a"), ok(5)},
 			{1, 2, putOf("l", "b"), ok(5)}}},
@@ -147,16 +147,16 @@ func TestCheckerAcceptsUnknownOutcomes(t *testing.T) {
 		"never": {
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, never, putOf("k", "b"), lost},
-			{4, 5, getOf("k"), read("a", 5)}},
+			{4, 5, getK, read("a", 5)}},
 		"at once": {
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, never, putOf("k", "b"), lost},
-			{4, 5, getOf("k"), read("b", 6)}},
+			{4, 5, getK, read("b", 6)}},
 		"late, over a newer value": {
 			{1, never, putOf("k", "b"), lost},
 			{2, 3, putOf("k", "a"), ok(5)},
-			{4, 5, getOf("k"), read("a", 5)},
-			{6, 7, getOf("k"), read("b", 6)}},
+			{4, 5, getK, read("a", 5)},
+			{6, 7, getK, read("b", 6)}},
 		"unseen, between two writes": {
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, never, putOf("k", "b"), lost},
@@ -164,23 +164,23 @@ func TestCheckerAcceptsUnknownOutcomes(t *testing.T) {
 		"its revision is used before it was read": {
 			{1, never, putOf("k", "b"), lost},
 			{2, 3, putOf("k", "c").at(6), ok(7)},
-			{4, 5, getOf("k"), read("c", 7)}},
+			{4, 5, getK, read("c", 7)}},
 		"an unknown delete": {
 			{1, 2, putOf("k", "a"), ok(5)},
-			{3, never, removeOf("k"), lost},
-			{4, 5, getOf("k"), gone},
+			{3, never, removeK, lost},
+			{4, 5, getK, gone},
 			{6, 7, putOf("k", "c").at(0), ok(7)}},
 		"two unknowns, one of which excludes the other": {
 			{1, 2, putOf("k", "a"), ok(5)},
 			{3, never, putOf("k", "b").at(5), lost},
 			{3, never, putOf("k", "c").at(5), lost},
-			{4, 5, getOf("k"), read("c", 6)},
-			{6, 7, getOf("k"), read("c", 6)}},
+			{4, 5, getK, read("c", 6)},
+			{6, 7, getK, read("c", 6)}},
 		"at the same time": {
 			{1, 10, putOf("k", "a"), ok(6)},
 			{1, 10, putOf("l", "b"), ok(5)},
-			{2, 3, getOf("k"), gone},
-			{4, 5, getOf("k"), read("a", 6)}},
+			{2, 3, getK, gone},
+			{4, 5, getK, read("a", 6)}},
 	} {
 		if err := historyOf(ops).check(t.TempDir()); err != nil {
 			t.Errorf("%s: the checker rejected a valid history: %v", name, err)
@@ -215,16 +215,16 @@ func TestThinningPreservesVerdict(t *testing.T) {
 			}
 			add(in, rapid.SampledFrom([]output{ok(uint64(i + 1)), lost, lost, refuse}).Draw(t, "answer"))
 			if rapid.IntRange(0, 3).Draw(t, "delete") == 0 {
-				add(removeOf("k"), rapid.SampledFrom([]output{ok(uint64(i + 1)), lost, gone}).Draw(t, "answer"))
+				add(removeK, rapid.SampledFrom([]output{ok(uint64(i + 1)), lost, gone}).Draw(t, "answer"))
 			}
 		}
 		for range rapid.IntRange(0, 5).Draw(t, "gets") {
 			i := rapid.IntRange(0, puts).Draw(t, "value")
 			if i == puts {
-				add(getOf("k"), gone)
+				add(getK, gone)
 				continue
 			}
-			add(getOf("k"), read(fmt.Sprint("v", i), uint64(i+1)))
+			add(getK, read(fmt.Sprint("v", i), uint64(i+1)))
 		}
 		thinned := thin(ops)
 		want := porcupine.CheckOperations(model, ops)

@@ -212,7 +212,7 @@ func TestRemovedWhileJoining(t *testing.T) {
 	config.Nonvoter, config.ElectionTimeout = false, 250*time.Millisecond
 	for range 2 {
 		n = clustertest.Start(t, config)
-		wantRemoved(t, n, "k")
+		wantRemoved(t, n)
 		wait.Eventually(t, "the join completes", func() bool {
 			return !clustertest.Inside(n).Dir.Joining() && !clustertest.Inside(n).Members.Joining.Load()
 		})
