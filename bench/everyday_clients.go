@@ -131,6 +131,8 @@ func (c watchcastClient) lockAndRelease(ctx context.Context, name string) error 
 	return err
 }
 
+var _ application = watchcastClient{}
+
 func (c watchcastClient) hold(ctx context.Context, key string) error {
 	go c.Hold(ctx, key, nil, leaseSeconds*time.Second) // Close waits for it
 	return nil

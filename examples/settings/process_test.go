@@ -60,9 +60,9 @@ func (s *service) logs(text string) {
 	wait.Eventually(s.t, "the service logs "+text, func() bool { return strings.Contains(s.log.String(), text) })
 }
 
-func put(t *testing.T, n *node.Node, key, value string) {
+func putWorkers(t *testing.T, n *node.Node, value string) {
 	t.Helper()
-	if _, err := n.Put(wait.Bounded(t), key, []byte(value)); err != nil {
+	if _, err := n.Put(wait.Bounded(t), "app.workers", []byte(value)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -87,7 +87,7 @@ func awaitReport(t *testing.T, n *node.Node, text string) {
 // runOnce runs the service until it has saved 8 workers, and kills it.
 func runOnce(t *testing.T, n *node.Node) (cache string) {
 	cache = filepath.Join(t.TempDir(), "app.keys")
-	put(t, n, "app.workers", "8")
+	putWorkers(t, n, "8")
 	s := startService(t, n.NATSURL(), cache)
 	s.prints("8 workers, level info")
 	wait.Eventually(t, "the cache file exists", func() bool {
@@ -104,7 +104,7 @@ func TestServiceStartsWhileAllNodesAreDown(t *testing.T) {
 	onDisk := func(c *node.Config) { c.InMemory, c.DataDir, c.NATS = false, dir, address }
 	n := nodetest.Start(t, onDisk)
 	url, cache := n.NATSURL(), runOnce(t, n)
-	put(t, n, "app.workers", "16")
+	putWorkers(t, n, "16")
 	if err := n.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func TestServiceStartsWhileAllNodesAreDown(t *testing.T) {
 
 	n = nodetest.Start(t, onDisk)
 	s.prints("8 workers, level info", "16 workers, level info")
-	put(t, n, "app.workers", "0")
+	putWorkers(t, n, "0")
 	awaitReport(t, n, "it must be at least 1")
 }
 
@@ -123,7 +123,7 @@ func TestServiceStartsWhileABadValueIsStored(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
 	cache := runOnce(t, n)
-	put(t, n, "app.workers", "many")
+	putWorkers(t, n, "many")
 	for range 2 { // the first restart must not have saved the bad value
 		s := startService(t, n.NATSURL(), cache)
 		s.prints("8 workers, level info")
@@ -134,7 +134,7 @@ func TestServiceStartsWhileABadValueIsStored(t *testing.T) {
 
 	s := startService(t, n.NATSURL(), cache)
 	s.prints("8 workers, level info")
-	put(t, n, "app.workers", "16")
+	putWorkers(t, n, "16")
 	s.prints("8 workers, level info", "16 workers, level info")
 	awaitReport(t, n, `"state":"ok"`)
 }
@@ -142,7 +142,7 @@ func TestServiceStartsWhileABadValueIsStored(t *testing.T) {
 func TestServiceFailsWithoutGoodSettings(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
-	put(t, n, "app.workers", "many")
+	putWorkers(t, n, "many")
 	s := startService(t, n.NATSURL(), filepath.Join(t.TempDir(), "app.keys"))
 	wait.Within(t, "the service", s.cmd.Wait)
 	if code := s.cmd.ProcessState.ExitCode(); code != 1 || s.out.String() != "" {
