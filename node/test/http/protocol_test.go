@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"strings"
@@ -265,6 +266,21 @@ func TestHTTP2(t *testing.T) {
 			t.Fatalf("got %s over %s, want 200 over HTTP/2", resp.Status, resp.Proto)
 		}
 	}
+}
+
+// TestFailedHandshakeIsADebugLine: a load balancer's TCP check must not reach the application's standard logger.
+func TestFailedHandshakeIsADebugLine(t *testing.T) {
+	t.Parallel()
+	var log clustertest.Log
+	config := clustertest.SingleWithHTTP(t)
+	files := clustertest.NewAuthority(t).Issue()
+	config.HTTPTLS = node.HTTPTLS{Cert: files.Cert, Key: files.Key}
+	config.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	if resp, err := http.Get(clustertest.StartReady(t, config).HTTPURL()); err == nil {
+		resp.Body.Close()
+		t.Fatal("the client trusts the test's CA")
+	}
+	wait.Eventually(t, "the node logs the failed handshake", func() bool { return len(log.Lines("TLS handshake error")) > 0 })
 }
 
 // TestUnknownPaths: the error for a path or a method that does not exist is JSON.
