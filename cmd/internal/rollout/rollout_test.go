@@ -358,11 +358,10 @@ func TestIdleConsumerIsCurrent(t *testing.T) {
 	client := dial(t, n.NATSURL())
 	clitest.Put(t, n, "cfg.a", "1")
 	reportcases.Report(t, n, "idle", "cfg.>")
-	firstToken, _, _ := strings.Cut(prefix, ".") // deletes under another one would not affect the reports
 	churn := func(round int) {
 		var puts, deletes []nats.Operation
 		for i := range 128 {
-			key := fmt.Sprintf("%s.churn.%d.%d", firstToken, round, i)
+			key := fmt.Sprintf("%s.churn.%d.%d", prefix, round, i) // deletes under another prefix would not affect the reports
 			puts, deletes = append(puts, nats.Operation{Key: key}), append(deletes, nats.Operation{Key: key, Delete: true})
 		}
 		for _, batch := range [][]nats.Operation{puts, deletes} {
