@@ -28,11 +28,11 @@ func TestBackupScheduleFullDisk(t *testing.T) {
 		}
 	}
 	wantFailure("no such file or directory")
+	revisions := clustertest.PutLarge(t, n) // first, or a backup of some of the keys could fit
 	disk.Fill(clustertest.MiB)
 	if err := os.Mkdir(config.BackupDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	revisions := clustertest.PutLarge(t, n)
 	wantFailure("has 1 MB free, but a backup needs 4 MB; free up space")
 	clustertest.WantLarge(t, n, revisions)
 	disk.MakeRoom()
