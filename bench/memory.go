@@ -79,7 +79,7 @@ func sampleMemory(ctx context.Context, e env, s size, mib int, found []finding) 
 		members, err := watchcastNodes(dir, 1)
 		for _, m := range members {
 			if e.tiny {
-				m.addArgs("--max-data-bytes=8MiB", "--max-log-bytes=8MiB")
+				m.addArgs("--max-data-bytes=12MiB", "--max-log-bytes=8MiB") // a tenth of the quota must hold a value
 			}
 			command := m.command
 			m.command = func() *exec.Cmd {
