@@ -35,8 +35,9 @@ const (
 	// deadEnd: the server is embedded in a node that reaches no leader. Such a node cannot tell whether the others are down, so
 	// it disconnects its clients only at long intervals, and one that connects in between would wait for the next.
 	//   - Condition: two attempts at least 1.5 s apart find no responder, with no reply between, and there is another server.
-	//   - Limit: after enough moves to get past a minority of the servers, the wait doubles from 30 s to 10 min. Never at external
-	//     NATS, where another server would be no better and the application may share the connection.
+	//   - Limit: after enough moves to get past a minority of the servers, the wait doubles, up to 10 min. It grows gradually,
+	//     because a slow election can use up those moves at healthy nodes. Never at external NATS, where another server would be
+	//     no better and the application may share the connection.
 	//   - End: any reply, which also resets the wait.
 	deadEnd
 
@@ -73,8 +74,7 @@ var messages = [...]struct {
 
 const (
 	embeddedCluster = "watchcast"             // name of the NATS cluster that the nodes' embedded servers form
-	deadEndTime     = 1500 * time.Millisecond // longer than an election
-	deadEndPause    = 30 * time.Second
+	deadEndTime     = 1500 * time.Millisecond // longer than most elections
 	deadEndMaxPause = 10 * time.Minute
 	firstStay       = 5 * time.Second // for wrongCluster
 )
@@ -165,10 +165,8 @@ func (d *deadEndRule) due(now time.Time, connection uint64, servers int) bool {
 	if d.connection != connection {
 		d.connection, d.since = connection, now
 	}
-	stay := deadEndTime
-	if slow := d.moves - servers/2; slow >= 0 {
-		stay = min(deadEndPause<<min(slow, 8), deadEndMaxPause)
-	}
+	doublings := max(0, d.moves+1-servers/2)
+	stay := min(deadEndTime<<min(doublings, 16), deadEndMaxPause)
 	if servers < 2 || now.Sub(d.since) < stay {
 		return false
 	}

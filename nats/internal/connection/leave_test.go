@@ -17,21 +17,21 @@ import (
 // has a leader. A reply resets the pause.
 func TestDeadEndBacksOff(t *testing.T) {
 	t.Parallel()
-	for servers, want := range map[int][]time.Duration{
+	for servers, want := range map[int][]float64{ // in seconds
 		1: nil,
-		3: {deadEndTime, deadEndPause, 2 * deadEndPause},
-		5: {deadEndTime, deadEndTime, deadEndPause},
+		3: {1.5, 3, 6, 12, 24, 48, 96, 192, 384, 600, 600},
+		5: {1.5, 1.5, 3, 6, 12, 24, 48, 96, 192, 384, 600},
 	} {
 		var d deadEndRule
 		now, connection := time.Now(), uint64(1)
 		for range 2 {
-			var stays []time.Duration
-			for began := now; len(stays) < 3 && now.Sub(began) < time.Hour; {
+			var stays []float64
+			for began := now; len(stays) < 11 && now.Sub(began) < time.Hour; {
 				if !d.due(now, connection, servers) {
 					now = now.Add(100 * time.Millisecond)
 					continue
 				}
-				stays = append(stays, now.Sub(began))
+				stays = append(stays, now.Sub(began).Seconds())
 				began = now
 				connection++
 			}
@@ -39,6 +39,27 @@ func TestDeadEndBacksOff(t *testing.T) {
 				t.Errorf("with %d servers, the client stayed for %v; want %v", servers, stays, want)
 			}
 			d.served()
+		}
+	}
+}
+
+// TestDeadEndAfterSlowElection: wherever a client has moved while there was no leader, it gets past two partitioned nodes of five in
+// a time that is proportional to that outage.
+func TestDeadEndAfterSlowElection(t *testing.T) {
+	t.Parallel()
+	const servers, partitioned = 5, 2
+	for outage := 2 * time.Second; outage < time.Minute; outage += time.Second {
+		for first := range uint64(servers) {
+			var d deadEndRule
+			var elapsed time.Duration
+			for connection := uint64(1); elapsed < outage || (first+connection)%servers < partitioned; elapsed += 100 * time.Millisecond {
+				if d.due(time.Time{}.Add(elapsed), connection, servers) {
+					connection++
+				}
+			}
+			if elapsed > 4*outage+time.Second {
+				t.Fatalf("after an outage of %v, the client reached the leader at %v; want at most four times as long", outage, elapsed)
+			}
 		}
 	}
 }
