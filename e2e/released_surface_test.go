@@ -104,7 +104,6 @@ func surfaceOf(t *testing.T, programs, source string) surface {
 			"GET /", "GET /healthz", "GET /readyz", "GET /metrics", "GET /v1/status", "GET /v1/backup", "PUT /v1/backup", "GET /v1/members",
 			"POST /v1/members", "DELETE /v1/members/{id}", "POST /v1/members/{id}/promote", "POST /v1/members/{id}/demote",
 		})
-
 	}
 	s.addMetrics(t, n, source)
 	return s
