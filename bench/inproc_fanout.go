@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,15 +38,15 @@ var inprocFanout = &measure{
 		perSecond, err := interleave(ctx, s.samples,
 			func() (float64, error) { return r.fanout(one, one[:1], burstSize, burstSize, s.count) },
 			func() (float64, error) { return channelFanout(s.watchers, burstSize, s.count) },
-			func() (float64, error) { return channelFanout(s.watchers, burstSize*s.count, 1) },
+			func() (float64, error) { return channelFanout(s.watchers, 1, s.count) },
 			func() (float64, error) { return r.fanout(each, each, perKey, perKey*len(each), s.count) },
 		)
 		if err != nil {
 			return nil, err
 		}
 		peer := map[string]float64{
-			"Go channels, /s":                       median(perSecond[1]),
-			"Go channels, sender not held back, /s": median(perSecond[2]),
+			"Go channels, /s":                      median(perSecond[1]),
+			"Go channels, one event at a time, /s": median(perSecond[2]),
 		}
 		return []finding{
 			{samples: perSecond[0], compare: peer},
@@ -167,10 +168,11 @@ func (r *rig) fanout(watched, keys []string, share, burst, bursts int) (perSecon
 var errOver = errors.New("the channel was closed")
 
 // channelFanout measures a simple alternative: a channel for each consumer, and a goroutine that
-// sends each event to all of them. The sender blocks while a channel is full, so no event is
-// lost, even in a long burst.
-func channelFanout(consumers, burst, bursts int) (float64, error) {
-	c := newCrowd(burst)
+// sends run events to each channel in turn. With a whole burst, a consumer wakes once per burst, as
+// with the dispatcher. With single events, consumers catch up with the sender and park again, so
+// the rate depends on a race between the cores.
+func channelFanout(consumers, run, bursts int) (float64, error) {
+	c := newCrowd(burstSize)
 	channels := make([]chan *fanout.Event, consumers)
 	for i := range channels {
 		ch := make(chan *fanout.Event, burstSize)
@@ -188,17 +190,19 @@ func channelFanout(consumers, burst, bursts int) (float64, error) {
 		}
 		c.wg.Wait()
 	}()
-	events := make([]fanout.Event, (bursts+1)*burst)
+	events := make([]fanout.Event, (bursts+1)*burstSize)
 	value := make([]byte, valueBytes)
 	names := []string{key(0)}
 	var revision uint64
 	return c.rate(consumers, bursts, func() {
-		now := events[:burst]
-		events = events[burst:]
+		now := events[:burstSize]
+		events = events[burstSize:]
 		makeEvents(now, &revision, names, value)
-		for i := range now {
+		for part := range slices.Chunk(now, run) {
 			for _, ch := range channels {
-				ch <- &now[i]
+				for i := range part {
+					ch <- &part[i]
+				}
 			}
 		}
 	})
