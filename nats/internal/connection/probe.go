@@ -36,7 +36,7 @@ func (c *Conn) probe(timeout time.Duration) <-chan struct{} {
 		pinged, before := c.Number(), dial.Progress(c.nc)
 		ctx, cancel := context.WithTimeout(context.Background(), timeout+upload)
 		defer cancel()
-		err := c.nc.FlushWithContext(ctx)
+		err := c.ping(ctx)
 		if err == nil {
 			c.o.Congestion.Observe(time.Since(began))
 		}
@@ -94,7 +94,7 @@ func (c *Conn) flush(ctx context.Context) error {
 	}()
 	for {
 		began := time.Now()
-		err := c.nc.FlushWithContext(ctx)
+		err := c.ping(ctx)
 		switch {
 		case err == nil:
 			c.o.Congestion.Observe(time.Since(began))
@@ -106,4 +106,24 @@ func (c *Conn) flush(ctx context.Context) error {
 		}
 		// nats.go also returns ErrConnectionClosed when it is merely reconnecting.
 	}
+}
+
+// ping waits for a connection, and then for a round trip to its server.
+//
+// WORKAROUND(nats-io/nats.go): remove the first wait when a failed reconnect clears the pending flushes. If a connection breaks while
+// version 1.56.0 resubscribes, it discards the buffered pings but still expects their pongs. Every flush on the next connection then
+// waits for the pong of a later one.
+func (c *Conn) ping(ctx context.Context) error {
+	if c.nc.IsReconnecting() {
+		changed := c.nc.StatusChanged(nats.CONNECTED, nats.CLOSED)
+		defer c.nc.RemoveStatusListener(changed)
+		for c.nc.IsReconnecting() {
+			select {
+			case <-changed:
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
+	}
+	return c.nc.FlushWithContext(ctx)
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
@@ -31,6 +32,7 @@ type replayer struct {
 
 	// Read these after stop.
 	changes []*fanout.Event
+	opening time.Duration // of the last call of WatchFrom
 	err     error
 }
 
@@ -53,7 +55,11 @@ func startReplayers(t *testing.T, where string, client *nats.Client) []*replayer
 		var wg sync.WaitGroup
 		r.t, r.name, r.start = t, "WatchFrom of "+r.pattern+" "+where, start
 		r.stop = func() { cancel(); wg.Wait() }
-		t.Cleanup(r.stop)
+		t.Cleanup(func() {
+			if r.stop(); t.Failed() {
+				t.Logf("%s reached revision %d; its latest start took %v", r.name, r.reached.Load(), r.opening)
+			}
+		})
 		wg.Go(func() {
 			defer r.ended.Store(true)
 			for at := (clusterid.Position{Revision: start}); r.err == nil; {
@@ -66,7 +72,9 @@ func startReplayers(t *testing.T, where string, client *nats.Client) []*replayer
 
 // follow runs one watch, and returns its last position. It keeps only the changes that the position covers.
 func (r *replayer) follow(ctx context.Context, client *nats.Client, at clusterid.Position) (clusterid.Position, error) {
+	began := time.Now()
 	w, err := client.WatchFrom(ctx, r.pattern, at.String(), r.options)
+	r.opening = time.Since(began)
 	if err != nil {
 		return at, err
 	}
