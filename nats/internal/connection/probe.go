@@ -112,7 +112,7 @@ func (c *Conn) flush(ctx context.Context) error {
 //
 // WORKAROUND(nats-io/nats.go): remove the first wait when a failed reconnect clears the pending flushes. If a connection breaks while
 // version 1.56.0 resubscribes, it discards the buffered pings but still expects their pongs. Every flush on the next connection then
-// waits for the pong of a later one.
+// waits for the pong of a later one. Pings from nats.go itself or from the application can still cause that.
 func (c *Conn) ping(ctx context.Context) error {
 	if c.nc.IsReconnecting() {
 		changed := c.nc.StatusChanged(nats.CONNECTED, nats.CLOSED)
