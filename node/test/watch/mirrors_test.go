@@ -269,8 +269,12 @@ func TestMirrorWaitsForNodeToStart(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
 	config.NATS = freeport.Address(t)
-	conn := clustertest.Connect(t, "nats://"+config.NATS, append(nats.ClientConn(), natsgo.RetryOnFailedConnect(true))...)
 	const timeout = 250 * time.Millisecond
+	// A dial that is in progress at the deadline would be reported as a blocked connection instead.
+	paused, resumeDials := context.WithCancel(t.Context())
+	defer resumeDials()
+	delay := natsgo.CustomReconnectDelay(func(int) time.Duration { <-paused.Done(); return timeout })
+	conn := clustertest.Connect(t, "nats://"+config.NATS, append(nats.ClientConn(), natsgo.RetryOnFailedConnect(true), delay)...)
 	c, err := nats.NewClient(nats.ClientOptions{Conn: conn, Timeout: timeout})
 	if err != nil {
 		t.Fatal(err)
@@ -281,6 +285,7 @@ func TestMirrorWaitsForNodeToStart(t *testing.T) {
 	if _, err := c.Mirror(soon, ">"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "not connected to a NATS server") {
 		t.Errorf("Mirror without a node = %v, want a timeout that mentions the missing connection", err)
 	}
+	resumeDials()
 	var starting sync.WaitGroup
 	starting.Go(func() {
 		<-time.After(2 * timeout)
