@@ -4,25 +4,13 @@ import (
 	"bufio"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/http"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 )
-
-// oneConn is a listener with one connection.
-type oneConn chan net.Conn
-
-func (l oneConn) Accept() (net.Conn, error) {
-	if conn, ok := <-l; ok {
-		return conn, nil
-	}
-	return nil, net.ErrClosed
-}
-
-func (l oneConn) Close() error { close(l); return nil }
-func (oneConn) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
 
 // TestIdleConnection: an idle connection stays open for longer than common proxies and Go's client keep theirs. If the
 // node closed it at the same moment, the request could fail.
@@ -30,9 +18,7 @@ func TestIdleConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Server{options: Options{Logger: slog.New(slog.DiscardHandler), ForKeys: func(*http.Request) bool { return false }}}
 		server := s.serverFor(http.HandlerFunc(healthy))
-		client, conn := net.Pipe()
-		l := make(oneConn, 1)
-		l <- conn
+		client, l := faultnet.Pipe()
 		go server.Serve(l)
 		defer server.Close()
 		responses := bufio.NewReader(client)

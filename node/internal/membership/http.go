@@ -97,7 +97,7 @@ func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 		httpapi.WriteJSON(w, http.StatusOK, changeResponse{m.membership(), restart})
 	}
 	mux.HandleFunc("POST "+membersPath, func(w http.ResponseWriter, r *http.Request) {
-		candidate, err := m.readNewMember(w, r)
+		candidate, err := readNewMember(w, r)
 		if err != nil {
 			refuse(w, err)
 			return
@@ -118,7 +118,9 @@ func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 	})
 }
 
-func (m *Members) readNewMember(w http.ResponseWriter, r *http.Request) (newMember, error) {
+// readNewMember reads the body to its end, where net/http clears the read deadline. Do not set another one: if it expired during
+// the change, the connection would stay open, and all its later requests would start with a cancelled context.
+func readNewMember(w http.ResponseWriter, r *http.Request) (newMember, error) {
 	if kind, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || kind != "application/json" {
 		return newMember{}, fmt.Errorf(`%w: send the header Content-Type: application/json, and {"id":…,"raft":"HOST:PORT"}`, errs.ErrBadMember)
 	}
@@ -132,8 +134,6 @@ func (m *Members) readNewMember(w http.ResponseWriter, r *http.Request) (newMemb
 	if err != nil {
 		return newMember{}, fmt.Errorf(`%w: the body is not {"id":…,"raft":"HOST:PORT"}: %w`, errs.ErrBadMember, jsonerr.Plain(err))
 	}
-	// Extend the read deadline, which is shorter than a change may take. An error means that the connection is gone.
-	http.NewResponseController(w).SetReadDeadline(time.Now().Add(2 * m.options.ChangeTimeout))
 	return candidate, nil
 }
 
