@@ -118,8 +118,8 @@ func (m *Members) RegisterHTTP(mux *http.ServeMux, apply func(context.Context, c
 	})
 }
 
-// readNewMember reads the body to its end, where net/http clears the read deadline. Do not set another one: if it expired during
-// the change, the connection would stay open, and all its later requests would start with a cancelled context.
+// readNewMember reads a well-formed body to its end, where net/http clears the read deadline. Do not set another one: if it expired
+// during the change, the connection would stay open, and all its later requests would start with a cancelled context.
 func readNewMember(w http.ResponseWriter, r *http.Request) (newMember, error) {
 	if kind, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || kind != "application/json" {
 		return newMember{}, fmt.Errorf(`%w: send the header Content-Type: application/json, and {"id":…,"raft":"HOST:PORT"}`, errs.ErrBadMember)
