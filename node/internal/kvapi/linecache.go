@@ -88,7 +88,7 @@ type wholeLine struct {
 	id    pieceID
 	users atomic.Int32
 	once  sync.Once
-	text  []byte // nil if escaping more than doubles the value
+	text  []byte // nil if escaping more than doubles the value, to over 1 MiB
 }
 
 // maxWholeLines bounds what slow clients keep in memory, because a line that is in use is never replaced.
@@ -104,7 +104,7 @@ func (c *lineCache) borrow(e *fanout.Event) *wholeLine {
 		parts, size := [][]byte{[]byte("data: ")}, 0
 		for p := lineOf(e).pieces(); p.left(); {
 			piece := c.nextPiece(e, &p)
-			if size += len(piece); size > 2*len(e.Value) {
+			if size += len(piece); size > max(2*len(e.Value), 1<<20) {
 				return
 			}
 			parts = append(parts, piece)

@@ -86,7 +86,46 @@ func TestSlowStreamsHoldFewWholeLines(t *testing.T) {
 	})
 }
 
-// readEvent returns the next event on a pipe, and the size of the server's largest write.
+// TestSharedLinesOfOneBatch: each key gets its own line, also where the length of the value or of the line decides how it is sent.
+func TestSharedLinesOfOneBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, h, l := serve(t, 1)
+		conn, r := l.watch(t, "match=*")
+		if _, err := r.ReadString('\n'); err != nil { // the position
+			t.Fatal(err)
+		}
+		var want []byte
+		fills := []byte{'a', 0xff, 0}
+		for i, b := range fills {
+			e := &fanout.Event{
+				Op: fanout.Put, Key: fmt.Sprint("k", i), Value: bytes.Repeat([]byte{b}, pieceBytes+1),
+				Revision: 1, Batch: uint32(i), BatchSize: uint32(len(fills)),
+			}
+			store.ring.Push(e)
+			want = append(want, "data: "...)
+			for p := lineOf(e).pieces(); p.left(); {
+				want = p.appendNext(want)
+			}
+			want = append(want, '\n')
+		}
+		store.ring.Flush()
+		if got, _ := readEvent(t, conn); !strings.HasPrefix(got, string(want)) {
+			t.Errorf("the stream's %d bytes do not start with the %d bytes of the batch", len(got), len(want))
+		}
+		synctest.Wait()
+		shared := 0
+		for _, line := range h.streams.lines.whole {
+			if line.text != nil {
+				shared++
+			}
+		}
+		if shared != len(fills) {
+			t.Errorf("%d lines are shared, want %d", shared, len(fills))
+		}
+	})
+}
+
+// readEvent returns the text on a pipe through the next ID, and the size of the server's largest write.
 func readEvent(t *testing.T, conn net.Conn) (event string, largest int) {
 	t.Helper()
 	var chunks []byte
@@ -106,13 +145,14 @@ func readEvent(t *testing.T, conn net.Conn) (event string, largest int) {
 
 // TestHeavilyEscapedLinesAreNotKept: control characters take six bytes each in JSON, whereas base64 adds only a third.
 func TestHeavilyEscapedLinesAreNotKept(t *testing.T) {
+	const size = 1 << 20
 	var c lineCache
 	borrow := func(revision uint64, b byte) *wholeLine {
-		return c.borrow(&fanout.Event{Op: fanout.Put, Key: "k", Revision: revision, Value: bytes.Repeat([]byte{b}, sendBytes)})
+		return c.borrow(&fanout.Event{Op: fanout.Put, Key: "k", Revision: revision, Value: bytes.Repeat([]byte{b}, size)})
 	}
 	for revision := range uint64(maxWholeLines) {
 		if l := borrow(revision, 0x01); l != nil {
-			t.Fatalf("kept %d bytes for a value of %d", len(l.text), sendBytes)
+			t.Fatalf("kept %d bytes for a value of %d", len(l.text), size)
 		}
 	}
 	if borrow(maxWholeLines, 0xff) == nil {
