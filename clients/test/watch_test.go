@@ -504,6 +504,41 @@ func TestFreezeCostsNoChange(t *testing.T) {
 	})
 }
 
+// TestThrottledProcessKeepsArrivedChanges: after a freeze, a process with little CPU still reads the changes that have waited
+// for it. That ends after a second, because it might otherwise never reconnect.
+func TestThrottledProcessKeepsArrivedChanges(t *testing.T) {
+	eachOf(t, func(t *testing.T, l language) {
+		const sent = 30
+		n := nodetest.Start(t)
+		for millisPerKB, wantAll := range map[string]bool{"20": true, "200": false} {
+			frozen, arrived := make(chan struct{}), make(chan struct{})
+			url := intercept(t, n, func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+				fmt.Fprint(w, "id: 1-5f0c2a91\n\n")
+				_ = http.NewResponseController(w).Flush()
+				select {
+				case <-frozen:
+				case <-r.Context().Done():
+					return
+				}
+				for i := range sent {
+					fmt.Fprintf(w, `data: {"op":"put","key":"app.n","value":"%900[1]d","revision":%[1]d}`+"\nid: %[1]d-5f0c2a91\n\n", i+2)
+				}
+				_ = http.NewResponseController(w).Flush()
+				close(arrived)
+				<-r.Context().Done()
+			})
+			p := start(t, nil, l.script("throttled"), url, millisPerKB)
+			p.line()
+			close(frozen)
+			<-arrived
+			fmt.Fprintln(p.stdin)
+			if got := p.line(); (got == fmt.Sprint(sent)) != wantAll {
+				t.Errorf("at %s ms per kB, the watch reconnected after %s of %d changes; want all: %v", millisPerKB, got, sent, wantAll)
+			}
+		}
+	}, javascript)
+}
+
 // TestThawedMirrorRecoversUnderLoad: a connection that is never idle does not keep a mirror stale after a freeze.
 func TestThawedMirrorRecoversUnderLoad(t *testing.T) {
 	each(t, func(t *testing.T, l language) {

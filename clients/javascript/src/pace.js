@@ -30,3 +30,12 @@ export async function pace() {
     resolve();
   }));
 }
+
+/**
+ * Calls back once the event loop has read the data that has arrived by now, or immediately in a browser.
+ * @param {() => void} callback
+ */
+export function afterPoll(callback) {
+  if (setImmediate) setImmediate(() => setImmediate(callback)); // the first may run before the next poll
+  else callback();
+}

@@ -4,6 +4,7 @@ import { Backoff, StreamLog, sleep } from "./background.js";
 import { checkPattern } from "./encoding.js";
 import { describe, isFromProxy, isOutage } from "./errors.js";
 import { Attempt } from "./nodes.js";
+import { afterPoll } from "./pace.js";
 
 const defaultSilence = 20_000; // how long a stream may be silent, unless the node specifies another time
 const firstPause = 200; // before reconnecting
@@ -11,6 +12,7 @@ const stable = 5000; // how long a connection must last for the pauses to start 
 const lastingFailures = 5; // in a row, whose pauses add up to more than an election takes
 const refreshInterval = 2000; // a node reports its revision within a second of a reconnect
 const maxLinger = 1000;
+const maxDrain = 1000; // for reads of data that has already arrived; a busy process may always find more
 const lateTimeout = 1000; // a timeout that is this late shows that the process was not running
 const frozen = "this process was frozen, and is catching up";
 
@@ -228,20 +230,27 @@ export class Stream {
     const { attempt } = connection, { maxSilence } = attempt;
     const listen = () => (connection.overdue = overdueAfter(maxSilence));
     if (connection.overdue() <= 0) listen(); // otherwise the headers have waited as well
-    let waitingSince = 0;
+    let read = { started: 0, waited: false }, drain = 0;
     for await (const chunk of attempt.read(response)) {
       if (connection.overdue() > 0) {
         connection.thawed = true;
         attempt.maxSilence = connection.linger;
+        drain = maxDrain;
         this.#warn(`${connection.node.endpoint.url}: ${frozen}`);
       } else if (connection.thawed) {
-        attempt.maxSilence -= performance.now() - waitingSince;
+        const took = performance.now() - read.started;
+        if (read.waited || drain <= 0) attempt.maxSilence -= took;
+        else drain -= took;
       }
       listen();
       yield chunk;
       if (attempt.maxSilence <= 0) return;
       if (this.#everyChange) listen(); // the consumer may have been busy, and needs what has arrived since
-      waitingSince = performance.now();
+      if (connection.thawed) {
+        const next = { started: performance.now(), waited: false };
+        afterPoll(() => (next.waited = true));
+        read = next;
+      }
     }
   }
 

@@ -1,1 +1,2 @@
 export function pace(): Promise<void>;
+export function afterPoll(callback: () => void): void;
