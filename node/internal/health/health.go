@@ -169,9 +169,13 @@ func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
 	if serving.Serving {
 		v.MoveWatches = v.Stale && (!v.Unverified || v.CutOff)
 		v.RejectRequests = leaderless || v.CutOff
-		// A route may be about to reconnect, unless Raft has lost the leader as well.
-		v.MoveNATSClients = (unrouted || leaderless) && serving.Leader != m.self && !f.RouteTo(serving.Leader)
 	}
+	leader := serving.Leader
+	if leader == "" && leaderless { // a leader whose Raft port is blocked still serves over NATS
+		leader = find(peers, func(p Peer) bool { return p.CutOff }).Leader
+	}
+	// A route may be about to reconnect, unless Raft has lost the leader as well.
+	v.MoveNATSClients = (unrouted || leaderless) && leader != "" && leader != m.self && !f.RouteTo(leader)
 	m.judgeResignation(now, f, peers, hung, slow, &v)
 	m.judgeTransfer(now, f, peers, !routed || f.NATS != "", &v)
 	// This comes last, so that nothing reacts to it: the node's memory may hold the only copy of the data.

@@ -65,6 +65,7 @@ func actions(v Verdict) string {
 func TestVerdicts(t *testing.T) {
 	t.Parallel()
 	hang := func(s *scene) { s.Writing += tick; s.stored = map[string]bool{"n2": true, "n3": true} }
+	blockPort := func(s *scene) { s.Leader, s.n2.Report, s.n3.Serving, s.n3.CutOff = "", Report{}, false, true }
 	for _, c := range []struct {
 		name, leader     string
 		step             func(*scene) // before each tick
@@ -82,6 +83,12 @@ func TestVerdicts(t *testing.T) {
 		{"the link to the leader is down", "n2", func(s *scene) {
 			s.Leader, s.unrouted["n2"], s.n2 = "", true, Peer{ID: "n2", Voter: true}
 		}, "n2 is the leader", "stale, watches, nats, reject"},
+		{"that link is down, and the leader's Raft port is blocked", "n2", func(s *scene) {
+			blockPort(s)
+			s.unrouted["n2"] = true
+		}, NoLeader, "stale, nats"},
+		{"only Raft is down, and the leader's Raft port is blocked", "n2", blockPort, NoLeader, "stale"},
+		{"a peer cannot reach this former leader", "n1", func(s *scene) { blockPort(s); s.unrouted["n1"] = true }, NoLeader, "stale"},
 		{"only Raft is down", "n2", func(s *scene) { s.Leader = "" }, "Raft ports", "stale, watches, reject"},
 		{"this node is slow to store its vote in a leadership transfer", "n2", func(s *scene) {
 			s.Leader, s.SlowVotes = "", true

@@ -477,6 +477,23 @@ func TestRequestsLeaveABrokenNode(t *testing.T) {
 	}
 }
 
+// TestClientsMoveWhileOnlyTheLeaderServes: a node that has lost the leader sends its NATS clients away, even if the only peer
+// that it reaches is unhealthy too, because the leader's Raft port is blocked.
+func TestClientsMoveWhileOnlyTheLeaderServes(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	plain := plainClient(c, c.follower)
+	plain.name = "the plain NATS client"
+	c.await([]client{plain}, "is current", isCurrent)
+	leader, other := c.leader, c.other
+	defer hold(c.RaftPath(leader, c.follower), c.inbound(leader))()
+	wait.Eventually(t, "the other follower is cut off, or has a new leader", func() bool {
+		return clustertest.Inside(other).Unready() != "" || other.Leader() != leader.ID()
+	})
+	defer hold(c.RoutePath(leader, c.follower))()
+	c.await([]client{plain}, "is current again", isCurrent)
+}
+
 // TestDistantNodesNameTheSetting: nodes that are too far apart for the election timeout log the flag to raise.
 func TestDistantNodesNameTheSetting(t *testing.T) {
 	t.Parallel()
