@@ -14,8 +14,9 @@ import (
 // the leader's log up to the committed entry. To guarantee that, a notice is derived from a request that the follower
 // accepted: it has the same header and term, and uses that request's last entry as its previous entry.
 //
-// A follower gets no notice while entries are in flight to it, because it handles requests one at a time and the next
-// entries also carry the commit index.
+// While entries are in flight to a follower, such a notice could not cover them, and a distant follower would learn of their
+// commit a round trip late. The notice therefore follows them in their pipeline, but only when the last of them is committed.
+// Otherwise another commit or more entries will follow, which also carry the commit index.
 type commitNotices struct {
 	leads func(term uint64) bool // whether this node is currently the leader in that term
 	send  func(raft.ServerID, raft.ServerAddress, *raft.AppendEntriesRequest)
@@ -33,6 +34,7 @@ type followerNotice struct {
 	address  raft.ServerAddress
 	accepted raft.AppendEntriesRequest // last accepted request, already converted to a notice
 	sent     uint64                    // last entry that was sent to the follower
+	announce func(committed uint64)    // sends a notice behind that entry; nil unless it went through a pipeline
 	notified uint64                    // highest commit index that was sent to the follower
 	busy     bool                      // a notice is in flight
 }
@@ -50,8 +52,14 @@ func lastEntry(r *raft.AppendEntriesRequest) (index, term uint64) {
 	return r.PrevLogEntry, r.PrevLogTerm
 }
 
-// noteSent must be called before a request is sent.
-func (c *commitNotices) noteSent(id raft.ServerID, r *raft.AppendEntriesRequest) {
+// noticeAfter returns a notice that continues r, without a commit index.
+func noticeAfter(r *raft.AppendEntriesRequest) raft.AppendEntriesRequest {
+	index, term := lastEntry(r)
+	return raft.AppendEntriesRequest{RPCHeader: r.RPCHeader, Term: r.Term, PrevLogEntry: index, PrevLogTerm: term}
+}
+
+// noteSent must be called before a request is sent. announce is nil outside a pipeline.
+func (c *commitNotices) noteSent(id raft.ServerID, r *raft.AppendEntriesRequest, announce func(committed uint64)) {
 	index, _ := lastEntry(r)
 	if index == 0 {
 		return
@@ -63,16 +71,19 @@ func (c *commitNotices) noteSent(id raft.ServerID, r *raft.AppendEntriesRequest)
 		f = &followerNotice{accepted: raft.AppendEntriesRequest{Term: r.Term}}
 		c.followers[id] = f
 	}
-	if f.accepted.Term == r.Term {
-		f.sent = index
-		f.notified = max(f.notified, min(r.LeaderCommitIndex, index))
+	if f.accepted.Term != r.Term {
+		return
+	}
+	f.notified = max(f.notified, min(r.LeaderCommitIndex, index))
+	if len(r.Entries) > 0 { // a notice may be older than the last entries
+		f.sent, f.announce = index, announce
+		c.notify(id, f) // they may have been committed since r was built
 	}
 }
 
 // noteAccepted must be called when a follower has accepted a request.
 func (c *commitNotices) noteAccepted(id raft.ServerID, address raft.ServerAddress, r *raft.AppendEntriesRequest) {
-	index, term := lastEntry(r)
-	if index == 0 {
+	if index, _ := lastEntry(r); index == 0 {
 		return
 	}
 	c.mu.Lock()
@@ -81,8 +92,7 @@ func (c *commitNotices) noteAccepted(id raft.ServerID, address raft.ServerAddres
 	if f == nil || f.accepted.Term != r.Term {
 		return // the request is from an earlier term
 	}
-	f.address = address
-	f.accepted = raft.AppendEntriesRequest{RPCHeader: r.RPCHeader, Term: r.Term, PrevLogEntry: index, PrevLogTerm: term}
+	f.address, f.accepted = address, noticeAfter(r)
 	c.notify(id, f)
 }
 
@@ -101,39 +111,43 @@ func (c *commitNotices) notify(id raft.ServerID, f *followerNotice) {
 	if f.busy || c.closed {
 		return
 	}
-	request, ok := c.next(f)
-	if !ok {
+	send := c.next(id, f)
+	if send == nil {
 		return
 	}
 	f.busy = true
-	address := f.address
 	c.sending.Go(func() {
-		for ok {
-			c.send(id, address, &request)
+		for send != nil {
+			send()
 			c.mu.Lock()
-			address = f.address
-			if request, ok = c.next(f); !ok {
-				f.busy = false
-			}
+			send = c.next(id, f)
+			f.busy = send != nil
 			c.mu.Unlock()
 		}
 	})
 }
 
-// next returns the notice that a follower needs now, if any. The caller holds c.mu.
+// next returns a function that sends the notice that a follower needs now, or nil. The caller holds c.mu.
 //
 // It must read the commit index before it checks the term. Otherwise this node could lose leadership in between and
 // apply the next leader's entries, and would then tell the follower that its own entries at those indexes are
 // committed.
-func (c *commitNotices) next(f *followerNotice) (request raft.AppendEntriesRequest, ok bool) {
-	committed := c.committed.Load()
-	request = f.accepted
-	request.LeaderCommitIndex = min(committed, request.PrevLogEntry)
-	if request.LeaderCommitIndex <= f.notified || f.sent != request.PrevLogEntry || !c.leads(request.Term) {
-		return request, false
+func (c *commitNotices) next(id raft.ServerID, f *followerNotice) func() {
+	committed, inFlight := c.committed.Load(), f.sent > f.accepted.PrevLogEntry
+	if inFlight && (f.announce == nil || committed != f.sent) {
+		return nil
 	}
-	f.notified = request.LeaderCommitIndex
-	return request, true
+	index := min(committed, max(f.sent, f.accepted.PrevLogEntry))
+	if index <= f.notified || !c.leads(f.accepted.Term) {
+		return nil
+	}
+	f.notified = index
+	if announce := f.announce; inFlight {
+		return func() { announce(index) }
+	}
+	address, request := f.address, f.accepted
+	request.LeaderCommitIndex = index
+	return func() { c.send(id, address, &request) }
 }
 
 // Close implements [io.Closer]. The transport must be closed first, so that in-flight notices return promptly.

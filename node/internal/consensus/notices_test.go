@@ -22,7 +22,7 @@ func noticesTo(t *testing.T, leads func(term uint64) bool) (*commitNotices, <-ch
 // accept makes the follower accept one entry.
 func accept(c *commitNotices, index uint64) {
 	r := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: index - 1, PrevLogTerm: 2, Entries: []*raft.Log{{Index: index, Term: 3}}}
-	c.noteSent("n2", r)
+	c.noteSent("n2", r, nil)
 	c.noteAccepted("n2", "", r)
 }
 
@@ -35,7 +35,7 @@ func TestCommitNotice(t *testing.T) {
 	}
 	c.commit(12)
 	r := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 3, Entries: []*raft.Log{{Index: 11, Term: 3}}}
-	c.noteSent("n2", r)
+	c.noteSent("n2", r, nil)
 	c.commit(13) // while an entry is in flight
 	c.noteAccepted("n2", "", r)
 	if r := <-sent; r.PrevLogEntry != 11 || r.LeaderCommitIndex != 11 {
@@ -44,6 +44,18 @@ func TestCommitNotice(t *testing.T) {
 	c.Close()
 	if len(sent) > 0 {
 		t.Errorf("there is a third notice, %+v; want two", <-sent)
+	}
+}
+
+// TestLateNoticeDelaysNoCommit: a notice that is sent after later entries does not suppress the notice for those.
+func TestLateNoticeDelaysNoCommit(t *testing.T) {
+	c, sent := noticesTo(t, func(uint64) bool { return true })
+	accept(c, 11)
+	c.noteSent("n2", &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 3, LeaderCommitIndex: 10}, nil)
+	c.commit(11)
+	c.Close()
+	if len(sent) != 1 {
+		t.Errorf("%d notices were sent; want one, for entry 11", len(sent))
 	}
 }
 
