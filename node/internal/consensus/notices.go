@@ -11,12 +11,12 @@ import (
 // after its CommitTimeout, which would delay watchers on a follower.
 //
 // A notice is an AppendEntries request without entries, so every version of Raft understands it. The follower must have
-// the leader's log up to the committed entry. To guarantee that, a notice is derived from a request that the follower
-// accepted: it has the same header and term, and uses that request's last entry as its previous entry.
+// the leader's log up to the committed entry. To guarantee that, a notice continues an earlier request: it has the same
+// header and term, and names that request's last entry as its previous entry, which the follower checks.
 //
-// While entries are in flight to a follower, such a notice could not cover them, and a distant follower would learn of their
-// commit a round trip late. The notice therefore follows them in their pipeline, but only when the last of them is committed.
-// Otherwise another commit or more entries will follow, which also carry the commit index.
+// On another connection, a notice could overtake entries in flight, and waiting for their response would delay a distant
+// follower by a round trip. It therefore follows them in their pipeline, but only if the commit index is that of the last one.
+// Otherwise another commit will follow, or more entries, which also carry the commit index.
 type commitNotices struct {
 	leads func(term uint64) bool // whether this node is currently the leader in that term
 	send  func(raft.ServerID, raft.ServerAddress, *raft.AppendEntriesRequest)

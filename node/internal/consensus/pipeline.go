@@ -32,7 +32,7 @@ func (t Transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAdd
 }
 
 // pipeline sends entries to a follower in chunks and records what it accepts. At most two requests are in flight, which
-// is also Raft's default, and a commit notice behind each.
+// is also Raft's default, and at most one commit notice for each. The deadlines in package transport rely on that.
 //
 // WORKAROUND(hashicorp/raft#612): remove the response buffer when Raft's pipeline no longer blocks without a reader.
 // Raft stops reading responses when a follower rejects an entry or has a later term, but may send a few more requests
@@ -102,7 +102,7 @@ func (p *pipeline) announce(committed uint64) {
 	defer p.sending.Unlock()
 	if notice := p.notice; !p.ended(notice.Term) {
 		notice.LeaderCommitIndex = committed
-		_, _ = p.AppendPipeline.AppendEntries(&notice, new(raft.AppendEntriesResponse)) // Raft's next request fails too
+		_, _ = p.AppendPipeline.AppendEntries(&notice, new(raft.AppendEntriesResponse)) // if this fails, so does Raft's next request
 	}
 }
 

@@ -59,6 +59,28 @@ func TestDeadlineScalesWithSize(t *testing.T) {
 	want("the response to a short request", in.read, end.Add(PerByte))
 }
 
+// TestNoticesKeepTheDeadline: the response to a large request keeps its extra time while commit notices and one more request follow.
+func TestNoticesKeepTheDeadline(t *testing.T) {
+	const size, following = 1 << 20, 4
+	in, end := new(timedConn), time.Now().Add(Timeout)
+	c := &streamConn{Conn: in, layer: new(Layer)}
+	send := func(n int) (extra time.Duration) {
+		c.SetWriteDeadline(end)
+		c.Write(make([]byte, n))
+		return in.read.Sub(end)
+	}
+	c.SetReadDeadline(end)
+	send(size)
+	for i := range following {
+		if extra := send(100); extra < size*PerByte {
+			t.Fatalf("after %d small requests, the deadline is extended by %v, want at least %v", i+1, extra, size*PerByte)
+		}
+	}
+	if extra := send(100); extra != 200*PerByte {
+		t.Errorf("with only small requests in flight, the deadline is extended by %v, want %v", extra, 200*PerByte)
+	}
+}
+
 // TestStalledSnapshotTimesOut: if a node stops reading a snapshot, the next write fails after about SnapshotStall,
 // although Raft's deadline for the whole snapshot is hours away.
 func TestStalledSnapshotTimesOut(t *testing.T) {
