@@ -292,13 +292,17 @@ func (n *Node) moveClients(now time.Time, v health.Verdict) {
 		if count := n.broker.DisconnectClients(); count > 0 {
 			n.warnLater("disconnected the NATS clients so that they move, because this node has no route to the leader and another node has", "clients", count)
 		}
-	case n.broker.Server != nil && !n.broker.Alone() && h.natsClients.due(now, led, n.isolated):
-		n.warnLater("disconnected the clients because this node cannot reach a quorum; they reconnect if no other node responds",
+	case n.broker.Server != nil && !n.broker.Alone() && h.natsClients.due(now, led, func() bool { return v.Stranded || n.isolated() }):
+		missing := "a quorum"
+		if v.Stranded {
+			missing = "the leader"
+		}
+		n.warnLater("disconnected the clients because this node cannot reach "+missing+"; they reconnect if no other node responds",
 			"clients", n.broker.DisconnectClients())
 	}
 }
 
-// isolated reports whether the NATS server lacks routes to a quorum of the voters. Only then could they have a
+// isolated reports whether the NATS server lacks routes to a quorum of the voters, which could then have a
 // leader that this node's clients cannot reach.
 func (n *Node) isolated() bool {
 	routes := n.broker.Routes()

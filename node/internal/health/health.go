@@ -79,6 +79,7 @@ type Verdict struct {
 
 	Disk       bool // Problem is about the disk
 	Leaderless bool // the node has had no leader for longer than an election takes
+	Stranded   bool // it is leaderless, and has no route to the leader of a peer that is cut off
 	Stale      bool // the node may be missing changes; Problem says why
 	Unverified bool // it is stale only until Facts.Confirmed advances
 	Troubled   bool // something may be wrong, so fresh reports are worth their cost
@@ -169,13 +170,11 @@ func (m *Monitor) Judge(now time.Time, f Facts, peers []Peer) (v Verdict) {
 	if serving.Serving {
 		v.MoveWatches = v.Stale && (!v.Unverified || v.CutOff)
 		v.RejectRequests = leaderless || v.CutOff
+		// A route may be about to reconnect, unless Raft has lost the leader as well.
+		v.MoveNATSClients = (unrouted || leaderless) && serving.Leader != m.self && !f.RouteTo(serving.Leader)
 	}
-	leader := serving.Leader
-	if leader == "" && leaderless { // a leader whose Raft port is blocked still serves over NATS
-		leader = find(peers, func(p Peer) bool { return p.CutOff }).Leader
-	}
-	// A route may be about to reconnect, unless Raft has lost the leader as well.
-	v.MoveNATSClients = (unrouted || leaderless) && leader != "" && leader != m.self && !f.RouteTo(leader)
+	// A leader whose Raft port is blocked may still serve over NATS.
+	v.Stranded = leaderless && slices.ContainsFunc(peers, func(p Peer) bool { return p.CutOff && p.Leader != m.self && !f.RouteTo(p.Leader) })
 	m.judgeResignation(now, f, peers, hung, slow, &v)
 	m.judgeTransfer(now, f, peers, !routed || f.NATS != "", &v)
 	// This comes last, so that nothing reacts to it: the node's memory may hold the only copy of the data.

@@ -51,7 +51,7 @@ func actions(v Verdict) string {
 		on   bool
 	}{
 		{"stale", v.Stale}, {"watches", v.MoveWatches}, {"nats", v.MoveNATSClients}, {"reject", v.RejectRequests},
-		{"resign", v.Resign}, {"transfer to " + v.Successor, v.Successor != ""},
+		{"stranded", v.Stranded}, {"resign", v.Resign}, {"transfer to " + v.Successor, v.Successor != ""},
 	} {
 		if a.on {
 			all = append(all, a.name)
@@ -86,7 +86,7 @@ func TestVerdicts(t *testing.T) {
 		{"that link is down, and the leader's Raft port is blocked", "n2", func(s *scene) {
 			blockPort(s)
 			s.unrouted["n2"] = true
-		}, NoLeader, "stale, nats"},
+		}, NoLeader, "stale, stranded"},
 		{"only Raft is down, and the leader's Raft port is blocked", "n2", blockPort, NoLeader, "stale"},
 		{"a peer cannot reach this former leader", "n1", func(s *scene) { blockPort(s); s.unrouted["n1"] = true }, NoLeader, "stale"},
 		{"only Raft is down", "n2", func(s *scene) { s.Leader = "" }, "Raft ports", "stale, watches, reject"},

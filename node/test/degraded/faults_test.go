@@ -478,7 +478,7 @@ func TestRequestsLeaveABrokenNode(t *testing.T) {
 }
 
 // TestClientsMoveWhileOnlyTheLeaderServes: a node that has lost the leader sends its NATS clients away, even if the only peer
-// that it reaches is unhealthy too, because the leader's Raft port is blocked.
+// that it reaches is unhealthy too, because the leader's Raft port is blocked. It does not keep rejecting those that return.
 func TestClientsMoveWhileOnlyTheLeaderServes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -492,6 +492,7 @@ func TestClientsMoveWhileOnlyTheLeaderServes(t *testing.T) {
 	})
 	defer hold(c.RoutePath(leader, c.follower))()
 	c.await([]client{plain}, "is current again", isCurrent)
+	wait.Eventually(t, "the follower lets returning clients stay", func() bool { return !clustertest.Inside(c.follower).Verdict().MoveNATSClients })
 }
 
 // TestDistantNodesNameTheSetting: nodes that are too far apart for the election timeout log the flag to raise.
