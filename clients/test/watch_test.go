@@ -511,7 +511,7 @@ func TestThrottledProcessKeepsArrivedChanges(t *testing.T) {
 		const sent = 30
 		n := nodetest.Start(t)
 		for millisPerKB, wantAll := range map[string]bool{"20": true, "200": false} {
-			frozen, arrived := make(chan struct{}), make(chan struct{})
+			frozen, arrived := make(chan struct{}), new(atomic.Bool)
 			url := intercept(t, n, func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 				fmt.Fprint(w, "id: 1-5f0c2a91\n\n")
 				_ = http.NewResponseController(w).Flush()
@@ -524,13 +524,13 @@ func TestThrottledProcessKeepsArrivedChanges(t *testing.T) {
 					fmt.Fprintf(w, `data: {"op":"put","key":"app.n","value":"%900[1]d","revision":%[1]d}`+"\nid: %[1]d-5f0c2a91\n\n", i+2)
 				}
 				_ = http.NewResponseController(w).Flush()
-				close(arrived)
+				arrived.Store(true)
 				<-r.Context().Done()
 			})
 			p := start(t, nil, l.script("throttled"), url, millisPerKB)
 			p.line()
 			close(frozen)
-			<-arrived
+			wait.Eventually(t, "the changes have been sent", arrived.Load)
 			fmt.Fprintln(p.stdin)
 			if got := p.line(); (got == fmt.Sprint(sent)) != wantAll {
 				t.Errorf("at %s ms per kB, the watch reconnected after %s of %d changes; want all: %v", millisPerKB, got, sent, wantAll)

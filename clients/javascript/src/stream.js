@@ -223,6 +223,7 @@ export class Stream {
    * After the process was frozen, the stream delivers what has arrived, but is stale until it has reconnected, because
    * that data may be old and the connection dead. It first lingers for twice as long as it took to connect, so a process
    * that runs too briefly to reconnect keeps its connection. If the clock has merely jumped, this costs one reconnect.
+   * Reads that need not wait use up maxDrain first, so that a throttled process does not drop what has arrived.
    * @param {Connection} connection
    * @param {Response} response
    */

@@ -88,7 +88,7 @@ type wholeLine struct {
 	id    pieceID
 	users atomic.Int32
 	once  sync.Once
-	text  []byte // nil if escaping more than doubles the value, to over 1 MiB
+	text  []byte // nil if the line exceeds both 1 MiB and twice the size of the value
 }
 
 // maxWholeLines bounds what slow clients keep in memory, because a line that is in use is never replaced.
