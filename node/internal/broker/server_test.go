@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestAddressTakenAfterCheck: the node recognizes nats-server's fatal error for an address in use, at each listener.
@@ -37,5 +40,33 @@ func TestAddressTakenAfterCheck(t *testing.T) {
 			t.Errorf("%s: error = %v, want %v", name, err, errAddressTaken)
 		}
 		b.stopServer()
+	}
+}
+
+func TestDepartedClientsAreForgotten(t *testing.T) {
+	t.Parallel()
+	o := embeddedOptions(t, Embedded{MaxClients: 1000})
+	o.DontListen = true
+	s, err := server.NewServer(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Start()
+	defer s.Shutdown()
+	for range 200 {
+		conn, err := natsgo.Connect("", natsgo.InProcessServer(s), natsgo.Timeout(wait.Timeout))
+		if err != nil {
+			t.Fatal(err)
+		}
+		conn.Close()
+	}
+	var closed *server.Connz
+	wait.Eventually(t, "all clients have left", func() bool {
+		left := s.NumClients() == 0
+		closed, err = s.Connz(&server.ConnzOptions{State: server.ConnClosed})
+		return left && err == nil && len(closed.Conns) >= 128
+	})
+	if len(closed.Conns) != 128 {
+		t.Errorf("the server remembers %d of 200 closed connections, want 128", len(closed.Conns))
 	}
 }
