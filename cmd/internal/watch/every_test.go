@@ -42,6 +42,16 @@ func TestEveryLoopAdvances(t *testing.T) {
 	}
 }
 
+// TestEveryResumesWithinTheFirstBatch: a replay from 0 prints only positions that --from accepts.
+func TestEveryResumesWithinTheFirstBatch(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	putBatch(t, n, "job.a", "job.b")
+	_, positions := changesOf(t, clitest.Start(t, Watch, n.NATSURL(), "job.>", "--every", "--json", "--from", "0", "--count", "2"))
+	s := &script{t: t, node: n, args: "job.> --every", position: positions[0]}
+	s.expect(2, "job.a job.b")
+}
+
 // TestEveryExitsAfterLoss: instead of skipping changes, the watch exits with the reason and the remedy.
 func TestEveryExitsAfterLoss(t *testing.T) {
 	t.Parallel()
