@@ -16,6 +16,18 @@ var (
 	ErrQuotaExceeded = newOutcome("watchcast: the store is full")
 )
 
+// UnknownAdvice ends the message of a write with an unknown outcome.
+const UnknownAdvice = "read the key to find out, but the write can still take effect later; only a conditional write rules out an overwrite"
+
+// Discarded wraps the error for a revision that a restore has discarded.
+type Discarded struct {
+	Err      error
+	Restored uint64 // the revision of that restore
+}
+
+func (e *Discarded) Error() string { return e.Err.Error() }
+func (e *Discarded) Unwrap() error { return e.Err }
+
 // ErrRemoved is the error of an embedded node that is no longer a member, and so will not get the current keys.
 var ErrRemoved = errors.New("node: this node was removed from its cluster; stop it; to rejoin, add it (watchcast add) and restart it, or start it with a new data directory and --join")
 

@@ -91,6 +91,8 @@ func KeyError(err error) *Error {
 
 // GoneError is the [CodeGone] error of a since request whose revision is too old. The client must request a list,
 // and can then request the changes since the list's revision.
+//
+// A read from the history returns it only for a revision that a restore has discarded. Oldest is then the restore's revision.
 type GoneError struct {
 	Description string    // as in an [Error]
 	Oldest      uint64    // lowest revision that a since request may specify: [HeaderOldest]

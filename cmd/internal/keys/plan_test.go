@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -107,5 +108,43 @@ func TestImportKeepsAWriteAfterItsComparison(t *testing.T) {
 		if _, err := c.Import(t.Context(), d.operations(), nil); !errors.Is(err, nats.ErrConflict) {
 			t.Errorf("the key was %s: got %v; want a conflict", state, err)
 		}
+	}
+}
+
+// Restored keys have their old revisions, so they look as if they had not changed since the plan.
+func TestPlanDoesNotUndoARestore(t *testing.T) {
+	t.Parallel()
+	for _, history := range []bool{true, false} {
+		n, term, _ := deployed(t, 3)
+		if !history {
+			if err := n.DisableHistory(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		apply := func(code int, value string, planned uint64) string {
+			t.Helper()
+			return term.run(code, "import", configFile(t, 3, value), "--prefix=app", "--if-rev", fmt.Sprint(planned))
+		}
+		var backup bytes.Buffer
+		if _, err := n.Backup(t.Context(), &backup); err != nil {
+			t.Fatal(err)
+		}
+		restore := func() {
+			t.Helper()
+			if _, err := n.Restore(t.Context(), bytes.NewReader(backup.Bytes())); err != nil {
+				t.Fatal(err)
+			}
+		}
+		good := n.Revision()
+		apply(cli.OK, "bad", good)
+		bad := n.Revision()
+		restore()
+		term.want(apply(cli.Conflict, "bad", bad), "a backup was restored.*nothing was written")
+		wantCount(t, n, "old", 3)
+
+		apply(cli.OK, "next", n.Revision())
+		restore()
+		apply(cli.OK, "next", good)
+		wantCount(t, n, "next", 3)
 	}
 }
