@@ -4,10 +4,14 @@ package clients_test
 
 import (
 	"bufio"
+	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -228,6 +232,45 @@ func TestProxiesPassCommands(t *testing.T) {
 		defer outside.Body.Close()
 		if outside.StatusCode != http.StatusNotFound {
 			t.Errorf("status of a request without the path prefix = %s, want 404", outside.Status)
+		}
+	})
+}
+
+// TestProxiesReportAnAbandonedPut: a node can drop a waiting write only if the proxy closes its connection when the client leaves.
+func TestProxiesReportAnAbandonedPut(t *testing.T) {
+	eachProxy(t, func(t *testing.T, k proxyKind) {
+		leave, noticed := make(chan context.CancelFunc, 1), make(chan bool, 1)
+		upstream := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if r.Method != http.MethodPut {
+				return
+			}
+			io.Copy(io.Discard, r.Body)
+			(<-leave)()
+			select {
+			case <-r.Context().Done():
+				noticed <- true
+			case <-wait.Bounded(t).Done():
+				noticed <- false
+			}
+		}))
+		t.Cleanup(upstream.Close)
+		address := upstream.Listener.Addr().String()
+		p := k.start(t, cluster{{http: address, nats: address}})
+		roots := p.client.Transport.(*http.Transport).TLSClientConfig.RootCAs
+		for _, http2 := range []bool{false, true} {
+			ctx, cancel := context.WithCancel(wait.Bounded(t))
+			leave <- cancel
+			put, err := http.NewRequestWithContext(ctx, http.MethodPut, p.url+"/v1/kv/k", strings.NewReader(strings.Repeat("x", 20_000)))
+			if err != nil {
+				t.Fatal(err)
+			}
+			transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: http2}
+			if _, err := transport.RoundTrip(put); !errors.Is(err, context.Canceled) {
+				t.Fatalf("the put ended with %v before the client left", err)
+			}
+			if !<-noticed {
+				t.Errorf("HTTP/2 = %v: the proxy kept the request open after its client had left", http2)
+			}
 		}
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 
+	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/internal/stall"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -25,8 +26,8 @@ const unappliedHeader = "Watchcast-Unapplied"
 
 // The outcomes of a write that the leader may have applied. With [errors.Is], each matches any unknown outcome.
 var (
-	errNoResponse error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader did not respond and may have applied the change; read the key to find out"}
-	errDeposed    error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader stepped down and may have applied the change; read the key to find out"}
+	errNoResponse error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader did not respond and may have applied the change; " + kverr.UnknownAdvice}
+	errDeposed    error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader stepped down and may have applied the change; " + kverr.UnknownAdvice}
 )
 
 // rejectMisdirected tells a follower to find the new leader. earlier is the result of this node's attempts so far.
