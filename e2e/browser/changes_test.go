@@ -153,3 +153,14 @@ func TestHiddenTabDisconnects(t *testing.T) {
 	await(t, ctx, "it goes on", `document.querySelector("#changes").textContent.includes("after") &&
 		document.querySelector("#state").dataset.state === "good"`)
 }
+
+func TestLongRevisionsAreShownWhole(t *testing.T) {
+	n, ctx := open(t)
+	do(t, ctx, chromedp.EmulateViewport(1280, 800))
+	visit(t, ctx, "#changes")
+	awaitText(t, ctx, "#changes .revision", fmt.Sprint(putBy(t, n, "k", "v", "ann")))
+	const fits = `(cell => { cell.textContent = "888888888888"; return cell.clientWidth > 0 && cell.scrollWidth <= cell.clientWidth; })`
+	if !ask[bool](t, ctx, fits+`(document.querySelector("#changes .revision"))`) {
+		t.Error("a revision of twelve digits is clipped")
+	}
+}

@@ -66,6 +66,7 @@ func TestUndoABadImport(t *testing.T) {
 	do(t, ctx, chromedp.Click("#timeline article:first-child button"))
 	awaitText(t, ctx, "#plan-diff", "restore shop.a\n-"+markup+"\n+good\nrestore shop.b\n+good\ndelete shop.new.0\n-bad\n")
 	awaitText(t, ctx, "#plan-note", "not restored: shop.secret")
+	awaitText(t, ctx, "#plan-note", "That takes several revisions")
 	wantStored(t, n, "shop.a", markup)
 	if ask[bool](t, ctx, `document.querySelector("img") !== null`) {
 		t.Error("a value became markup")
