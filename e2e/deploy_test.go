@@ -2,12 +2,20 @@
 
 package e2e
 
-import "testing"
+import (
+	"path/filepath"
+	"testing"
+)
 
-// TestDeployFromCI runs the manual's script: alone, and as two pipelines that have planned changes to different keys.
+// TestDeployFromCI runs the manual's script with the rights that it names: alone, and as two pipelines that have planned changes to different keys.
 func TestDeployFromCI(t *testing.T) {
 	script := mustMatch(t, "the script", readPage(t, "docs/import-export.md"), "(?s)## Deploy from CI\n.*?```sh\n(.*?)```")[1]
-	startDeploying(t)
+	rights := mustMatch(t, "the rights", readPage(t, "docs/import-export.md"), "(?s)## Deploy from CI\n.*?`(write: .*?)`")[1]
+	users := filepath.Join(t.TempDir(), "users.conf")
+	writeExecutable(t, users, "authorization { users = [{user: ci, password: example, keys: {"+rights+"}}] }")
+	startDeploying(t, "--nats-config", users)
+	t.Setenv("WATCHCAST_USER", "ci")
+	t.Setenv("WATCHCAST_PASSWORD", "example")
 	writeExecutable(t, "deploy", script)
 	wantExit(t, `seq -f 'k%g: old' 300 > app.yaml && ./deploy`, 0, "300 keys written")
 	wantExit(t, `./deploy`, 0, "0 keys written")

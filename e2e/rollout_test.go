@@ -45,9 +45,9 @@ func (h webHost) wantServes(t *testing.T, want string) {
 }
 
 // startDeploying starts a node, and changes to a new directory from which watchcast reaches it.
-func startDeploying(t *testing.T) {
+func startDeploying(t *testing.T, flags ...string) {
 	t.Helper()
-	n := startNode(t, t.TempDir())
+	n := startNode(t, t.TempDir(), flags...)
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", bin+":"+deployDir+":"+os.Getenv("PATH"))
 	t.Setenv("NATS_URL", n.url)
