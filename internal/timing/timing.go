@@ -54,3 +54,19 @@ func Acquire(ctx context.Context, turns chan<- struct{}) bool {
 		return false
 	}
 }
+
+// AcquireEarly is like [Acquire], but takes no turn in the last tenth of the time until ctx's deadline. In a lasting overload, every
+// write would otherwise start just in time for an unknown outcome. It still fails only once ctx has ended, as callers expect of a timeout.
+func AcquireEarly(ctx context.Context, turns chan<- struct{}) bool {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		return Acquire(ctx, turns)
+	}
+	early, cancel := context.WithTimeout(ctx, time.Until(deadline)/10*9)
+	defer cancel()
+	if Acquire(early, turns) {
+		return true
+	}
+	<-ctx.Done()
+	return false
+}
