@@ -267,3 +267,11 @@ func TestLockOnLaggingNode(t *testing.T) {
 		}
 	})
 }
+
+// TestBurstInJavaScript: puts beyond the window wait in order, and hold up neither reads nor renewals.
+func TestBurstInJavaScript(t *testing.T) {
+	t.Parallel()
+	if got := start(t, nil, javascript.script("burst")).line(); got != "done" {
+		t.Errorf("the script printed %q, want done", got)
+	}
+}

@@ -1,0 +1,49 @@
+// Sends a burst of puts to a fetch that responds only when told to, and counts the requests.
+import assert from "node:assert/strict";
+import { Client, Unavailable } from "../../javascript/src/index.js";
+
+const size = 256, sent = [], pending = [];
+let now = 0;
+performance.now = () => now;
+globalThis.fetch = async (url, { method }) => {
+  if (method === "PUT" && !url.includes("held")) {
+    sent.push(Number(url.match(/k(\d+)$/)[1]));
+    await new Promise(resolve => pending.push(resolve));
+  }
+  return new Response('{"revision":7}', { headers: { ETag: '"7"' } });
+};
+const turn = () => new Promise(resolve => setTimeout(resolve));
+const range = length => Array.from({ length }, (_, i) => i);
+const client = new Client("http://127.0.0.1:1", { timeout: 100_000 });
+
+// Returns the outcome of each put. during runs while the window is full.
+async function burst(during) {
+  sent.length = 0;
+  const outcomes = Promise.all(range(3 * size).map(i => client.put(`k${i}`, "v").catch(error => error)));
+  await turn();
+  assert.equal(sent.length, size, "puts in flight");
+  await during();
+  while (!await Promise.race([outcomes, turn()])) {
+    assert.ok(pending.length <= size, `${pending.length} puts are in flight`);
+    for (const respond of pending.splice(0)) respond();
+  }
+  return outcomes;
+}
+
+const late = await burst(() => { now += 95_000; });
+assert.equal(sent.length, size, "puts were sent just before their timeout");
+assert.ok(late.slice(size).every(error => error instanceof Unavailable && /not sent/.test(error.message)));
+
+const outcomes = await burst(async () => {
+  await client.get("other");
+  await client.batch([{ op: "renew", key: "other", ttl: 1000 }]);
+  await (await client.hold("held", "v")).release();
+
+  const controller = new AbortController();
+  const aborted = range(20).map(() => client.put("k0", "v", { signal: controller.signal }).catch(reason => reason));
+  controller.abort("stop");
+  assert.deepEqual(await Promise.all(aborted), Array(20).fill("stop"));
+});
+assert.deepEqual(outcomes, Array(3 * size).fill(7));
+assert.deepEqual(sent, range(3 * size));
+console.log("done");
