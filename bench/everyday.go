@@ -25,6 +25,7 @@ var everyday = func() *measure {
 		columns = append(columns, column{r.name, "ms", r.title, goals})
 	}
 	columns = append(columns, column{"mean", "ms", "Geometric mean", []ratio{{watchcast, atMost(0.6), etcd}}})
+	columns = append(columns, burstColumns...)
 	c := comparison{name: "everyday", nodes: 3, stores: []*store{watchcast, etcd}, trials: []trial{{run: runEveryday, columns: columns}}}
 	m := c.measure()
 	m.group, m.print = "", c.printRows
@@ -155,7 +156,9 @@ func runEveryday(ctx context.Context, store *store, members []*member, size size
 		}
 		ms, logs = append(ms, v), logs+math.Log(v)
 	}
-	return append(ms, math.Exp(logs/float64(len(ms)))), nil
+	ms = append(ms, math.Exp(logs/float64(len(ms))))
+	bursts, err := s.runBursts(ctx)
+	return append(ms, bursts...), err
 }
 
 func (s *site) key(i int) string { return s.keys[i%len(s.keys)] }
