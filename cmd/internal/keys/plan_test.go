@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 // importJSON imports a JSON document under the prefix app, and expects an exit code.
@@ -147,4 +148,16 @@ func TestPlanDoesNotUndoARestore(t *testing.T) {
 		apply(cli.OK, "next", good)
 		wantCount(t, n, "next", 3)
 	}
+}
+
+func TestPlanWarnsIfItCannotCheckForARestore(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, func(c *node.Config) {
+		c.NATSConfig = clitest.TempFile(t, "users.conf", `authorization { timeout: 30, users = [
+			{user: app, password: secret, permissions: {publish: ["kv.list.>", "kv.since.>", "kv.put.>"]}} ] }`)
+	})
+	term := terminal{t, strings.Fields("--password secret --user app -s " + n.NATSURL())}
+	out := term.run(cli.OK, "import", configFile(t, 1, "v"), "--prefix=app", "--if-rev", fmt.Sprint(n.Revision()))
+	term.want(out, "cannot check whether a backup was restored")
+	wantCount(t, n, "v", 1)
 }

@@ -3,6 +3,7 @@ package keys
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -54,7 +55,10 @@ func (f *historyFlags) undoFlags(ctx context.Context, c *nats.Client, w *write) 
 		})
 	}
 	wg.Wait()
-	if payloadSize(sample)/undoSamples >= f.maxPayload()/len(w.undoKeys) {
+	// The largest values count only once, because a configuration often has a few certificates among many short values.
+	slices.SortFunc(sample, func(a, b nats.Operation) int { return len(b.Value) - len(a.Value) })
+	outliers, typical := sample[:undoSamples/8], sample[undoSamples/8:]
+	if payloadSize(typical)/len(typical) >= (f.maxPayload()-payloadSize(outliers))/len(w.undoKeys) {
 		return nil
 	}
 	return []string{"--atomic"}
