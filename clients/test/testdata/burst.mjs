@@ -5,9 +5,9 @@ import { Client, Unavailable } from "../../javascript/src/index.js";
 const size = 256, sent = [], pending = [];
 let now = 0;
 performance.now = () => now;
-globalThis.fetch = async (url, { method }) => {
+globalThis.fetch = async (url, { method, body }) => {
   if (method === "PUT" && !url.includes("held")) {
-    sent.push(Number(url.match(/k(\d+)$/)[1]));
+    sent.push(Number(Buffer.from(body)));
     await new Promise(resolve => pending.push(resolve));
   }
   return new Response('{"revision":7}', { headers: { ETag: '"7"' } });
@@ -19,7 +19,8 @@ const client = new Client("http://127.0.0.1:1", { timeout: 100_000 });
 // Returns the outcome of each put. during runs while the window is full.
 async function burst(during) {
   sent.length = 0;
-  const outcomes = Promise.all(range(3 * size).map(i => client.put(`k${i}`, "v").catch(error => error)));
+  const reused = Buffer.alloc(4), put = i => client.put(`k${i}`, reused.fill(String(i).padStart(4)));
+  const outcomes = Promise.all(range(3 * size).map(i => put(i).catch(error => error)));
   await turn();
   assert.equal(sent.length, size, "puts in flight");
   await during();
