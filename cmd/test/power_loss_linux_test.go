@@ -26,6 +26,7 @@ import (
 var (
 	powerCuts = flag.Int("power.cuts", 3, "number of power cuts in TestPowerLoss")
 	powerSeed = flag.Uint64("power.seed", 1, "seed of TestPowerLoss")
+	powerXFS  = flag.Bool("power.xfs", false, "use XFS instead of ext4; needs mkfs.xfs")
 )
 
 func system(t *testing.T, command ...string) {
@@ -35,13 +36,17 @@ func system(t *testing.T, command ...string) {
 	}
 }
 
-// volume is an ext4 file system on a loop device. It needs root.
+// volume is a journaled file system on a loop device. It needs root.
 type volume struct{ image, dir string }
 
 func newVolume(t *testing.T, pool, dir string) volume {
 	t.Helper()
 	v := volume{filepath.Join(pool, "image"), dir}
-	system(t, "mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=0", v.image, "400M")
+	if *powerXFS {
+		system(t, "mkfs.xfs", "-q", "-d", "file,size=400m,name="+v.image)
+	} else {
+		system(t, "mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=0", v.image, "400M")
+	}
 	system(t, "mount", "-o", "loop", v.image, v.dir)
 	t.Cleanup(func() { system(t, "umount", "--lazy", v.dir) })
 	return v
@@ -50,7 +55,7 @@ func newVolume(t *testing.T, pool, dir string) volume {
 // losePower kills the node on the volume, and discards everything that was not synced.
 func (v volume) losePower(t *testing.T, p *clitest.Process) {
 	t.Helper()
-	const shutdown, noLogFlush = 0x8004587d, 2 // EXT4_IOC_SHUTDOWN
+	const shutdown, noLogFlush = 0x8004587d, 2 // EXT4_IOC_SHUTDOWN, which is also XFS_IOC_GOINGDOWN
 	p.Kill()
 	dir, err := os.Open(v.dir)
 	if err == nil {
@@ -90,10 +95,11 @@ func TestPowerLoss(t *testing.T) {
 	acknowledged := make(map[string]uint64)
 	for cut := range *powerCuts {
 		conn := c.Dial()
+		size := []int{50 << 10, 10 << 10}[cut%2] // the log zeroes blocks only ahead of small writes
 		var ballast sync.WaitGroup
 		ballast.Go(func() {
 			for !conn.IsClosed() {
-				_, _ = clitest.TryPut(conn, "ballast", strings.Repeat("x", 50<<10)) // the cut interrupts it
+				_, _ = clitest.TryPut(conn, "ballast", strings.Repeat("x", size)) // the cut interrupts it
 			}
 		})
 		maps.Copy(acknowledged, clitest.PutSome(t, conn, fmt.Sprint("cut", cut), 1+random.IntN(300)))
@@ -124,7 +130,8 @@ func TestRestartAfterFailedSync(t *testing.T) {
 	conn := c.Dial()
 	acknowledged := clitest.PutSome(t, conn, "before", 5)
 
-	// A loop device hides an error in the middle of a request, so the failing write has to start a block.
+	// A loop device hides an error in the middle of a request, so the failing write has to start a block. The padding is
+	// large, so that the log has not zeroed that block yet, which would allocate it.
 	length := func() int {
 		data, err := os.ReadFile(filepath.Join(v.dir, "raft", "00000000000000000001-0000000000000000.wal"))
 		if err != nil {
@@ -133,7 +140,7 @@ func TestRestartAfterFailedSync(t *testing.T) {
 		return (len(strings.TrimRight(string(data[:1<<20]), "\x00")) + 7) &^ 7
 	}
 	for end, overhead := length(), 0; end%4096 != 0; {
-		size := 8192 - end%4096 - overhead
+		size := 20480 - end%4096 - overhead
 		putKey(t, conn, "padding", strings.Repeat("x", size))
 		grown := length()
 		end, overhead = grown, grown-end-size
