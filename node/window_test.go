@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
@@ -28,12 +29,16 @@ func TestWindowOfTheLeader(t *testing.T) {
 	if _, err := n.Put(soon, "late", nil); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
 		t.Errorf("a put that found no room returned %v, want a timeout without an effect", err)
 	}
+	<-soon.Done()
 	if _, err := n.Put(soon, "late", nil); errors.Is(err, ErrBusy) {
 		t.Errorf("a put after its deadline returned %v, on which callers retry", err)
 	}
 	_, err := n.Batch(ctx, []Op{OpRenew("held", time.Hour)})
 	if err := errors.Join(err, n.Renew(ctx, "held", time.Hour)); err != nil {
 		t.Errorf("a renewal failed: %v", err)
+	}
+	if _, err := n.Put(ctx, "k", make([]byte, smallWrite+1)); err != nil {
+		t.Errorf("a large put, which waits only for memory, failed: %v", err)
 	}
 	deposed := &leaderTerm{node: n, window: term.window, over: soon}
 	if _, err := deposed.enterWindow(ctx, &fsm.Command{Op: fsm.CommandPut}); !errors.Is(err, ErrNotLeader) {
@@ -56,5 +61,22 @@ func TestWindowOfTheLeader(t *testing.T) {
 	n.Put(soon, "late", nil)
 	if free, keys := cap(term.window)-len(term.window), n.Status().Keys; free != 1 || keys != 2 {
 		t.Errorf("%d places are free and %d keys exist, want 1 and 2", free, keys)
+	}
+}
+
+// A write that starts just before its deadline would only have an unknown outcome.
+func TestWindowLeavesTimeForTheCommit(t *testing.T) {
+	for freedAfter, want := range map[time.Duration]error{8 * time.Second: nil, 9500 * time.Millisecond: ErrBusy} {
+		synctest.Test(t, func(t *testing.T) {
+			term := &leaderTerm{window: make(window, 1), over: t.Context()}
+			term.window <- struct{}{}
+			time.AfterFunc(freedAfter, term.window.leave)
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			defer cancel()
+			batch := fsm.Command{Op: fsm.CommandBatch, Batch: []fsm.Command{{Op: fsm.CommandRenew}, {Op: fsm.CommandPut}}}
+			if _, err := term.enterWindow(ctx, &batch); !errors.Is(err, want) {
+				t.Errorf("with room after %v of 10s, the error is %v, want %v", freedAfter, err, want)
+			}
+		})
 	}
 }

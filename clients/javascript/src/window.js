@@ -14,6 +14,7 @@ export class Window {
   #inFlight = 0;
   /** @type {Set<Waiter>} */
   #waiting = new Set();
+  #queue = this.#waiting.values(); // never reaches its end; a new iterator would have to skip all deleted entries
   /** @type {Map<AbortSignal, {waiters: Set<Waiter>, abort: () => void}>} */
   #groups = new Map();
 
@@ -85,8 +86,8 @@ export class Window {
 
   /** Gives a place to the first waiter that still has time. */
   #passOn() {
-    for (const waiter of this.#waiting) {
-      this.#remove(waiter);
+    while (this.#waiting.size > 0) {
+      const waiter = this.#remove(this.#queue.next().value);
       if (performance.now() < waiter.latest) return waiter.resolve();
       waiter.reject(new Unavailable(`the request was not sent; ${size} earlier ones of this client still awaited a response`));
     }

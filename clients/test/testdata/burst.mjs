@@ -1,5 +1,7 @@
 // Sends a burst of puts to a fetch that responds only when told to, and counts the requests.
 import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
+import { Window } from "../../javascript/src/window.js";
 import { Client, Unavailable } from "../../javascript/src/index.js";
 
 const size = 256, sent = [], pending = [];
@@ -44,7 +46,14 @@ const outcomes = await burst(async () => {
   const aborted = range(20).map(() => client.put("k0", "v", { signal: controller.signal }).catch(reason => reason));
   controller.abort("stop");
   assert.deepEqual(await Promise.all(aborted), Array(20).fill("stop"));
+  assert.equal(await client.put("k0", "v", { signal: controller.signal }).catch(reason => reason), "stop");
+  assert.deepEqual(getEventListeners(controller.signal, "abort"), []);
 });
 assert.deepEqual(outcomes, Array(3 * size).fill(7));
 assert.deepEqual(sent, range(3 * size));
+
+const window = new Window();
+const timeouts = Promise.all(range(size + 1).map(() => window.run(1000, undefined, async timeout => timeout)));
+now += 300;
+assert.equal((await timeouts).at(-1), 700, "the time that is left after a wait");
 console.log("done");
