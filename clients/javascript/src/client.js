@@ -1,6 +1,6 @@
 // The entry point of the package.
 
-import { encode } from "./encoding.js";
+import { encode, toBinary } from "./encoding.js";
 import { rejectUnknown } from "./errors.js";
 import { Hold, Lock } from "./lease.js";
 import { Mirror } from "./mirror.js";
@@ -9,6 +9,7 @@ import { hostName } from "./report.js";
 import { Store, defaultSilence } from "./store.js";
 import { Watch } from "./watch.js";
 
+const version = "0.15.0";
 const maxTimeout = 240_000; // nodes deduplicate retries for five minutes
 const defaultTTL = 15_000;
 
@@ -22,11 +23,14 @@ export class Client extends Store {
    * @param {string | string[]} [urls] of all nodes, for failover
    * @param {import("./nodes.js").Options} options
    */
-  constructor(urls = "http://127.0.0.1:8080", { timeout = 30_000, typed = false, author = localAuthor(), ...options } = {}) {
+  constructor(urls = "http://127.0.0.1:8080", { timeout = 30_000, typed = false, author, ...options } = {}) {
     if (!(timeout && timeout > 0 && timeout <= maxTimeout)) {
       throw new RangeError(`the timeout is ${timeout} ms; pass more than 0 and at most ${maxTimeout}`);
     }
-    const nodes = new Nodes(urls, { author, ...options });
+    const headers = new Headers(options.headers);
+    // A browser has no host name, and there the header would need the permission of CORS.
+    if (hostName() && !headers.has("User-Agent")) headers.set("User-Agent", toBinary(clientName(author)));
+    const nodes = new Nodes(urls, { ...options, headers, author: author === undefined ? localAuthor() : author });
     super(nodes, typed, { timeout, maxSilence: defaultSilence });
     this.#nodes = nodes;
     this.#typed = typed;
@@ -93,6 +97,17 @@ export class Client extends Store {
     rejectUnknown(unknown);
     return Lock.acquire(this.#nodes, name, encode(value, this.#typed), { ttl, wait, signal });
   }
+}
+
+/**
+ * Returns the name under which watchcast clients lists this process.
+ * @param {string} [author]
+ */
+function clientName(author) {
+  const { process } = /** @type {any} */ (globalThis);
+  const evaluates = process.execArgv?.some((/** @type {string} */ flag) => /^(-e|-p|--eval|--print)/.test(flag));
+  const script = evaluates ? "" : process.argv?.[1]?.split(/[/\\]/).pop(); // after -e, it is an argument, and may be a secret
+  return `${author || script || "node"} on ${hostName()} (${version})`.replace(/\p{C}/gu, "");
 }
 
 /** Returns login@host, or "" in a browser and before Node.js 20.16. */

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import getpass
+import os
 import socket
 import ssl
+import sys
 from collections.abc import Iterable
 from typing import Any
 
@@ -17,6 +19,7 @@ from .nodes import Limits, Nodes
 from .store import Store
 from .watch import Feed, Watch
 
+_VERSION = "0.15.0"
 MAX_TIMEOUT = 240  # nodes deduplicate retries for five minutes
 MAX_AUTHOR = 128  # bytes
 
@@ -40,11 +43,13 @@ class Client(Store):
 
         tls is for a custom CA or a client certificate. timeout limits each request, with its retries. With typed, a
         value that is valid JSON means that JSON, and any other value is a string. author appears in the history
-        unless a user is logged in, and is login@host by default.
+        unless a user is logged in, and is login@host by default. It also replaces the program's name in the output of
+        watchcast clients.
         """
         if not 0 < timeout <= MAX_TIMEOUT:
             raise ValueError(f"the timeout is {timeout} s; pass more than 0 and at most {MAX_TIMEOUT}")
         super().__init__(Nodes(urls, token, user, password, tls), typed, Limits(timeout))
+        self._nodes.headers["User-Agent"] = _client_name(author).encode().decode("latin-1")
         if author := _local_author() if author is None else author:
             if not author.isprintable() or len(author.encode()) > MAX_AUTHOR:
                 raise ValueError(f"the author is {author!r}; pass up to {MAX_AUTHOR} bytes of printable text")
@@ -102,6 +107,16 @@ class Client(Store):
         """
         signal = self._limits.signal or Signal()
         return Lock._acquire(self._nodes, name, encode(value, self._typed), ttl, timeout, on_lost, signal)
+
+
+def _client_name(author: str | None) -> str:
+    """Returns the name under which watchcast clients lists this process."""
+    directory, program = os.path.split(sys.argv[0] if sys.argv else "")
+    if program == "__main__.py":  # python -m PACKAGE
+        program = os.path.basename(directory)
+    if program in ("", "-", "-c", "-m"):
+        program = "python"
+    return "".join(filter(str.isprintable, f"{author or program} on {socket.gethostname()} ({_VERSION})")).strip()
 
 
 def _local_author() -> str:

@@ -3,6 +3,7 @@ package server
 import (
 	"testing"
 
+	"github.com/watchcast/watchcast/internal/release"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -11,9 +12,9 @@ import (
 func TestVersion(t *testing.T) {
 	t.Parallel()
 	for module, want := range map[string]string{
-		"(devel)": release,
+		"(devel)": release.Version,
 		"v1.2.3":  "1.2.3",
-		"v0.0.0-20260102030405-0123456789ab+dirty": release + "+20260102030405.0123456789ab.dirty",
+		"v0.0.0-20260102030405-0123456789ab+dirty": release.Version + "+20260102030405.0123456789ab.dirty",
 	} {
 		n := nodetest.Start(t, func(c *node.Config) { c.Version = versionOf(module) })
 		if got := n.Status().Version; got != want {
