@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/rights"
+	"github.com/watchcast/watchcast/node/internal/usage"
 )
 
 const (
@@ -165,7 +166,7 @@ func (p *treePage) browse(all fsm.Outline, q treeQuery) {
 			p.Entries = append(p.Entries, branchOf(&b.Entry))
 			continue
 		}
-		p.Entries = append(p.Entries, branch{Match: patternOf(b.Prefix), Keys: b.Keys})
+		p.Entries = append(p.Entries, branch{Match: usage.PatternOf(b.Prefix), Keys: b.Keys})
 	}
 }
 
@@ -189,12 +190,6 @@ func branchOf(e *fsm.Entry) branch {
 	return branch{Key: fanout.SubjectForm(e.Key), Revision: e.Revision, Time: e.Time, Size: &size, Preview: protocol.Preview(e.Value)}
 }
 
-// patternOf returns the pattern that matches the keys with a prefix of whole tokens.
-func patternOf(prefix string) string {
-	// Without a token after it, the dot at the end would be escaped.
-	return strings.TrimSuffix(fanout.SubjectForm(prefix+"x"), "x") + ">"
-}
-
 // The rest of this file builds the tree for a user who may list only some scopes. A scope is a key and all keys under
 // it. The scopes are in subject form and sorted, and none contains another.
 
@@ -204,7 +199,7 @@ func (p *treePage) browseScopes(all fsm.Outline, q treeQuery, scopes []string) {
 	if q.start != "" {
 		return
 	}
-	depth := strings.Count(patternOf(q.prefix), ".") + 1
+	depth := strings.Count(usage.PatternOf(q.prefix), ".") + 1
 	for _, scope := range scopes {
 		key, _ := fanout.ParseSubjectForm(scope)
 		tokens, keys := strings.Split(scope, "."), all.Len(key+".")

@@ -131,10 +131,38 @@ func TestPermissionsOverHTTP(t *testing.T) {
 		}
 	}
 	// A user without permissions can reach only endpoints that reveal nothing about the cluster.
-	for _, path := range strings.Fields("/ /v1/openapi.yaml /healthz /readyz /v1/kv /v1/kv/app.k /v1/tree /v1/watch?match=app.k /v1/status /v1/watchers /v1/members /v1/backup /metrics") {
+	for _, path := range strings.Fields("/ /v1/openapi.yaml /healthz /readyz /v1/kv /v1/kv/app.k /v1/tree /v1/watch?match=app.k /v1/status /v1/watchers /v1/clients /v1/usage /v1/members /v1/backup /metrics") {
 		public := path == "/" || path == "/v1/openapi.yaml" || path == "/healthz" || path == "/readyz"
 		if got := clustertest.Do(t, "GET", n.HTTPURL()+path, "", "Authorization", basic("nobody", "secret")); (got.Code == http.StatusOK) != public || !public && got.Code != http.StatusForbidden {
 			t.Errorf("%s of a user without permissions: %d %.200s", path, got.Code, got.Body)
+		}
+	}
+}
+
+// TestClientsAndUsageNeedTwoPermissions: a user who was denied each administrative permission by name must not gain a new
+// one with an upgrade, and one who may only list keys must not see the deleted ones.
+func TestClientsAndUsageNeedTwoPermissions(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleWithHTTP(t)
+	clustertest.Tuning(&config).CensusSample = func() {}
+	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(
+		`{user: ops, password: secret, permissions: {publish: ["kv.node.>"]}}`,
+		`{user: team, password: secret, permissions: {publish: {allow: ["kv.>"], deny: ["kv.node.watchers"]}}}`,
+		`{user: lister, password: secret, permissions: {publish: ["kv.node.watchers", "kv.list.app"]}}`,
+		`{user: app, password: secret, keys: {read: ["app"]}}`,
+	))
+	n := clustertest.StartReady(t, config)
+	for _, c := range []struct{ user, path, needs string }{ // needs is "" if the request is allowed
+		{"ops", "/v1/clients", ""},
+		{"team", "/v1/clients", "kv.node.watchers"},
+		{"lister", "/v1/clients", "kv.node.clients"},
+		{"app", "/v1/usage?match=app.>", ""},
+		{"ops", "/v1/usage?match=app.>", "kv.list.app"},
+		{"lister", "/v1/usage?match=app.>", "kv.since.app"},
+	} {
+		got := clustertest.Do(t, "GET", n.HTTPURL()+c.path, "", "Authorization", basic(c.user, "secret"))
+		if (got.Code == http.StatusOK) != (c.needs == "") || !strings.Contains(got.Body, c.needs) {
+			t.Errorf("%s as %s: %d %s; want it to need %q", c.path, c.user, got.Code, got.Body, c.needs)
 		}
 	}
 }

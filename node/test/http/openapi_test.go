@@ -20,7 +20,9 @@ import (
 // node's plain-text index page.
 func TestOpenAPI(t *testing.T) {
 	t.Parallel()
-	url := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()
+	c := clustertest.Single(t)
+	instantSample(&c)
+	url := clustertest.StartReady(t, c).HTTPURL()
 	var described struct {
 		Paths map[string]map[string]yaml.Node `yaml:"paths"`
 	}
