@@ -42,4 +42,6 @@ func TestPageOfRestrictedUser(t *testing.T) {
 	await(t, ctx, "the page names the permission for changes", `document.querySelector("#told").innerText.includes("no permission")`)
 	ask[any](t, ctx, `location.hash = "#cluster"`)
 	await(t, ctx, "the page names the permission for the state", `document.querySelector("#members").innerText.includes("kv.node.status")`)
+	do(t, ctx, chromedp.Click("#measure-clients"))
+	awaitText(t, ctx, "#clients-list", "kv.node.clients")
 }

@@ -3,6 +3,7 @@
 
 import { $, ask, json, make, size, span } from "./ask.js";
 import { forms, fromJSON, textOf, toJSON } from "./bytes.js";
+import { showWatchers } from "./census.js";
 import { sure } from "./dialog.js";
 import { current, edited, fill, lock, reset, settle } from "./editor.js";
 import { address, path, place, plain, subjectForm } from "./names.js";
@@ -149,6 +150,7 @@ export function tell() {
   lock(!writable);
   $("delete").hidden = !exists || !may.delete;
   $("history").hidden = !entry.key || chosen() !== entry.key || !path(entry.key); // a deleted key has versions too
+  $("show-watchers").hidden = !entry.key || chosen() !== entry.key;
   $("download").hidden = !exists || !path(entry.key);
   $("download").href = path(entry.key);
   $("download").download = plain(entry.key);
@@ -298,6 +300,7 @@ $("put").onclick = async () => {
 };
 $("delete").onclick = remove;
 $("history").onclick = revert;
+$("show-watchers").onclick = () => showWatchers(entry.key);
 $("reset").onclick = () => { reset(); $("ttl").value = entry.ttlText ?? ""; say(""); tell(); };
 $("key").oninput = tell;
 addEventListener("beforeunload", e => { if (changed()) e.preventDefault(); });
