@@ -24,21 +24,22 @@ var (
 	// elsewhere lists the other tests with what they run: a page and the start of a command. Some need
 	// containers, and so have other build tags.
 	elsewhere = map[string]string{
-		"TestTutorial":             `docs/tutorial.md: `,
-		"TestReadme":               `README.md: (go run ./cmd/)?watchcast `,
-		"TestNginx":                `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
-		"TestRolloutWithNginx":     `docs/rollout.md: watchcast (sync .* --report|import site/|rollout|revert shop)`,
-		"TestUsers":                `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
-		"TestTokens":               `docs/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
-		"TestExternalNATSSessions": `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
-		"TestOperatorMode":         `docs/external-nats.md: (nats auth |watchcast node .* --nats-creds|watchcast put .* --creds)`,
-		"TestHealthWithoutNode":    `docs/troubleshooting.md: watchcast health$`,
-		"TestBackupWithoutQuorum":  `docs/backup.md: watchcast backup --stale`,
-		"TestDeletedPrefix":        `docs/backup.md: (watchcast list .* --backup|watchcast restore --only)`,
-		"TestHistorySessions":      `docs/history.md: watchcast (history|get|revert|retention|delete --purge)\b`,
-		"TestClusterOnOneMachine":  `docs/cluster.md: for i in 1 2 3; do `,
-		"TestDemoSessions":         `(README.md: docker compose|docs/cluster.md: watchcast members|docs/demo.md: (docker compose|nats -s nats://127|curl -s 127))`,
-		"TestPackage":              `docs/(install.md: (apt install|systemctl enable|watchcast health$)|upgrading.md: watchcast restart -- )`,
+		"TestTutorial":              `docs/tutorial.md: `,
+		"TestReadme":                `README.md: (go run ./cmd/)?watchcast `,
+		"TestNginx":                 `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
+		"TestRolloutWithNginx":      `docs/rollout.md: watchcast (sync .* --report|import site/|rollout|revert shop)`,
+		"TestUsers":                 `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
+		"TestTokens":                `docs/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
+		"TestExternalNATSSessions":  `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
+		"TestOperatorMode":          `docs/external-nats.md: (nats auth |watchcast node .* --nats-creds|watchcast put .* --creds)`,
+		"TestHealthWithoutNode":     `docs/troubleshooting.md: watchcast health$`,
+		"TestClientsAndTopSessions": `docs/troubleshooting.md: watchcast (clients|top)\b`,
+		"TestBackupWithoutQuorum":   `docs/backup.md: watchcast backup --stale`,
+		"TestDeletedPrefix":         `docs/backup.md: (watchcast list .* --backup|watchcast restore --only)`,
+		"TestHistorySessions":       `docs/history.md: watchcast (history|get|revert|retention|delete --purge)\b`,
+		"TestClusterOnOneMachine":   `docs/cluster.md: for i in 1 2 3; do `,
+		"TestDemoSessions":          `(README.md: docker compose|docs/cluster.md: watchcast members|docs/demo.md: (docker compose|nats -s nats://127|curl -s 127))`,
+		"TestPackage":               `docs/(install.md: (apt install|systemctl enable|watchcast health$)|upgrading.md: watchcast restart -- )`,
 	}
 
 	// endless are commands that keep printing until they are interrupted.

@@ -49,6 +49,7 @@ func typeTour(t *testing.T, page string) {
 			case command == "watchcast node":
 				p.waitFor(wanted(printed))
 				t.Setenv("NATS_URL", p.NATSURL())
+				t.Setenv("WATCHCAST_HTTP", p.HTTPAddr())
 			case strings.HasPrefix(command, "watchcast watch"):
 				p.waitFor("changes follow")
 				stopWatch = func() {
@@ -66,7 +67,11 @@ func typeTour(t *testing.T, page string) {
 				if code := p.exit(); code != want {
 					t.Fatalf("%s: exit code %d, want %d", command, code, want)
 				}
-				mustMatch(t, command, padding.ReplaceAllString(p.output(), " "), wanted(padding.ReplaceAllString(printed, " ")))
+				varying := padding
+				if strings.HasPrefix(command, "watchcast clients") {
+					varying = measured
+				}
+				mustMatch(t, command, varying.ReplaceAllString(p.output(), " "), wanted(varying.ReplaceAllString(printed, " ")))
 			default: // prints the synced file, whose numbers must not differ
 				if code := p.exit(); code != 0 || p.output() != printed {
 					t.Fatalf("%s: exit code %d and output %q, want 0 and %q", command, code, p.output(), printed)
