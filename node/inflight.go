@@ -195,7 +195,8 @@ func (a *attempts) add(w *attempt) {
 func (a *attempts) remove(w *attempt) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if w.data = nil; a.byID[w.id] == w {
+	w.data = nil
+	if a.byID[w.id] == w {
 		delete(a.byID, w.id)
 	}
 }

@@ -39,6 +39,7 @@ func TestAdvice(t *testing.T) {
 		{"list|app.", cli.Usage, `"app." ends with a dot; for all keys under it, write 'app.>'`},
 		{"watch|app/*", cli.Usage, `"app/*": only dots separate tokens`},
 		{"list|app", cli.OK, `there is no key "app", but there are app.color, app.db.host, app.name and others; write 'app.>' for all keys under it`},
+		{"export|app", cli.NotFound, `for the keys under it, pass 'app.>'`},
 		{"list|app.db", cli.OK, `there is no key "app.db", but there is app.db.host; write 'app.db.>' for all keys under it`},
 		{"list|app.color.x", cli.OK, `there is no key "app.color.x"`},
 		{"watch|app.color|./reload.sh", cli.Usage, `put -- before a command, as in: watchcast watch mykey -- ./reload.sh`},

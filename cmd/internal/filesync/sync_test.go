@@ -215,7 +215,7 @@ func TestSyncRejectsBadFlags(t *testing.T) {
 		}
 	}
 	for _, c := range []struct{ args, want string }{
-		{"app.> conf", `cannot determine the format of "conf"; end the name with .json, .yaml, .yml, .toml, .env or .properties, or with / for a directory`},
+		{"app.> conf", `cannot determine the format of "conf"; end the name with .json, .yaml, .yml, .toml, .env or .properties; for a directory, end the path with /`},
 		{"app.> " + dir + "/none/conf/", "there is no directory " + dir + "/none; create it first"},
 		{"app.> " + dir + "/none/a.json", "there is no directory " + dir + "/none; create it first"},
 		{"app.> " + dir + "/file/", "is not a usable directory"},

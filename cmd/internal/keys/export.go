@@ -12,7 +12,6 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/internal/atomicfile"
-	"github.com/watchcast/watchcast/internal/slashhint"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -137,7 +136,7 @@ func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (en
 		p.show("%d keys read", len(entries))
 	}
 	if len(entries) == 0 {
-		return nil, 0, &nats.Error{Code: nats.CodeNotFound, Description: fmt.Sprintf("no key matches %s; nothing was written%s", f.Pattern, slashhint.For(f.Pattern))}
+		return nil, 0, &nats.Error{Code: nats.CodeNotFound, Description: fmt.Sprintf("no key matches %s; nothing was written%s", f.Pattern, connect.PrefixHint(f.Pattern))}
 	}
 	return entries, list.Revision(), nil
 }

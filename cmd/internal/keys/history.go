@@ -11,12 +11,10 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/linediff"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/jsonline"
-	"github.com/watchcast/watchcast/internal/slashhint"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -77,7 +75,7 @@ func History(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
 		versions, err := c.History(ctx, key, readOptions(f.Stale)...)
 		if absent, ok := errors.AsType[*nats.Error](err); ok && absent.Code == nats.CodeNotFound {
-			absent.Description += cmp.Or(slashhint.For(f.Key), "; for the keys under it, pass "+cli.ShellQuote(f.Key+".>"))
+			absent.Description += connect.PrefixHint(f.Key)
 		}
 		if err != nil {
 			return err
