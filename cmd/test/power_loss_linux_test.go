@@ -190,6 +190,9 @@ func TestDirectoriesAreSynced(t *testing.T) {
 	}
 	wantInARow(`/snapshots/[^/]*\.tmp`, "/data")
 	wantInARow("/snapshots") // the snapshot is complete
+	if !regexp.MustCompile(`fdatasync\(\d+<[^>]*\.wal>`).MatchString(clitest.ReadFile(trace)) {
+		t.Error("no segment was synced with fdatasync, so each write waits for the journal")
+	}
 	p.Stop()
 
 	start()

@@ -66,8 +66,9 @@ func (f observedFile) WriteAt(b []byte, at int64) (int, error) {
 	}
 	if end := at + int64(len(b)); isZeroPage(b) {
 		l.zeros += len(b)
-		if at < l.ends[f.Name()] || end > zeroedSegment {
-			l.t.Errorf("zeros were written at offset %d, outside the free space from %d to %d", at, l.ends[f.Name()], zeroedSegment)
+		from := l.ends[f.Name()]
+		if to := min(from+largeWrite+zeroAhead, zeroedSegment); at < from || end > to {
+			l.t.Errorf("zeros were written at offset %d, want them only from %d to %d", at, from, to)
 		}
 	} else {
 		l.data += len(b)
