@@ -22,6 +22,7 @@ func TestClientsListsEveryLanguage(t *testing.T) {
 	url := "http://" + c[0].http
 	drivers := append(c.connectAll(t),
 		startDriver(t, python, options{"author": "größe"}, url),
+		startDriver(t, python, options{"author": ""}, url),
 		startDriver(t, javascript, options{"author": "店"}, url),
 		startDriver(t, javascript, options{"author": "", "headers": values{"user-agent": "mine/1"}}, url))
 	for _, d := range drivers {
@@ -37,6 +38,7 @@ func TestClientsListsEveryLanguage(t *testing.T) {
 		"driver.mjs on HOST [{app.> 1} {app.k 1}]",
 		"driver.py on HOST [{app.> 2} {app.k 2}]", // with asyncio
 		"größe on HOST [{app.> 1} {app.k 1}]",
+		" [{app.> 1} {app.k 1}]",
 		"mine/1 [{app.> 1} {app.k 1}]",
 		"店 on HOST [{app.> 1} {app.k 1}]",
 	}

@@ -28,8 +28,8 @@ export class Client extends Store {
       throw new RangeError(`the timeout is ${timeout} ms; pass more than 0 and at most ${maxTimeout}`);
     }
     const headers = new Headers(options.headers);
-    // A browser has no host name, and there the header would need the permission of CORS.
-    if (hostName() && !headers.has("User-Agent")) headers.set("User-Agent", toBinary(clientName(author)));
+    const name = author === "" || headers.has("User-Agent") ? "" : clientName(author);
+    if (name) headers.set("User-Agent", toBinary(name));
     const nodes = new Nodes(urls, { ...options, headers, author: author === undefined ? localAuthor() : author });
     super(nodes, typed, { timeout, maxSilence: defaultSilence });
     this.#nodes = nodes;
@@ -100,10 +100,16 @@ export class Client extends Store {
 }
 
 /**
- * Returns the name under which watchcast clients lists this process.
+ * Returns the name under which watchcast clients lists this process, or "" without a host name. That includes a browser,
+ * where the header would need the permission of CORS.
  * @param {string} [author]
  */
 function clientName(author) {
+  try {
+    if (!hostName()) return "";
+  } catch {
+    return ""; // a sandbox may hide it
+  }
   const { process } = /** @type {any} */ (globalThis);
   const evaluates = process.execArgv?.some((/** @type {string} */ flag) => /^(-e|-p|--eval|--print)/.test(flag));
   const script = evaluates ? "" : process.argv?.[1]?.split(/[/\\]/).pop(); // after -e, it is an argument, and may be a secret

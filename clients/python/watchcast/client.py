@@ -49,7 +49,8 @@ class Client(Store):
         if not 0 < timeout <= MAX_TIMEOUT:
             raise ValueError(f"the timeout is {timeout} s; pass more than 0 and at most {MAX_TIMEOUT}")
         super().__init__(Nodes(urls, token, user, password, tls), typed, Limits(timeout))
-        self._nodes.headers["User-Agent"] = _client_name(author).encode().decode("latin-1")
+        if author != "":
+            self._nodes.headers["User-Agent"] = _client_name(author).encode().decode("latin-1")
         if author := _local_author() if author is None else author:
             if not author.isprintable() or len(author.encode()) > MAX_AUTHOR:
                 raise ValueError(f"the author is {author!r}; pass up to {MAX_AUTHOR} bytes of printable text")
@@ -111,7 +112,7 @@ class Client(Store):
 
 def _client_name(author: str | None) -> str:
     """Returns the name under which watchcast clients lists this process."""
-    directory, program = os.path.split(sys.argv[0] if sys.argv else "")
+    directory, program = os.path.split(sys.argv[0] if getattr(sys, "argv", None) else "")
     if program == "__main__.py":  # python -m PACKAGE
         program = os.path.basename(directory)
     if program in ("", "-", "-c", "-m"):
