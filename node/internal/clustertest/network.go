@@ -51,10 +51,12 @@ func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
 // exactly the traffic of its two nodes, including their HTTP requests, whichever node is the leader.
 func StartTransparentNetwork(t *testing.T, size int, adjust ...func(*node.Config)) *Network {
 	t.Helper()
-	return startNetwork(t, size, detourRaft, adjust)
+	return startNetwork(t, size, DetourRaft, adjust)
 }
 
-func detourRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
+// DetourRaft is like [LinkRaft], but the nodes do not see the links. They would otherwise learn the real addresses, and
+// bypass the links from then on.
+func DetourRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
 	return func(c *node.Config) {
 		Tuning(c).Via = make(map[string]string)
 		for id, addr := range c.Peers {

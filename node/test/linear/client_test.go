@@ -16,6 +16,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 )
@@ -31,6 +32,7 @@ type load struct {
 	history *history
 	spent   atomic.Uint64 // request budget used so far, across all keys; see key
 	done    atomic.Uint64 // requests that got a response
+	bursts  atomic.Uint64 // calls of burst
 }
 
 const (
@@ -122,6 +124,36 @@ func (l *load) reader(ctx context.Context, id int, seed uint64, a api) {
 	}
 }
 
+const burstWriters = 32
+
+// burst runs many writers, with IDs from firstID, until stop is called. Each has its own key, which keeps the search short.
+func (l *load) burst(ctx context.Context, firstID int, a api) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	number := l.bursts.Add(1)
+	for i := range burstWriters {
+		wg.Go(func() { l.writer(ctx, firstID+i, fmt.Sprintf("b%d.%d", number, i), a) })
+	}
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+// writer puts one key until ctx ends. Each put is conditional on the previous one, so a node that skips an entry rejects all
+// later puts, instead of hiding the loss under them.
+func (l *load) writer(ctx context.Context, id int, key string, a api) {
+	var revision uint64
+	for n := 0; ctx.Err() == nil; n++ {
+		out, ok := l.request(ctx, id, a, input{operation: put, key: key, value: strconv.Itoa(n), condition: true, ifRevision: revision})
+		// After a failure, wait for a read, because each further put with an unknown outcome would slow the search.
+		for failed := !ok || out.result != done; failed && timing.Sleep(ctx, retry); failed = !ok {
+			out, ok = l.request(ctx, id, a, input{operation: get, key: key})
+		}
+		revision = out.revision
+	}
+}
+
 // request makes one request, and records it.
 func (l *load) request(ctx context.Context, id int, a api, in input) (output, bool) {
 	call := l.history.now()
@@ -144,15 +176,13 @@ func (l *load) request(ctx context.Context, id int, a api, in input) (output, bo
 
 // readAll reads every key at the end, when no fault is left. All acknowledged writes must still be
 // there.
-func (l *load) readAll(ctx context.Context, id int, a api) {
+func (l *load) readAll(id int, a api) {
 	l.t.Helper()
 	for _, key := range l.history.keys() {
-		for ok := false; !ok; {
-			_, ok = l.request(ctx, id, a, input{operation: get, key: key})
-			if ctx.Err() != nil {
-				l.t.Fatalf("%s cannot be read within %v of the last fault", key, wait.Timeout)
-			}
-		}
+		wait.Eventually(l.t, key+" is readable after the last fault", func() bool {
+			_, ok := l.request(l.t.Context(), id, a, input{operation: get, key: key})
+			return ok
+		})
 	}
 }
 

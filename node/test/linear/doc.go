@@ -1,5 +1,5 @@
 // Package linear tests that three real nodes are linearizable. Clients write and read a few keys
-// through both APIs, while links are cut, leaders are paused and nodes are killed. Then a checker
+// through both APIs, while links, disks and nodes fail, and members change; faults_test.go lists the faults. Then a checker
 // searches for an order of all requests that a single copy of the state could have produced, and that
 // respects real time. Half of the reads over NATS are served by any node, including followers.
 //

@@ -61,8 +61,11 @@ func TestLinearizableProcesses(t *testing.T) {
 	torture(t, a, a.net, clients, readers, newNATSClient(t, electionTimeout, a.url(0), a.url(1), a.url(2)))
 }
 
+// longRun is the duration from which a test continues until it has injected every kind of fault.
+const longRun = 8 * time.Second
+
 var (
-	duration = flag.Duration("linear.time", longtest.Pick(2*time.Second, 8*time.Second), "how long each test of linearizability makes faults")
+	duration = flag.Duration("linear.time", longtest.Pick(2*time.Second, longRun), "the minimum time for which each linearizability test injects faults")
 	chosen   = flag.Uint64("linear.seed", 0, "what to make the faults and requests from; 0 for a new one")
 )
 
@@ -87,19 +90,16 @@ func torture(t *testing.T, c cluster, net network, clients, readers []api, last 
 	}
 	wait.Eventually(t, "the clients make progress", func() bool { return l.done.Load() > 100 })
 
+	extra := len(clients) + len(readers) // the first unused client ID
 	f := &faults{t: t, cluster: c, net: net, rng: rand.New(rand.NewPCG(seed, 0))}
-	breaking, stop := context.WithTimeout(ctx, *duration)
-	defer stop()
-	f.run(breaking)
-	t.Logf("faults: %s", f)
+	f.burst = func() (stop func()) { return l.burst(ctx, extra+1, last) }
+	t.Logf("faults: %v", f.run(*duration, *duration >= longRun))
 
 	mended := l.done.Load()
 	wait.Eventually(t, "the clients make progress again", func() bool { return l.done.Load() > mended+100 })
 	cancel()
 	wg.Wait()
-	reading, enough := context.WithTimeout(context.Background(), wait.Timeout)
-	defer enough()
-	l.readAll(reading, len(clients)+len(readers), last)
+	l.readAll(extra, last)
 	l.history.mustHold(t)
 }
 
