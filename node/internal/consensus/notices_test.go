@@ -82,3 +82,32 @@ func TestDeposedLeaderCommitsNothing(t *testing.T) {
 		t.Errorf("a follower sent a notice: %+v", <-silent)
 	}
 }
+
+// TestNoticeContinuesTheCurrentTerm: heartbeats and late requests of an earlier term do not change what a notice follows.
+func TestNoticeContinuesTheCurrentTerm(t *testing.T) {
+	c, sent := noticesTo(t, func(uint64) bool { return true })
+	request := &raft.AppendEntriesRequest{Term: 5, PrevLogEntry: 8, PrevLogTerm: 4}
+	c.noteSent("n2", request, nil)
+	c.noteAccepted("n2", "", request)
+	c.noteAccepted("n2", "", &raft.AppendEntriesRequest{Term: 5})
+	accept(c, 11) // in term 3
+	c.commit(11)
+	c.Close()
+	if len(sent) != 1 {
+		t.Fatalf("%d notices were sent, want one", len(sent))
+	}
+	if r := <-sent; r.Term != 5 || r.PrevLogEntry != 8 || r.LeaderCommitIndex != 8 {
+		t.Errorf("the notice is %+v; want commit index 8 after entry 8, in term 5", r)
+	}
+}
+
+// TestNoticeDoesNotOvertakeEntries: outside a pipeline, it waits for their response.
+func TestNoticeDoesNotOvertakeEntries(t *testing.T) {
+	c, sent := noticesTo(t, func(uint64) bool { return true })
+	c.noteSent("n2", &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, Entries: []*raft.Log{{Index: 11, Term: 3}}}, nil)
+	c.commit(11)
+	c.Close()
+	if len(sent) > 0 {
+		t.Errorf("a notice was sent while entry 11 was in flight: %+v", <-sent)
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/walfiles"
 )
 
 // TestElectionTimeoutFollowsTheDisk: with a fast disk, neither a split vote nor a single pause changes the timeout. A
@@ -109,6 +110,22 @@ func TestRoundOutlastsASlowWrite(t *testing.T) {
 		time.Sleep(2 * electionWrites * write)
 		if got := r.ReloadableConfig().ElectionTimeout; got != timeout || p.slowDisk.Load() {
 			t.Errorf("after the round, the timeout is %v and slowDisk is %v; want %v and false", got, p.slowDisk.Load(), timeout)
+		}
+	})
+}
+
+// TestOnlyARepeatedTermIsNotStored: a vote has the number of the current term too. If it were skipped, the node could vote twice.
+func TestOnlyARepeatedTermIsNotStored(t *testing.T) {
+	withMember(t, func(t *testing.T, m *member) {
+		for _, c := range []struct {
+			key         string
+			value, want uint64
+		}{{raftstore.CurrentTerm, 1, 0}, {raftstore.CurrentTerm, 2, 2}, {walfiles.LastVoteTerm, 1, 1}} {
+			votes := pacedVotes{raft.NewInmemStore(), &m.pace}
+			must(t, votes.SetUint64([]byte(c.key), c.value))
+			if got, _ := votes.GetUint64([]byte(c.key)); got != c.want {
+				t.Errorf("in term 1, setting %s to %d stored %d, want %d", c.key, c.value, got, c.want)
+			}
 		}
 	})
 }

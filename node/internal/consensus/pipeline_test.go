@@ -2,12 +2,14 @@ package consensus
 
 import (
 	"reflect"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/watchcast/watchcast/node/internal/raftstore"
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
@@ -106,4 +108,29 @@ func TestNoticeFollowsEntriesInFlight(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestPipelineStopsAtARejection: each chunk has its own response, and only one chunk follows a rejected one.
+func TestPipelineStopsAtARejection(t *testing.T) {
+	withMember(t, func(t *testing.T, m *member) {
+		m.leadWithLog(8 * raftstore.MaxAppendEntries)
+		m.script(func(rpc raft.RPC) {
+			first := rpc.Command.(*raft.AppendEntriesRequest).PrevLogEntry == 0
+			rpc.Respond(&raft.AppendEntriesResponse{Term: m.CurrentTerm(), Success: first}, nil)
+		}, "n2")
+		p := m.openPipeline()
+		_, err := p.AppendEntries(m.request(1, raftstore.MaxAppendEntries), new(raft.AppendEntriesResponse))
+		must(t, err)
+		synctest.Wait()
+		var accepted []bool
+		for len(p.Consumer()) > 0 {
+			accepted = append(accepted, (<-p.Consumer()).Response().Success)
+		}
+		if want := []bool{true, false, false}; !slices.Equal(accepted, want) {
+			t.Errorf("Raft received the responses %v, want %v", accepted, want)
+		}
+		if stored := m.Heartbeats.storedBy("n2", m.CurrentTerm()); stored != raftstore.MaxAppendEntries {
+			t.Errorf("the follower counts as having %d entries, want only the first chunk", stored)
+		}
+	})
 }

@@ -1,10 +1,13 @@
 package consensus
 
 import (
+	"errors"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
 // TestInflightTimeoutAndShutdown: the first FreeWrites calls have no timeout, and further calls have one until some
@@ -45,6 +48,21 @@ func TestInflightTimeoutAndShutdown(t *testing.T) {
 		time.Sleep(time.Second)
 		if !ended.Load() {
 			t.Error("end did not return after all calls had completed")
+		}
+	})
+}
+
+// TestUncommittedWriteIsNotAcknowledged: the next leader decides its outcome.
+func TestUncommittedWriteIsNotAcknowledged(t *testing.T) {
+	withMember(t, func(t *testing.T, m *member) {
+		m.lead()
+		m.script(failRPC, "n2", "n3")
+		if err := <-m.put(); !errors.Is(err, errs.ErrUnknownOutcome) {
+			t.Errorf("a write without a quorum returned %v, want ErrUnknownOutcome", err)
+		}
+		m.Inflight.end()
+		if err := <-m.put(); !errors.Is(err, ErrEnded) {
+			t.Errorf("a write during the shutdown returned %v, want ErrEnded", err)
 		}
 	})
 }
