@@ -2,6 +2,7 @@ package raftstore
 
 import (
 	"bytes"
+	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -165,5 +166,85 @@ func TestReplayQueuesFewBytes(t *testing.T) {
 	whole, err := s.Lean.Whole(entries)
 	if err != nil || slices.ContainsFunc(whole, func(l *raft.Log) bool { return len(l.Data) != size }) {
 		t.Errorf("an entry lacks its content when it is applied: %v", err)
+	}
+}
+
+// interleavedLog lets a test act in the middle of a read or a deletion.
+type interleavedLog struct {
+	monotonicLog
+	afterRead, beforeDelete, afterDelete func()
+}
+
+func callOnce(hook *func()) {
+	if f := *hook; f != nil {
+		*hook = nil
+		f()
+	}
+}
+
+func (l *interleavedLog) GetLog(index uint64, entry *raft.Log) error {
+	defer callOnce(&l.afterRead)
+	return l.monotonicLog.GetLog(index, entry)
+}
+
+func (l *interleavedLog) DeleteRange(from, to uint64) error {
+	callOnce(&l.beforeDelete)
+	defer callOnce(&l.afterDelete)
+	return l.monotonicLog.DeleteRange(from, to)
+}
+
+// TestDeletedLargeEntryIsForgotten: its remembered term would make Raft accept entries that do not follow the log.
+func TestDeletedLargeEntryIsForgotten(t *testing.T) {
+	below := &interleavedLog{monotonicLog: memoryStore(t, 1).Log}
+	log := newLeanLog(below)
+	store := func() { must(t, below.StoreLog(entry(2, largeBytes+1))) }
+	read := func() { must(t, log.GetLog(2, new(raft.Log))) }
+	remove := func() { must(t, log.DeleteRange(2, 2)) }
+	wantGone := func(when string) {
+		if err := log.GetLog(2, new(raft.Log)); !errors.Is(err, raft.ErrLogNotFound) {
+			t.Fatalf("%s: GetLog = %v, want ErrLogNotFound", when, err)
+		}
+	}
+
+	store()
+	below.afterRead = remove
+	read()
+	wantGone("after a deletion during a read")
+
+	store()
+	below.beforeDelete = read
+	remove()
+	wantGone("after a read during a deletion")
+
+	store()
+	read()
+	below.afterDelete = func() { wantGone("at the end of a deletion") }
+	remove()
+
+	store()
+	read()
+	must(t, below.DeleteRange(2, 2)) // as if it were corrupt, and covered by a snapshot
+	if _, err := log.Whole([]*raft.Log{{Index: 2, Term: 1}}); !errors.Is(err, raft.ErrLogNotFound) {
+		t.Errorf("Whole = %v, want ErrLogNotFound", err)
+	}
+	wantGone("after its content was not found")
+}
+
+// TestOnlyStoredEntriesAreSent: a follower that stored the synthesized entry would skip the snapshot.
+func TestOnlyStoredEntriesAreSent(t *testing.T) {
+	s := memoryStore(t, 0)
+	installSnapshot(t, s, 4, 1)
+	must(t, s.Lean.StoreLog(entry(5, 1)))
+	for from, want := range map[uint64]int{3: 0, 4: 0, 5: 1} {
+		if got := len(s.Lean.Chunk(from, 6)); got != want {
+			t.Errorf("the chunk from entry %d has %d entries, want %d", from, got, want)
+		}
+	}
+	var failure error
+	for _, err := range s.Lean.Chunks(&raft.AppendEntriesRequest{Entries: []*raft.Log{{Index: 4, Term: 1}}}) {
+		failure = err
+	}
+	if !errors.Is(failure, raft.ErrLogNotFound) {
+		t.Errorf("a request with the synthesized entry ends with %v, want ErrLogNotFound", failure)
 	}
 }

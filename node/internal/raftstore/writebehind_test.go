@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
@@ -156,4 +157,40 @@ func TestLeaderStepsDownOnDeferredWriteError(t *testing.T) {
 			t.Errorf("stepped down: %v; stored up to %d, want 2", leader.steppedDown.Load(), w.stored(3))
 		}
 	})
+}
+
+// TestWhichCommandsAreNotDeferred: a follower acknowledges an entry as soon as StoreLogs returns.
+func TestWhichCommandsAreNotDeferred(t *testing.T) {
+	for what, prepare := range map[string]func(*writeBehind) error{
+		"a command on a node without followers": func(w *writeBehind) error {
+			w.leader = soleVoter{}
+			return nil
+		},
+		"the first command of an empty log": func(w *writeBehind) error { return w.DeleteRange(1, 2) },
+	} {
+		withSlowDisk(t, func(t *testing.T, w *writeBehind, _ *steadyLeader, gate chan error) {
+			must(t, prepare(w))
+			wantBlocked(t, what, func() { close(gate) }, func() error { return w.StoreLog(entry(3, 10)) })
+		})
+	}
+}
+
+func TestStoreWaitsForDeferredEntries(t *testing.T) {
+	for what, do := range map[string]func(*Store) error{
+		"AwaitStored":                    func(s *Store) error { return s.AwaitStored(3) },
+		"Close":                          (*Store).Close,
+		"removing a superseded snapshot": func(s *Store) error { return s.snapshots.write("remove", func() error { return nil }) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newDiskStore(t)
+			s.write(1, 2, 1)
+			written := make(chan struct{})
+			s.Lead(new(steadyLeader), func(time.Duration) { <-written })
+			must(t, s.Log.StoreLog(entry(3, 10)))
+			if got := s.Stored(3); got != 2 {
+				t.Errorf("Stored = %d during the write of entry 3, want 2", got)
+			}
+			wantBlocked(t, what, func() { close(written) }, func() error { return do(s.Store) })
+		})
+	}
 }

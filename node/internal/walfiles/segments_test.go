@@ -3,8 +3,10 @@ package walfiles
 import (
 	"bytes"
 	"errors"
+	"os"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -260,5 +262,60 @@ func TestFullSegmentDropsItsWriter(t *testing.T) {
 		if err := log.GetLog(uint64(i+1), &l); err != nil || !bytes.Equal(l.Data, entry(uint64(i+1), 1, size).Data) {
 			t.Errorf("entry %d has %d bytes, %v; want its %d", i+1, len(l.Data), err, size)
 		}
+	}
+}
+
+// TestEveryReadIsVerified: an entry goes bad while the log is open, in a sealed segment and in the newest one.
+func TestEveryReadIsVerified(t *testing.T) {
+	t.Parallel()
+	for offset, want := range map[uint32]string{0: "header is invalid", 7: "header is invalid", inContent: "checksum does not match"} {
+		dir, mark := threeSegments(t, &metadata{})
+		log := openVerified(t, dir, mark)
+		for _, index := range []uint64{2, 12} {
+			flipBit(t, dir, index, offset)
+			if err := log.GetLog(index, new(raft.Log)); !errors.Is(err, ErrCorruptEntry) || !strings.Contains(err.Error(), want) {
+				t.Errorf("byte %d of entry %d: GetLog = %v, want ErrCorruptEntry and %q", offset, index, err, want)
+			}
+		}
+	}
+}
+
+// TestSegmentsServeOnlyTheirEntries: compacted entries stay in their file.
+func TestSegmentsServeOnlyTheirEntries(t *testing.T) {
+	t.Parallel()
+	dir, mark := threeSegments(t, &metadata{})
+	for _, compacted := range []uint64{2, 11} {
+		log := openVerified(t, dir, mark)
+		must(t, errors.Join(log.DeleteRange(1, compacted), log.Close()))
+		log = openVerified(t, dir, mark)
+		for _, index := range []uint64{compacted, 14} {
+			if err := log.GetLog(index, new(raft.Log)); !errors.Is(err, raft.ErrLogNotFound) {
+				t.Errorf("GetLog(%d) = %v, want ErrLogNotFound", index, err)
+			}
+		}
+		must(t, log.Close())
+	}
+}
+
+// TestClosedSegment: a read during a compaction must not stop the node as a corrupt entry would, and a write must fail.
+func TestClosedSegment(t *testing.T) {
+	t.Parallel()
+	create := func(id uint64) types.SegmentWriter {
+		tail, err := newSegments(t.TempDir(), quiet(walfs.New())).Create(types.SegmentInfo{ID: id, BaseIndex: 1, MinIndex: 1, SizeLimit: smallSegment})
+		must(t, err)
+		must(t, tail.Append([]types.LogEntry{{Index: 1, Data: []byte("x")}}))
+		return tail
+	}
+	closed, sealed, next := create(0), create(1), []types.LogEntry{{Index: 2, Data: []byte("y")}}
+	_, err := sealed.ForceSeal()
+	must(t, errors.Join(err, sealed.Close(), closed.Close()))
+	if _, err := closed.GetLog(1); err == nil || errors.Is(err, ErrCorruptEntry) {
+		t.Errorf("GetLog = %v, want an error other than ErrCorruptEntry", err)
+	}
+	if err := closed.Append(next); !errors.Is(err, os.ErrClosed) {
+		t.Errorf("Append = %v, want ErrClosed", err)
+	}
+	if err := sealed.Append(next); !errors.Is(err, types.ErrSealed) {
+		t.Errorf("Append to a sealed segment = %v, want ErrSealed", err)
 	}
 }
