@@ -284,3 +284,21 @@ func TestAckTrackerBundles(t *testing.T) {
 		t.Error("bundles are not allowed although the guest is gone")
 	}
 }
+
+// TestNothingIsReceivedWithoutMembers: a joining node must not conclude that every revision is safe.
+func TestNothingIsReceivedWithoutMembers(t *testing.T) {
+	if revision, ok := NewAckTracker("a").ReceivedByAll(testTerm); ok {
+		t.Errorf("ReceivedByAll() = %d, want no revision", revision)
+	}
+}
+
+func TestNodeStaysReachedForTheTerm(t *testing.T) {
+	now := time.Unix(1, 0)
+	a, proven := newTestAckTracker(now), ackOf("b", 1, 10)
+	proven.Proven = true
+	a.Ack(proven, now)
+	a.Ack(ackOf("b", 2, 10), now)
+	if got := a.unreached(func(string) bool { return true }); !slices.Equal(got, []string{"c"}) {
+		t.Errorf("unreached() = %q, want only c", got)
+	}
+}
