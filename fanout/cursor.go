@@ -64,7 +64,7 @@ func (c *Cursor) register() {
 func (r *Ring) search(after uint64) (pos uint64, lost bool) {
 	for {
 		tail, head := r.tail.Load(), r.head.Load()
-		if tail >= head {
+		if tail >= head { // the search below would also report a loss
 			return head, true
 		}
 		evicted := false
@@ -123,6 +123,7 @@ func (c *Cursor) poll(buf []*Event) []*Event {
 			continue
 		}
 		start, revision := len(buf), e.Revision
+		// The next revision also ends the batch, but BatchSize saves loading its first event.
 		for end := min(c.pos+uint64(e.BatchSize), head); c.pos < end; c.pos++ {
 			if e = c.load(c.pos); e == nil || e.Revision != revision {
 				break // evicted, or the batch is shorter than its BatchSize

@@ -204,3 +204,73 @@ func TestSpinning(t *testing.T) {
 		runtime.GOMAXPROCS(before)
 	}
 }
+
+// TestBatchEvictedDuringARead: the writer overtakes a reader that has only the first event of a batch.
+func TestBatchEvictedDuringARead(t *testing.T) {
+	r := newTestRing(t, 4)
+	r.pushAll(1, 1)
+	for _, e := range batchOf(2, "a", "b") {
+		r.Push(e)
+	}
+	r.Flush()
+	c := r.Cursor(1)
+	c.load(c.pos) // as if it were paused in Poll
+	r.pushAll(3, 6)
+	r.Flush()
+	wantPoll(t, c, -2, -2, 3, 4, 5, 6)
+}
+
+// TestBlockReplacedDuringARead: only the new block gets further events, so an overtaken reader must move to it.
+func TestBlockReplacedDuringARead(t *testing.T) {
+	r, err := NewRing(RingOptions{MaxBytes: 2 * change("k", 1).bytes()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.pushAll(1, 2)
+	r.Flush()
+	c := r.Cursor(0)
+	c.load(c.pos) // as if it were paused in Poll
+	r.pushAll(3, 4)
+	r.Flush()
+	if marker, head := c.skipEvicted(); !same(marker, lagged(1, 2)) || c.load(head-1) == nil {
+		t.Fatalf("the marker is %v, and the newest event %v; want the loss of 1 to 2, and revision 4", marker, c.load(head-1))
+	}
+	wantPoll(t, c, 3, 4)
+}
+
+// TestFlushJustBeforeParking: the writer saw no parked reader, so no signal will come.
+func TestFlushJustBeforeParking(t *testing.T) {
+	r := newTestRing(t, 4)
+	c := r.Cursor(0)
+	r.pushAll(1, 1)
+	r.Flush()
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := c.sleep(ctx); err != nil {
+		t.Error("the cursor slept with an unread event")
+	}
+	if c.park() {
+		t.Error("the cursor parked with an unread event")
+	}
+}
+
+func TestSkippedEventsAreNotPending(t *testing.T) {
+	r := newTestRing(t, 4)
+	c := r.Cursor(0)
+	r.pushAll(1, 3)
+	r.Flush()
+	if !c.skip(3) || !c.atHead() {
+		t.Error("the cursor is not at the head after skipping all events")
+	}
+	if c.skip(2) {
+		t.Error("the cursor moved backward")
+	}
+}
+
+// TestShortBatchEndsAtTheHead: a batch may have fewer events than its BatchSize, and the next slot is not published.
+func TestShortBatchEndsAtTheHead(t *testing.T) {
+	r := newTestRing(t, 4)
+	r.Push(batchOf(1, "a", "b")[0])
+	r.Flush()
+	wantPoll(t, r.Cursor(0), 1)
+}
