@@ -73,6 +73,7 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 		sent = chunk.Entries
 		before := p.last
 		p.last = f
+		// Error waits for the response. After a failure, Success is also false.
 		if before != nil && (before.Error() != nil || !before.Response().Success) {
 			break // Raft closes the pipeline on this response, or on its next request; see forwardResponses
 		}

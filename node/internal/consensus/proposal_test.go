@@ -60,9 +60,9 @@ func TestUncommittedWriteIsNotAcknowledged(t *testing.T) {
 		if err := <-m.put(); !errors.Is(err, errs.ErrUnknownOutcome) {
 			t.Errorf("a write without a quorum returned %v, want ErrUnknownOutcome", err)
 		}
-		m.Inflight.end()
+		must(t, m.Shutdown())
 		if err := <-m.put(); !errors.Is(err, ErrEnded) {
-			t.Errorf("a write during the shutdown returned %v, want ErrEnded", err)
+			t.Errorf("a write after the shutdown returned %v, want ErrEnded", err)
 		}
 	})
 }

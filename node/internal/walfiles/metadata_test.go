@@ -2,8 +2,10 @@ package walfiles
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"testing"
 
@@ -48,7 +50,7 @@ func TestCorruptPagesInMetadata(t *testing.T) {
 		kind byte
 		at   int
 	}{
-		": page ":                       {leaf, 13},     // the number of overflow pages
+		`page \d+ is corrupt`:           {leaf, 13},     // the number of overflow pages
 		"list of free pages is corrupt": {freeList, 17}, // the first free page
 	} {
 		dir, _ := threeSegments(t, &metadata{})
@@ -61,7 +63,9 @@ func TestCorruptPagesInMetadata(t *testing.T) {
 			return data
 		})
 		_, err := readMetadata(dir)
-		wantError(t, "a corrupt page", err, want)
+		if !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
+			t.Errorf("error = %v, want %q", err, want)
+		}
 	}
 }
 

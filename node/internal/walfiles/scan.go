@@ -73,7 +73,7 @@ func scanSegment(dir string, info types.SegmentInfo) (*scan, error) {
 func (s *scan) read(file types.ReadableFile, size int64, info types.SegmentInfo) error {
 	disk := &badSectors{ReadableFile: file}
 	r := &pieceReader{file: disk}
-	for at := int64(0); at < size && !s.sealed; {
+	for at := int64(0); at < size && !s.sealed; { // addBatch would also reject whatever follows the index
 		intact, err := s.addBatch(r, at)
 		switch {
 		case err != nil && !errors.Is(err, io.EOF):
@@ -123,7 +123,7 @@ func (s *scan) addBatch(r *pieceReader, start int64) (intact bool, err error) {
 			*s = next
 			return true, nil
 		case n > maxEntryBytes, kind != segment.FrameEntry && kind != segment.FrameIndex:
-			return false, nil
+			return false, nil // the batch's checksum would also fail, after reading much more
 		case kind == segment.FrameIndex:
 			next.sealed = true
 		default:
