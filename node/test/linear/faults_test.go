@@ -253,9 +253,17 @@ func (f *faults) settle() (leader int) {
 	return leader
 }
 
+// awaitCommit logs the status of all nodes if it fails.
 func (f *faults) awaitCommit(i int, index uint64) {
 	f.t.Helper()
+	var reached bool
+	defer func() {
+		for j := 0; j < size && !reached; j++ {
+			f.t.Logf("%s: %+v", id(j), f.status(j))
+		}
+	}()
 	wait.Eventually(f.t, fmt.Sprintf("%s has committed entry %d", id(i), index), func() bool { return f.status(i).Committed >= index })
+	reached = true
 }
 
 // changeVoters demotes or promotes a member. It checks the result, because a retry also succeeds if the first attempt is
