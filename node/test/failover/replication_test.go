@@ -251,3 +251,39 @@ func observe[T any](t *testing.T, leader *node.Node) (again func() bool) {
 		return leads
 	}
 }
+
+// TestFollowerCompactsAheadOfItsLeader: a follower applies and compacts entries whose acknowledgement is lost. The leader
+// resends them, and its snapshot is even older, so neither follows anything in the follower's log.
+func TestFollowerCompactsAheadOfItsLeader(t *testing.T) {
+	t.Parallel()
+	links := make(map[string]*faultnet.Link)
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.DetourRaft(t, links)))
+	follower, source := others[0], clustertest.Inside(leader).Consensus
+	awaitApplied := func(revision uint64) {
+		t.Helper()
+		wait.Eventually(t, "the follower applies the last write", func() bool { return follower.Revision() >= revision })
+	}
+	awaitApplied(clustertest.Put(t, leader, "k", "first"))
+	if err := source.Compact(1); err != nil {
+		t.Fatal(err)
+	}
+
+	link := links[leader.ID()+"-"+follower.ID()]
+	link.Stall(faultnet.ToServer)
+	previous := clustertest.LastEntry(t, follower)
+	var last uint64
+	for range 2 * consensus.MinTrailing {
+		last = clustertest.Put(t, leader, "k", "unacknowledged")
+	}
+	sender := clustertest.Impersonate(t, leader)
+	sender.Send(follower, &raft.AppendEntriesRequest{
+		RPCHeader: sender.Header(), Term: source.CurrentTerm(), PrevLogEntry: previous.Index, PrevLogTerm: previous.Term,
+		Entries: source.Store.Lean.Chunk(previous.Index+1, last), LeaderCommitIndex: last,
+	})
+	awaitApplied(last)
+	if err := clustertest.Inside(follower).Consensus.Compact(consensus.MinTrailing); err != nil {
+		t.Fatal(err)
+	}
+	link.Heal()
+	awaitApplied(clustertest.Put(t, leader, "k", "last"))
+}
