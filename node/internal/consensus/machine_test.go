@@ -92,3 +92,14 @@ func TestOwnSnapshotReplacesThePreviousOne(t *testing.T) {
 		}
 	})
 }
+
+// TestRestoreUpdatesTheCountOfRestores: when two clusters meet, that count decides which one stops.
+func TestRestoreUpdatesTheCountOfRestores(t *testing.T) {
+	withMember(t, func(t *testing.T, m *member) {
+		m.ExpectBackup()
+		m.receiveSnapshot(2, entryID{20, 2})
+		if got := m.restores.Load(); got != 0 {
+			t.Errorf("the count is %d, want the snapshot's, which is 0", got)
+		}
+	})
+}

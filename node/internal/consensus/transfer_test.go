@@ -59,14 +59,14 @@ func TestSuccessorHasTheWholeLog(t *testing.T) {
 func TestTransferRejectsWrites(t *testing.T) {
 	withMember(t, func(t *testing.T, m *member) {
 		term := m.lead()
-		result := inBackground(func() error { return m.TransferLeadership(t.Context(), "n2") })
-		if n := len(sentTo[*raft.TimeoutNowRequest](m, "n2")); n != 1 {
+		result := inBackground(func() error { return m.TransferLeadership(t.Context(), "n3") })
+		if n := len(sentTo[*raft.TimeoutNowRequest](m, "n3")); n != 1 {
 			t.Errorf("the successor was asked to stand %d times, want once", n)
 		}
 		if err := <-m.put(); !errors.Is(err, errs.ErrNotLeader) {
 			t.Errorf("a write during the transfer returned %v, want ErrNotLeader", err)
 		}
-		m.votesFor("n2", term+1, entryID{m.LastIndex(), term})
+		m.votesFor("n3", term+1, entryID{m.LastIndex(), term})
 		must(t, <-result)
 	})
 }
