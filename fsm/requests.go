@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -36,8 +37,20 @@ type request struct {
 // may come from another process.
 func (c Command) checksum() uint32 {
 	c.Stamp, c.Author = Stamp{}, Author{}
-	return crc32.Checksum(c.Append(nil), castagnoli)
+	if c.encodedSize() > maxPooledBytes {
+		return crc32.Checksum(c.Append(nil), castagnoli)
+	}
+	encoded := checksumBuffers.Get().(*[]byte)
+	defer checksumBuffers.Put(encoded)
+	*encoded = c.Append((*encoded)[:0])
+	return crc32.Checksum(*encoded, castagnoli)
 }
+
+// maxPooledBytes keeps small writes from holding on to the buffer of a huge one.
+const maxPooledBytes = 2 << 20
+
+// checksumBuffers saves every node an allocation of each write's size.
+var checksumBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // dependsOnState reports whether applying the command again could give a different result.
 func (r Result) dependsOnState() bool {
