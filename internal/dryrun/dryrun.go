@@ -6,6 +6,10 @@ package dryrun
 // Header marks the request. Its name does not start with Kv-, so that older nodes ignore it.
 const Header = "Watch-Dry-Run"
 
+// PermissionProbe is the header of any request that only tests the permission to publish it. Its name starts with Kv-, so that
+// every node rejects the request.
+const PermissionProbe = "Kv-Asking"
+
 // Backend is implemented by a service's backend that can confirm a dry run.
 type Backend interface {
 	// CanRenew reports whether the cluster is known to support renewals.
