@@ -15,25 +15,35 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonline"
 )
 
-const reportTimeout = time.Minute
+const (
+	reportTimeout  = time.Minute
+	maxReportBytes = 256 << 20 // about a million clients
+)
 
-// reportFlags are the flags of clients and top, which fetch one report and print it.
+// reportFlags are the flags of clients, top and compare, which fetch one report and print it.
 type reportFlags struct {
 	httpFlags `embed:""`
 	JSON      bool `name:"json" env:"-" help:"Print the result as JSON."`
 }
 
-// fetch decodes a response into report. valid then rejects another server's JSON, which would look like an empty report.
+// fetch is [reportFlags.getJSON] for a command without --timeout.
 func (f reportFlags) fetch(ctx context.Context, path string, report any, valid func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	resp, err := f.get(ctx, path)
+	err := f.getJSON(ctx, path, report, valid)
 	switch {
 	case err != nil && errors.Is(ctx.Err(), context.Canceled):
 		return errors.New("interrupted")
 	case err != nil && ctx.Err() != nil:
 		return fmt.Errorf("the node at %s did not respond within %v; use another node", f.HTTP, reportTimeout)
-	case err != nil:
+	}
+	return err
+}
+
+// getJSON decodes a response into report. valid then rejects another server's JSON, which would look like an empty report.
+func (f reportFlags) getJSON(ctx context.Context, path string, report any, valid func() bool) error {
+	resp, err := f.get(ctx, path)
+	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
@@ -42,7 +52,7 @@ func (f reportFlags) fetch(ctx context.Context, path string, report any, valid f
 		return fmt.Errorf("the server at %s runs an older version, or does not serve a node's full API; pass the --http of an upgraded node", f.HTTP)
 	case resp.StatusCode != http.StatusOK:
 		return responseError(f.HTTP, resp)
-	case json.NewDecoder(resp.Body).Decode(report) != nil || !valid():
+	case json.NewDecoder(io.LimitReader(resp.Body, maxReportBytes)).Decode(report) != nil || !valid():
 		return fmt.Errorf("%s sent an incomplete or unexpected response; is this a Watchcast node's --http?", f.HTTP)
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/census"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node/internal/rights"
 	"github.com/watchcast/watchcast/node/internal/usage"
@@ -40,12 +41,10 @@ func (h *Handler) usage(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) scanUsage(ctx context.Context, prefix string) (census.Usage, error) {
-	select {
-	case h.usageScans <- struct{}{}:
-		defer func() { <-h.usageScans }()
-	case <-ctx.Done():
+	if !timing.Acquire(ctx, h.usageScans) {
 		return census.Usage{}, ctx.Err()
 	}
+	defer func() { <-h.usageScans }()
 	keys, err := h.store.Outline(ctx, true)
 	if err != nil {
 		return census.Usage{}, err
