@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"time"
 	"unicode/utf8"
+
+	"github.com/watchcast/watchcast/internal/sizes"
 )
 
 // Op is the kind of an [Event]: a change of a key, or a control event.
@@ -164,11 +166,7 @@ func (e *Event) follows(revision uint64) bool {
 	return e.step == 0 || e.Revision-uint64(e.step) <= revision
 }
 
-// eventOverhead is the memory that an Event uses in addition to its key and values: the struct, rounded up to an
-// allocator size class, and its slot in the ring.
-const eventOverhead = 192
-
 // bytes returns the event's size for RingOptions.MaxBytes.
 func (e *Event) bytes() int64 {
-	return eventOverhead + int64(len(e.Key)) + int64(len(e.Value)) + int64(len(e.PrevValue))
+	return sizes.EventOverhead + int64(len(e.Key)) + int64(len(e.Value)) + int64(len(e.PrevValue))
 }

@@ -3,6 +3,8 @@ package fanout
 import (
 	"fmt"
 	"testing"
+
+	"github.com/watchcast/watchcast/internal/sizes"
 )
 
 // TestLargeBatchStretchesTheBuffer: the stretch is bounded, applies only to a cluster's large batches, and ends with the backlog.
@@ -25,16 +27,16 @@ func TestLargeBatchStretchesTheBuffer(t *testing.T) {
 				for b.take() != nil {
 				}
 			}
-			put(largeBatch, true)
+			put(sizes.LargeBatch, true)
 			put(16, true) // the ordinary places are still free
-			put(largeBatch, true)
-			put(smallBatch+1, false)
+			put(sizes.LargeBatch, true)
+			put(sizes.Batch+1, false)
 			drain()
 			put(17, false)
-			put(smallBatch, false)
-			put(largeBatch+1, false)
+			put(sizes.Batch, false)
+			put(sizes.LargeBatch+1, false)
 			drain()
-			put(smallBatch+1, true)
+			put(sizes.Batch+1, true)
 		})
 	}
 }

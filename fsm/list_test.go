@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/sizes"
 )
 
 // entriesOf reads the rest of a state.
@@ -156,8 +157,8 @@ func TestReplaced(t *testing.T) {
 			c    Command
 			adds uint64
 		}{
-			{put("a", "12345"), 0}, {put("b", ""), 0}, {put("a", "1"), entryBytes + 5}, {del("b"), entryBytes}, {put("b", "x"), 0},
-			{batchOf(del("a"), put("b", "y")), 2 * (entryBytes + 1)},
+			{put("a", "12345"), 0}, {put("b", ""), 0}, {put("a", "1"), sizes.KeyOverhead + 5}, {del("b"), sizes.KeyOverhead}, {put("b", "x"), 0},
+			{batchOf(del("a"), put("b", "y")), 2 * (sizes.KeyOverhead + 1)},
 		} {
 			before := m.Replaced()
 			if r := m.do(step.c); r.Err != nil {

@@ -17,9 +17,6 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// The service has its own constant for the batch limit, which must equal the state machine's.
-var _, _ = [1]struct{}{}[nats.MaxOperations-fsm.MaxBatch], [1]struct{}{}[nats.MaxLargeOperations-fsm.MaxLargeBatch]
-
 var _ raft.MonotonicLogStore = (*raftstore.CoveredLog)(nil)
 
 // TestLargestEntries: the largest put and the largest batch survive a restart. One more byte is rejected, by

@@ -8,6 +8,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/precheck"
+	"github.com/watchcast/watchcast/internal/sizes"
 )
 
 // checkLargeBatch rejects a valid batch of more than [fsm.MaxBatch] operations if this cluster cannot take it.
@@ -29,11 +30,11 @@ func (n *Node) checkLargeBatch(c fsm.Command, cluster fsm.Cluster) error {
 // checkDeliverable rejects a batch that the next writes could evict from the ring before it is read, or that does not fit in
 // a page of the history, which is one message and never ends within a revision.
 func (n *Node) checkDeliverable(batch []fsm.Command, cluster fsm.Cluster) error {
-	const perEvent, perChange = 192, 48 // bytes besides keys and values, in the ring and in a page
+	const perChange = 48 // bytes in a page besides the key
 	var inRing, inPage int64
 	for _, c := range batch {
 		old, _ := n.machine.Get(c.Key) // a missing key has no value to replace
-		inRing += int64(perEvent + len(c.Key) + len(c.Value) + len(old.Value))
+		inRing += int64(sizes.EventOverhead + len(c.Key) + len(c.Value) + len(old.Value))
 		inPage += int64(perChange + len(fanout.SubjectForm(c.Key)))
 	}
 	ring := n.config.Ring

@@ -13,12 +13,12 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/census"
 	"github.com/watchcast/watchcast/internal/keytree"
+	"github.com/watchcast/watchcast/internal/sizes"
 )
 
 const (
-	keyOverhead = 200         // what the quota counts for a key, besides its name and value
-	pauseEvery  = 8192        // keys
-	recent      = time.Minute // how far back changes count, if the ring holds that many
+	pauseEvery = 8192        // keys
+	recent     = time.Minute // how far back changes count, if the ring holds that many
 )
 
 // Scan reads one state of the store.
@@ -88,8 +88,8 @@ func (r *ranking) add(b branch) {
 	}
 }
 
-// sizes visits each child of a prefix, with its keys and bytes.
-func (s Scan) sizes(prefix string, visit func(branch)) error {
+// children visits each child of a prefix, with its keys and bytes.
+func (s Scan) children(prefix string, visit func(branch)) error {
 	var current branch // the keys of a child are adjacent
 	seen := 0
 	for e := range s.Keys.Entries(prefix, "") {
@@ -106,7 +106,7 @@ func (s Scan) sizes(prefix string, visit func(branch)) error {
 			current = branch{child: c}
 		}
 		current.keys++
-		current.bytes += int64(keyOverhead + len(e.Key) + len(e.Value))
+		current.bytes += int64(sizes.KeyOverhead + len(e.Key) + len(e.Value))
 	}
 	if current.keys > 0 {
 		visit(current)
@@ -159,7 +159,7 @@ func (s Scan) Top(prefix string, ring *fanout.Ring, now time.Time) (census.Usage
 			r.add(b)
 		}
 	}
-	if err := s.sizes(prefix, add); err != nil {
+	if err := s.children(prefix, add); err != nil {
 		return census.Usage{}, err
 	}
 	for c := range changed { // their keys are gone
@@ -186,7 +186,7 @@ func (s Scan) Largest() string {
 	var single branch // the keys that have a single token
 	var descend func(prefix string, tokens int) int64
 	descend = func(prefix string, tokens int) (largestChild int64) {
-		_ = s.sizes(prefix, func(b branch) {
+		_ = s.children(prefix, func(b branch) {
 			if b.isPrefix {
 				largestChild = max(largestChild, b.bytes)
 				if largest.admits(b) && (tokens == maxTokens || descend(b.name, tokens+1) < b.bytes/10*9) {

@@ -1,0 +1,15 @@
+// Package sizes defines the limits and overheads on which several layers must agree.
+package sizes
+
+// The most operations in a batch. Both are part of the log format and of the protocol.
+const (
+	Batch      = 128  // in every log format
+	LargeBatch = 4096 // from log format 5 on
+)
+
+// EventOverhead is the memory that a fanout.Event uses in addition to its key and values: the struct, rounded up to an
+// allocator size class, and its slot in the ring.
+const EventOverhead = 192
+
+// KeyOverhead is the approximate memory of a stored key, apart from its name and value. It counts toward the quota.
+const KeyOverhead = 200
