@@ -139,11 +139,15 @@ func (f *fleet) lastChange(ctx context.Context, patterns map[string]bool, cache 
 // the time of the last restore, if there was one.
 func (f *fleet) eachChange(ctx context.Context, pattern string, visit func(nats.Change)) (restored time.Time, _ error) {
 	changes, err := f.client.Since(ctx, pattern, 0)
-	for _, margin := range []uint64{0, 256, 4096} { // deletions can keep moving the limit
-		if tooOld, ok := errors.AsType[*protocol.GoneError](err); ok {
-			restored = tooOld.Restored
-			changes, err = f.client.Since(ctx, pattern, tooOld.Oldest+margin)
+	// A busy store forgets more deletes during each round trip, so later attempts get ahead of it. The steps are larger than
+	// those of a purge, which must miss as few deletes as it can.
+	for _, ahead := range []uint64{0, 256, 4096} {
+		gone, tooOld := errors.AsType[*protocol.GoneError](err)
+		if !tooOld {
+			break
 		}
+		restored = gone.Restored
+		changes, err = f.client.Since(ctx, pattern, gone.Oldest+ahead)
 	}
 	if errors.Is(err, nats.ErrGone) {
 		return restored, nil
