@@ -40,6 +40,7 @@ func TestAdvice(t *testing.T) {
 		{"watch|app/*", cli.Usage, `"app/*": only dots separate tokens`},
 		{"list|app", cli.OK, `there is no key "app", but there are app.color, app.db.host, app.name and others; write 'app.>' for all keys under it`},
 		{"export|app", cli.NotFound, `for the keys under it, pass 'app.>'`},
+		{"run|app|--|true", cli.OK, `for the keys under it, pass 'app.>'`},
 		{"list|app.db", cli.OK, `there is no key "app.db", but there is app.db.host; write 'app.db.>' for all keys under it`},
 		{"list|app.color.x", cli.OK, `there is no key "app.color.x"`},
 		{"watch|app.color|./reload.sh", cli.Usage, `put -- before a command, as in: watchcast watch mykey -- ./reload.sh`},
@@ -59,6 +60,15 @@ func TestAdvice(t *testing.T) {
 	w.Stop()
 	if code, _, said := typed("put", "--ttl", "1h", "--", "-k", "-5"); code != cli.OK {
 		t.Errorf("the suggested command failed: %s", said)
+	}
+	if code, _, said := typed("put", "app.color", "bad"); code != cli.OK {
+		t.Fatal(said)
+	}
+	if code, _, said := typed("revert", "-n", "app.color"); code != cli.OK {
+		t.Errorf("revert -n failed: %s", said)
+	}
+	if _, out, _ := typed("get", "app.color"); out != "bad" {
+		t.Errorf("revert -n changed the value to %q", out)
 	}
 	if _, out, _ := typed("get", "--", "-k"); out != "-5" {
 		t.Errorf("value = %q, want -5", out)
