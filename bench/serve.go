@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -97,5 +98,16 @@ func serverCommand(program string, args ...string) *exec.Cmd {
 	if err != nil {
 		return &exec.Cmd{Err: err}
 	}
-	return exec.Command(self, append([]string{serveFlag, program}, args...)...)
+	args = append([]string{serveFlag, program}, args...)
+	if runtime.GOOS == "linux" && (program == "etcd" || program == "nats-server") {
+		return withTimerSlack(self, args...)
+	}
+	return exec.Command(self, args...)
+}
+
+// withTimerSlack returns a command that runs with the timer slack that a Watchcast node sets for itself, because it also speeds
+// up the other servers. A shell sets it before the program starts, so that all threads inherit it.
+func withTimerSlack(path string, args ...string) *exec.Cmd {
+	const script = `echo 1000000 >/proc/self/timerslack_ns && exec "$0" "$@"`
+	return exec.Command("sh", append([]string{"-c", script, path}, args...)...)
 }
