@@ -117,7 +117,8 @@ func (x *Index) Drop(revision uint64, size int) {
 	if revision == x.newest.Revision {
 		x.newest.Count, x.newest.Size = x.newest.Count-1, x.newest.Size-size
 	} else if it := x.older.Get(keyOf(revision)); it != nil {
-		if it.kept--; it.kept == 0 {
+		it.kept--
+		if it.kept == 0 {
 			x.older.Delete(keyOf(revision))
 		}
 	}

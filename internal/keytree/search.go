@@ -38,7 +38,8 @@ func (s *Search[V]) Next(steps *int) (value V, ok bool) {
 			s.cursor.skipTo(from)
 		}
 		*steps -= missSteps
-		if s.misses++; s.misses%PauseAfter == 0 {
+		s.misses++
+		if s.misses%PauseAfter == 0 {
 			return value, false
 		}
 	}

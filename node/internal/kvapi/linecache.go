@@ -104,7 +104,8 @@ func (c *lineCache) borrow(e *fanout.Event) *wholeLine {
 		parts, size := [][]byte{[]byte("data: ")}, 0
 		for p := lineOf(e).pieces(); p.left(); {
 			piece := c.nextPiece(e, &p)
-			if size += len(piece); size > max(2*len(e.Value), 1<<20) {
+			size += len(piece)
+			if size > max(2*len(e.Value), 1<<20) {
 				return
 			}
 			parts = append(parts, piece)

@@ -184,7 +184,8 @@ func (l *Relayed) growth(own *relayPool, reserved int) int {
 func (l *Relayed) leavePool(c *relayedConn) {
 	if p := l.pools[c.pool]; p != nil {
 		p.granted--
-		if p.conns--; p.conns == 0 {
+		p.conns--
+		if p.conns == 0 {
 			delete(l.pools, c.pool)
 		}
 	}
