@@ -90,7 +90,7 @@ func (n *Node) EnableHistory(ctx context.Context, limits fsm.HistoryLimits) erro
 	if limits.MaxBytes == 0 {
 		limits.MaxBytes = current.MaxBytes
 	}
-	if err := limits.Check(); err != nil { // a rejected request must not end rollbacks
+	if err := limits.Check(); err != nil { // a rejected request must not raise the log format
 		return err
 	}
 	if err := n.upgrade(ctx, t, fsm.PrefixHistoryFormat); err != nil && !errors.Is(err, ErrOldMember) {

@@ -52,7 +52,7 @@ func (n *Node) checkDeliverable(batch []fsm.Command, cluster fsm.Cluster) error 
 }
 
 // upgradeFor moves the cluster to the format that a command needs. A large batch that would be rejected anyway must not
-// end rollbacks, so it is first checked against the state. Only a write that races with the upgrade can still make it fail.
+// prevent a downgrade, so it is first checked against the state. Only a write that races with the upgrade can still make it fail.
 func (n *Node) upgradeFor(ctx context.Context, t *leaderTerm, c fsm.Command) error {
 	format := c.Needs()
 	if format == fsm.LargeBatchFormat {

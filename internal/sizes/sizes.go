@@ -11,5 +11,6 @@ const (
 // allocator size class, and its slot in the ring.
 const EventOverhead = 192
 
-// KeyOverhead is the approximate memory of a stored key, apart from its name and value. It counts toward the quota.
+// KeyOverhead is the approximate memory of a stored key, apart from its name and value. It counts toward the quota, so all
+// nodes must agree on it.
 const KeyOverhead = 200
