@@ -28,7 +28,7 @@ const (
 
 const description = `Measures Watchcast, and other software for comparison.
 
-Without a name everything is measured. That takes about an hour and a half. A name is that of a figure in --list, or the beginning that several figures share, such as inproc-latency or peers.
+Without a name everything is measured. That takes about two hours. A name is that of a figure in --list, or the beginning that several figures share, such as inproc-latency or peers.
 
 Exit codes: 0 measured, whether or not goals are met; 1 a measure failed, or with --strict a goal was missed; 2 wrong flags or an unknown name.`
 
