@@ -3,15 +3,23 @@
 import { Unavailable } from "./errors.js";
 
 const size = 256; // each request takes a connection
+const maxSize = 2048; // as in the Go client
+const step = 128, interval = 10; // how fast the window widens
+const maxLag = 10; // of a timer in an idle process
 
 /** @typedef {{latest: number, resolve: () => void, reject: (reason: unknown) => void, leaveGroup?: () => void}} Waiter */
 
 /**
  * Admits requests in the order of their calls. They must all have the same timeout: those in flight then end before a waiting
  * one's deadline, so it needs no timer.
+ *
+ * Over a slow link, `size` requests per round trip are too few, so more are admitted while the event loop is idle. In a busy
+ * process, they would only delay its locks' renewals. The extra places are not passed on. A stalled node looks like a slow
+ * link, and gets up to `maxSize` requests.
  */
 export class Window {
   #inFlight = 0;
+  #widening = false;
   /** @type {Set<Waiter>} */
   #waiting = new Set();
   #queue = this.#waiting.values(); // never reaches its end; a new iterator would have to skip all deleted entries
@@ -37,7 +45,8 @@ export class Window {
     try {
       return await request(timeout);
     } finally {
-      this.#passOn();
+      this.#inFlight--;
+      this.#admit(size);
     }
   }
 
@@ -51,6 +60,7 @@ export class Window {
       const waiter = { latest, resolve, reject };
       this.#waiting.add(waiter);
       if (signal) this.#joinGroup(waiter, signal);
+      this.#widenSoon();
     });
   }
 
@@ -84,13 +94,31 @@ export class Window {
     return waiter;
   }
 
-  /** Gives a place to the first waiter that still has time. */
-  #passOn() {
-    while (this.#waiting.size > 0) {
+  /**
+   * Admits the first waiters that still have time.
+   * @param {number} limit on the requests in flight
+   */
+  #admit(limit) {
+    while (this.#waiting.size > 0 && this.#inFlight < limit) {
       const waiter = this.#remove(this.#queue.next().value);
-      if (performance.now() < waiter.latest) return waiter.resolve();
-      waiter.reject(new Unavailable(`the request was not sent; ${size} earlier ones of this client still awaited a response`));
+      if (performance.now() < waiter.latest) {
+        this.#inFlight++;
+        waiter.resolve();
+      } else {
+        waiter.reject(new Unavailable("the request was not sent; too many earlier ones of this client still awaited a response"));
+      }
     }
-    this.#inFlight--;
+    this.#widenSoon();
+  }
+
+  #widenSoon() {
+    if (this.#widening || this.#waiting.size === 0 || this.#inFlight >= maxSize) return;
+    this.#widening = true;
+    const due = performance.now() + interval;
+    setTimeout(() => {
+      this.#widening = false;
+      const idle = performance.now() - due < maxLag;
+      this.#admit(idle ? Math.min(this.#inFlight + step, maxSize) : size);
+    }, interval);
   }
 }

@@ -4,7 +4,7 @@ import { getEventListeners } from "node:events";
 import { Window } from "../../javascript/src/window.js";
 import { Client, Unavailable } from "../../javascript/src/index.js";
 
-const size = 256, sent = [], pending = [];
+const size = 256, maxSize = 2048, count = maxSize + size, sent = [], pending = [];
 let now = 0;
 performance.now = () => now;
 globalThis.fetch = async (url, { method, body }) => {
@@ -14,7 +14,8 @@ globalThis.fetch = async (url, { method, body }) => {
   }
   return new Response('{"revision":7}', { headers: { ETag: '"7"' } });
 };
-const turn = () => new Promise(resolve => setTimeout(resolve));
+// As long as the window's timer, so that the two alternate.
+const turn = () => new Promise(resolve => setTimeout(resolve, 10));
 const range = length => Array.from({ length }, (_, i) => i);
 const client = new Client("http://127.0.0.1:1", { timeout: 100_000 });
 
@@ -22,20 +23,25 @@ const client = new Client("http://127.0.0.1:1", { timeout: 100_000 });
 async function burst(during) {
   sent.length = 0;
   const reused = Buffer.alloc(4), put = i => client.put(`k${i}`, reused.fill(String(i).padStart(4)));
-  const outcomes = Promise.all(range(3 * size).map(i => put(i).catch(error => error)));
-  await turn();
-  assert.equal(sent.length, size, "puts in flight");
+  const outcomes = Promise.all(range(count).map(i => put(i).catch(error => error)));
+  for (let i = 0; i < 3; i++) {
+    now += 100;
+    await turn();
+  }
+  assert.equal(sent.length, size, "puts in flight while the event loop is busy");
+  for (let i = 0; i < 20; i++) await turn();
+  assert.equal(sent.length, maxSize, "puts in flight while no response arrives");
   await during();
   while (!await Promise.race([outcomes, turn()])) {
-    assert.ok(pending.length <= size, `${pending.length} puts are in flight`);
+    assert.ok(pending.length <= maxSize, `${pending.length} puts are in flight`);
     for (const respond of pending.splice(0)) respond();
   }
   return outcomes;
 }
 
 const late = await burst(() => { now += 95_000; });
-assert.equal(sent.length, size, "puts were sent just before their timeout");
-assert.ok(late.slice(size).every(error => error instanceof Unavailable && /not sent/.test(error.message)));
+assert.equal(sent.length, maxSize, "puts were sent just before their timeout");
+assert.ok(late.slice(maxSize).every(error => error instanceof Unavailable && /not sent/.test(error.message)));
 
 const outcomes = await burst(async () => {
   await client.get("other");
@@ -49,11 +55,20 @@ const outcomes = await burst(async () => {
   assert.equal(await client.put("k0", "v", { signal: controller.signal }).catch(reason => reason), "stop");
   assert.deepEqual(getEventListeners(controller.signal, "abort"), []);
 });
-assert.deepEqual(outcomes, Array(3 * size).fill(7));
-assert.deepEqual(sent, range(3 * size));
+assert.deepEqual(outcomes, Array(count).fill(7));
+assert.deepEqual(sent, range(count));
 
 const window = new Window();
 const timeouts = Promise.all(range(size + 1).map(() => window.run(1000, undefined, async timeout => timeout)));
 now += 300;
 assert.equal((await timeouts).at(-1), 700, "the time that is left after a wait");
+
+const responses = [];
+for (let i = 0; i < 2 * maxSize; i++) window.run(1000, undefined, () => new Promise(resolve => responses.push(resolve)));
+while (responses.length < maxSize) await turn();
+while (responses.length > 0) {
+  for (const respond of responses.splice(0)) respond();
+  await turn();
+  assert.ok(responses.length < 2 * size, `${responses.length} requests are in flight although responses are prompt again`);
+}
 console.log("done");
