@@ -269,7 +269,7 @@ func TestLockOnLaggingNode(t *testing.T) {
 }
 
 // TestBurstInJavaScript: puts beyond the window wait in order, and hold up neither reads nor renewals. The window is wider
-// only while responses are slow and the process is idle.
+// only while responses are slow.
 func TestBurstInJavaScript(t *testing.T) {
 	t.Parallel()
 	if got := start(t, nil, javascript.script("burst")).line(); got != "done" {

@@ -4,8 +4,9 @@ import { Unavailable } from "./errors.js";
 
 const size = 256; // each request takes a connection
 const maxSize = 2048; // as in the Go client
-const step = 128, interval = 10; // how fast the window widens
-const maxLag = 10; // of a timer in an idle process
+const step = 128; // more requests per tick
+const tick = 10; // ms; a process is busy if a tick takes twice as long
+const maxQuietTicks = 8; // more than a nearby node needs to respond to a busy process
 
 /** @typedef {{latest: number, resolve: () => void, reject: (reason: unknown) => void, leaveGroup?: () => void}} Waiter */
 
@@ -13,13 +14,15 @@ const maxLag = 10; // of a timer in an idle process
  * Admits requests in the order of their calls. They must all have the same timeout: those in flight then end before a waiting
  * one's deadline, so it needs no timer.
  *
- * Over a slow link, `size` requests per round trip are too few, so more are admitted while the event loop is idle. In a busy
- * process, they would only delay its locks' renewals. The extra places are not passed on. A stalled node looks like a slow
- * link, and gets up to `maxSize` requests.
+ * Over a slow link, `size` requests per round trip are too few, so more are admitted unless the process is busy with responses,
+ * where they would only delay its locks' renewals. The extra places are not passed on. A stalled node looks like a slow link,
+ * and gets up to `maxSize` requests.
  */
 export class Window {
   #inFlight = 0;
-  #widening = false;
+  #quietTicks = 0; // since a request last ended
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #timer;
   /** @type {Set<Waiter>} */
   #waiting = new Set();
   #queue = this.#waiting.values(); // never reaches its end; a new iterator would have to skip all deleted entries
@@ -46,6 +49,7 @@ export class Window {
       return await request(timeout);
     } finally {
       this.#inFlight--;
+      this.#quietTicks = 0;
       this.#admit(size);
     }
   }
@@ -112,13 +116,16 @@ export class Window {
   }
 
   #widenSoon() {
-    if (this.#widening || this.#waiting.size === 0 || this.#inFlight >= maxSize) return;
-    this.#widening = true;
-    const due = performance.now() + interval;
-    setTimeout(() => {
-      this.#widening = false;
-      const idle = performance.now() - due < maxLag;
-      this.#admit(idle ? Math.min(this.#inFlight + step, maxSize) : size);
-    }, interval);
+    if (this.#waiting.size === 0 || this.#inFlight >= maxSize) {
+      clearTimeout(this.#timer);
+      this.#timer = undefined;
+      return;
+    }
+    const began = performance.now();
+    this.#timer ??= setTimeout(() => {
+      this.#timer = undefined;
+      const widen = ++this.#quietTicks > maxQuietTicks || performance.now() - began < 2 * tick;
+      this.#admit(widen ? Math.min(this.#inFlight + step, maxSize) : size);
+    }, tick);
   }
 }

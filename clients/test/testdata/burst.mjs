@@ -16,6 +16,12 @@ globalThis.fetch = async (url, { method, body }) => {
 };
 // As long as the window's timer, so that the two alternate.
 const turn = () => new Promise(resolve => setTimeout(resolve, 10));
+async function busyTurns(n) {
+  while (n-- > 0) {
+    now += 100;
+    await turn();
+  }
+}
 const range = length => Array.from({ length }, (_, i) => i);
 const client = new Client("http://127.0.0.1:1", { timeout: 100_000 });
 
@@ -24,12 +30,9 @@ async function burst(during) {
   sent.length = 0;
   const reused = Buffer.alloc(4), put = i => client.put(`k${i}`, reused.fill(String(i).padStart(4)));
   const outcomes = Promise.all(range(count).map(i => put(i).catch(error => error)));
-  for (let i = 0; i < 3; i++) {
-    now += 100;
-    await turn();
-  }
+  await busyTurns(3);
   assert.equal(sent.length, size, "puts in flight while the event loop is busy");
-  for (let i = 0; i < 20; i++) await turn();
+  await busyTurns(25);
   assert.equal(sent.length, maxSize, "puts in flight while no response arrives");
   await during();
   while (!await Promise.race([outcomes, turn()])) {
@@ -64,8 +67,14 @@ now += 300;
 assert.equal((await timeouts).at(-1), 700, "the time that is left after a wait");
 
 const responses = [];
-for (let i = 0; i < 2 * maxSize; i++) window.run(1000, undefined, () => new Promise(resolve => responses.push(resolve)));
-while (responses.length < maxSize) await turn();
+for (let i = 0; i < 2 * maxSize; i++) window.run(100_000, undefined, () => new Promise(resolve => responses.push(resolve)));
+for (let i = 0; i < 20; i++) {
+  await busyTurns(1);
+  assert.equal(responses.length, size, "requests in flight while the process is busy with responses");
+  responses.shift()();
+}
+for (let i = 0; i < 16; i++) await turn();
+assert.equal(responses.length, maxSize, "requests in flight while the process is idle");
 while (responses.length > 0) {
   for (const respond of responses.splice(0)) respond();
   await turn();
