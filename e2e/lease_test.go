@@ -22,18 +22,26 @@ import (
 func TestLeaseOfReleasedNode(t *testing.T) {
 	t.Parallel()
 	n := startProgram(t, released(t, "node"), t.TempDir())
+	// A put comes after two failed renewals, so a third of the TTL must cover any stall of the disk.
+	const ttl = 12 * time.Second
 	var said bytes.Buffer
-	client, err := nats.NewClient(nats.ClientOptions{Conn: natstest.Connect(t, n.url, nats.ClientConn()...), Timeout: time.Second, Logger: slog.New(slog.NewTextHandler(&said, nil))})
-	if err != nil {
-		t.Fatal(err)
+	logger := slog.New(slog.NewTextHandler(&said, nil))
+	connect := func(timeout time.Duration) *nats.Client {
+		client, err := nats.NewClient(nats.ClientOptions{Conn: natstest.Connect(t, n.url, nats.ClientConn()...), Timeout: timeout, Logger: logger})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return client
 	}
+	holder := connect(wait.Timeout)
+	locker := connect(time.Second) // an unsupported renewal fails only at the timeout
 	w, err := n.client().Watch(t.Context(), "held", nats.WatchOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer w.Stop()
 	var holding sync.WaitGroup
-	holding.Go(func() { client.Hold(t.Context(), "held", nil, time.Second) })
+	holding.Go(func() { holder.Hold(t.Context(), "held", nil, ttl) })
 	wantPuts, wantLock := 3, error(&nats.Error{Code: nats.CodeOldMember})
 	if release(t) >= v03 {
 		wantPuts, wantLock = 1, nil
@@ -41,18 +49,19 @@ func TestLeaseOfReleasedNode(t *testing.T) {
 	for puts := 0; puts < wantPuts; {
 		u, err := w.Next(wait.Bounded(t))
 		if err != nil || u.Kind == nats.Changed && u.Event.Op != fanout.Put {
-			t.Fatalf("%+v, %v", u, err)
+			t.Fatalf("after %d puts, Next() = %+v, %v; want another put", puts, u, err)
 		}
 		if u.Kind == nats.Changed {
 			puts++
 		}
 	}
-	l, err := lock.Acquire(t.Context(), client, "job", time.Second)
+	l, err := lock.Acquire(t.Context(), locker, "job", ttl)
 	if !errors.Is(err, wantLock) {
 		t.Errorf("a lock: %v; want %v", err, wantLock)
 	}
 	l.Release()
-	client.Close()
+	locker.Close()
+	holder.Close()
 	holding.Wait()
 	if said.Len() > 0 {
 		t.Errorf("the client warns:\n%s", &said)
