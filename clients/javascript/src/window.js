@@ -4,9 +4,9 @@ import { Unavailable } from "./errors.js";
 
 const size = 256; // each request takes a connection
 const maxSize = 2048; // as in the Go client
-const step = 128; // more requests per tick
+const step = 128; // more requests per tick of an idle process
 const tick = 10; // ms; a process is busy if a tick takes twice as long
-const maxQuietTicks = 8; // more than a nearby node needs to respond to a busy process
+const share = 1 / 8; // of a busy process's time; one that only sends requests spends about a quarter on starting them
 
 /** @typedef {{latest: number, resolve: () => void, reject: (reason: unknown) => void, leaveGroup?: () => void}} Waiter */
 
@@ -14,13 +14,20 @@ const maxQuietTicks = 8; // more than a nearby node needs to respond to a busy p
  * Admits requests in the order of their calls. They must all have the same timeout: those in flight then end before a waiting
  * one's deadline, so it needs no timer.
  *
- * Over a slow link, `size` requests per round trip are too few, so more are admitted unless the process is busy with responses,
- * where they would only delay its locks' renewals. The extra places are not passed on. A stalled node looks like a slow link,
- * and gets up to `maxSize` requests.
+ * A burst of up to `maxSize` requests is sent in full after a tick, when its length is known. A longer one is paced, with `size`
+ * requests in flight.
+ *
+ * Over a slow link, `size` requests per round trip are too few, so each tick admits more. But if the requests themselves keep the
+ * process busy, more would only delay its locks' renewals. A busy process therefore gets more only while it spends less than
+ * `share` of its time on starting them. The extra places are not passed on. A stalled node looks like a slow link, and gets up
+ * to `maxSize` requests.
  */
 export class Window {
   #inFlight = 0;
-  #quietTicks = 0; // since a request last ended
+  #paced = false; // until no request waits
+  #started = 0;
+  #startCost = 0; // ms; a moving average
+  #credit = 0; // how many more starts fit into the share; negative after too many
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
   /** @type {Set<Waiter>} */
@@ -46,12 +53,19 @@ export class Window {
       timeout = Math.round(timeout - (performance.now() - began));
     }
     try {
-      return await request(timeout);
+      const began = performance.now(), response = request(timeout);
+      this.#charge(performance.now() - began);
+      return await response;
     } finally {
       this.#inFlight--;
-      this.#quietTicks = 0;
       this.#admit(size);
     }
+  }
+
+  /** @param {number} cost of starting a request, in ms */
+  #charge(cost) {
+    this.#startCost += (cost - this.#startCost) / Math.min(++this.#started, step);
+    this.#credit = Math.max(this.#credit - 1, -size);
   }
 
   /**
@@ -63,6 +77,7 @@ export class Window {
     return new Promise((resolve, reject) => {
       const waiter = { latest, resolve, reject };
       this.#waiting.add(waiter);
+      this.#paced ||= this.#inFlight + this.#waiting.size > maxSize;
       if (signal) this.#joinGroup(waiter, signal);
       this.#widenSoon();
     });
@@ -94,16 +109,17 @@ export class Window {
   /** @param {Waiter} waiter */
   #remove(waiter) {
     this.#waiting.delete(waiter);
+    this.#paced &&= this.#waiting.size > 0;
     waiter.leaveGroup?.();
     return waiter;
   }
 
   /**
    * Admits the first waiters that still have time.
-   * @param {number} limit on the requests in flight
+   * @param {number} limit on the requests in flight, if they are paced
    */
   #admit(limit) {
-    while (this.#waiting.size > 0 && this.#inFlight < limit) {
+    while (this.#waiting.size > 0 && this.#inFlight < (this.#paced ? limit : maxSize)) {
       const waiter = this.#remove(this.#queue.next().value);
       if (performance.now() < waiter.latest) {
         this.#inFlight++;
@@ -124,8 +140,11 @@ export class Window {
     const began = performance.now();
     this.#timer ??= setTimeout(() => {
       this.#timer = undefined;
-      const widen = ++this.#quietTicks > maxQuietTicks || performance.now() - began < 2 * tick;
-      this.#admit(widen ? Math.min(this.#inFlight + step, maxSize) : size);
+      const elapsed = performance.now() - began;
+      const earned = share * elapsed / Math.max(this.#startCost, 0.001); // a coarse clock can measure 0
+      this.#credit = Math.min(this.#credit + earned, maxSize - this.#inFlight);
+      const extra = elapsed < 2 * tick ? step : this.#credit;
+      this.#admit(Math.min(this.#inFlight + extra, maxSize));
     }, tick);
   }
 }

@@ -16,12 +16,6 @@ globalThis.fetch = async (url, { method, body }) => {
 };
 // As long as the window's timer, so that the two alternate.
 const turn = () => new Promise(resolve => setTimeout(resolve, 10));
-async function busyTurns(n) {
-  while (n-- > 0) {
-    now += 100;
-    await turn();
-  }
-}
 const range = length => Array.from({ length }, (_, i) => i);
 const client = new Client("http://127.0.0.1:1", { timeout: 100_000 });
 
@@ -30,9 +24,8 @@ async function burst(during) {
   sent.length = 0;
   const reused = Buffer.alloc(4), put = i => client.put(`k${i}`, reused.fill(String(i).padStart(4)));
   const outcomes = Promise.all(range(count).map(i => put(i).catch(error => error)));
-  await busyTurns(3);
-  assert.equal(sent.length, size, "puts in flight while the event loop is busy");
-  await busyTurns(25);
+  assert.equal(sent.length, size, "puts in flight at first");
+  for (let i = 0; i < 25; i++) await turn();
   assert.equal(sent.length, maxSize, "puts in flight while no response arrives");
   await during();
   while (!await Promise.race([outcomes, turn()])) {
@@ -61,23 +54,41 @@ const outcomes = await burst(async () => {
 assert.deepEqual(outcomes, Array(count).fill(7));
 assert.deepEqual(sent, range(count));
 
+const fitting = Promise.all(range(maxSize).map(i => client.put(`k${i}`, "0")));
+await turn();
+assert.equal(pending.length, maxSize, "puts in flight of a burst that fits the window");
+for (const respond of pending.splice(0)) respond();
+await fitting;
+
 const window = new Window();
 const timeouts = Promise.all(range(size + 1).map(() => window.run(1000, undefined, async timeout => timeout)));
 now += 300;
 assert.equal((await timeouts).at(-1), 700, "the time that is left after a wait");
 
-const responses = [];
-for (let i = 0; i < 2 * maxSize; i++) window.run(100_000, undefined, () => new Promise(resolve => responses.push(resolve)));
-for (let i = 0; i < 20; i++) {
-  await busyTurns(1);
-  assert.equal(responses.length, size, "requests in flight while the process is busy with responses");
-  responses.shift()();
+// Starting a request takes 1 ms, and its response 3 ms.
+const costly = new Window(), responses = [];
+for (let i = 0; i < 10 * maxSize; i++) {
+  costly.run(1e9, undefined, () => {
+    now += 1;
+    return new Promise(resolve => responses.push(resolve));
+  });
 }
-for (let i = 0; i < 16; i++) await turn();
-assert.equal(responses.length, maxSize, "requests in flight while the process is idle");
-while (responses.length > 0) {
+async function respondToAll() {
+  now += 3 * responses.length;
   for (const respond of responses.splice(0)) respond();
   await turn();
-  assert.ok(responses.length < 2 * size, `${responses.length} requests are in flight although responses are prompt again`);
 }
+for (let i = 0; i < 20; i++) {
+  await respondToAll();
+  assert.equal(responses.length, size, "requests in flight while they keep the process busy");
+}
+for (let i = 0; i < 20; i++) {
+  now += 1000;
+  await turn();
+}
+assert.equal(responses.length, maxSize, "requests in flight while other work keeps the process busy");
+for (let i = 0; i < 5; i++) await respondToAll();
+assert.equal(responses.length, size, "requests in flight once responses are prompt again");
+for (let i = 0; i < 40; i++) await turn();
+assert.equal(responses.length, maxSize, "requests in flight while the process is idle");
 console.log("done");
