@@ -266,7 +266,7 @@ func TestSyncEmptiesNothing(t *testing.T) {
 		{"ap.> " + file, `no key matches "ap.>", so ` + file + " is left unchanged; correct the pattern, check that this is the right cluster, or pass --allow-empty\n"},
 		{"ap.> " + file + " --template " + dir + "/none.tmpl", `no key matches "ap.>", so `},
 		{"app.> " + file + " --template " + dir + "/none.tmpl", "the template produced no output, so " + file + " is left unchanged"},
-		{"app " + file, "; for the keys under it, pass 'app.>'\n"},
+		{"app " + file, "correct the pattern (for the keys under it, pass 'app.>'), check"},
 		{"ap.> " + dir + "/new.json", `no key matches "ap.>", so `},
 		{"ap.> " + dir + "/new/", `no key matches "ap.>", so `},
 	} {
