@@ -268,8 +268,8 @@ func TestLockOnLaggingNode(t *testing.T) {
 	})
 }
 
-// TestBurstInJavaScript: puts beyond the window wait in order, and hold up neither reads nor renewals. The window is wider
-// only while responses are slow.
+// TestBurstInJavaScript: puts beyond the window wait in order, and hold up neither reads nor renewals. Only a burst of over 2,048
+// is paced, and it gets more places only while the process has time for them.
 func TestBurstInJavaScript(t *testing.T) {
 	t.Parallel()
 	if got := start(t, nil, javascript.script("burst")).line(); got != "done" {

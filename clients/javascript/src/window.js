@@ -4,9 +4,10 @@ import { Unavailable } from "./errors.js";
 
 const size = 256; // each request takes a connection
 const maxSize = 2048; // as in the Go client
-const step = 128; // more requests per tick of an idle process
+const step = 128; // more requests per tick
 const tick = 10; // ms; a process is busy if a tick takes twice as long
-const share = 1 / 8; // of a busy process's time; one that only sends requests spends about a quarter on starting them
+const maxQuietTicks = 8; // more than a nearby node needs to respond to a busy process
+const share = 1 / 8; // a process that does nothing but send requests spends about a quarter of its time on starting them
 
 /** @typedef {{latest: number, resolve: () => void, reject: (reason: unknown) => void, leaveGroup?: () => void}} Waiter */
 
@@ -14,17 +15,17 @@ const share = 1 / 8; // of a busy process's time; one that only sends requests s
  * Admits requests in the order of their calls. They must all have the same timeout: those in flight then end before a waiting
  * one's deadline, so it needs no timer.
  *
- * A burst of up to `maxSize` requests is sent in full after a tick, when its length is known. A longer one is paced, with `size`
- * requests in flight.
+ * The first `size` requests of a burst are sent immediately. If it has at most `maxSize`, the rest follow within a tick. A longer
+ * burst is paced: a response admits a waiter only while fewer than `size` are in flight.
  *
- * Over a slow link, `size` requests per round trip are too few, so each tick admits more. But if the requests themselves keep the
- * process busy, more would only delay its locks' renewals. A busy process therefore gets more only while it spends less than
- * `share` of its time on starting them. The extra places are not passed on. A stalled node looks like a slow link, and gets up
- * to `maxSize` requests.
+ * Over a slow link, that is too few, so ticks admit more, up to `maxSize`. But if the requests themselves keep the process busy,
+ * more would only delay its locks' renewals. A busy process therefore gets more only while no response arrives, or while it
+ * spends less than `share` of its time on starting requests. A stalled node looks like a slow link.
  */
 export class Window {
   #inFlight = 0;
   #paced = false; // until no request waits
+  #quietTicks = 0; // since a request last ended
   #started = 0;
   #startCost = 0; // ms; a moving average
   #credit = 0; // how many more starts fit into the share; negative after too many
@@ -58,6 +59,7 @@ export class Window {
       return await response;
     } finally {
       this.#inFlight--;
+      this.#quietTicks = 0;
       this.#admit(size);
     }
   }
@@ -143,7 +145,8 @@ export class Window {
       const elapsed = performance.now() - began;
       const earned = share * elapsed / Math.max(this.#startCost, 0.001); // a coarse clock can measure 0
       this.#credit = Math.min(this.#credit + earned, maxSize - this.#inFlight);
-      const extra = elapsed < 2 * tick ? step : this.#credit;
+      const hasRoom = ++this.#quietTicks > maxQuietTicks || elapsed < 2 * tick;
+      const extra = Math.max(this.#credit, hasRoom ? step : 0);
       this.#admit(Math.min(this.#inFlight + extra, maxSize));
     }, tick);
   }

@@ -67,7 +67,7 @@ assert.equal((await timeouts).at(-1), 700, "the time that is left after a wait")
 
 // Starting a request takes 1 ms, and its response 3 ms.
 const costly = new Window(), responses = [];
-for (let i = 0; i < 10 * maxSize; i++) {
+for (let i = 0; i < 20 * maxSize; i++) {
   costly.run(1e9, undefined, () => {
     now += 1;
     return new Promise(resolve => responses.push(resolve));
@@ -78,17 +78,21 @@ async function respondToAll() {
   for (const respond of responses.splice(0)) respond();
   await turn();
 }
-for (let i = 0; i < 20; i++) {
-  await respondToAll();
-  assert.equal(responses.length, size, "requests in flight while they keep the process busy");
+for (const [situation, blocked, responds] of [
+  ["other work keeps the process busy", 600, true],
+  ["the process is idle", 0, true],
+  ["no response arrives", 25, false],
+]) {
+  for (let i = 0; i < 5; i++) await respondToAll();
+  for (let i = 0; i < 10; i++) {
+    await respondToAll();
+    assert.equal(responses.length, size, "requests in flight while they keep the process busy");
+  }
+  for (let i = 0; i < 35; i++) {
+    now += blocked;
+    if (responds) responses.shift()();
+    await turn();
+  }
+  assert.ok(responses.length > maxSize - size, `only ${responses.length} requests are in flight while ${situation}`);
 }
-for (let i = 0; i < 20; i++) {
-  now += 1000;
-  await turn();
-}
-assert.equal(responses.length, maxSize, "requests in flight while other work keeps the process busy");
-for (let i = 0; i < 5; i++) await respondToAll();
-assert.equal(responses.length, size, "requests in flight once responses are prompt again");
-for (let i = 0; i < 40; i++) await turn();
-assert.equal(responses.length, maxSize, "requests in flight while the process is idle");
 console.log("done");
