@@ -67,7 +67,7 @@ assert.equal((await timeouts).at(-1), 700, "the time that is left after a wait")
 
 // Starting a request takes 1 ms, and its response 3 ms.
 const costly = new Window(), responses = [];
-for (let i = 0; i < 20 * maxSize; i++) {
+for (let i = 0; i < 30 * maxSize; i++) {
   costly.run(1e9, undefined, () => {
     now += 1;
     return new Promise(resolve => responses.push(resolve));
@@ -80,10 +80,14 @@ async function respondToAll() {
 }
 for (const [situation, blocked, responds] of [
   ["other work keeps the process busy", 600, true],
+  ["the process is frozen between ticks", 60_000, true],
   ["the process is idle", 0, true],
   ["no response arrives", 25, false],
 ]) {
-  for (let i = 0; i < 5; i++) await respondToAll();
+  for (let i = 0; i < 5; i++) {
+    await respondToAll();
+    assert.ok(responses.length < 2 * size, `${responses.length} requests are in flight although responses are prompt again`);
+  }
   for (let i = 0; i < 10; i++) {
     await respondToAll();
     assert.equal(responses.length, size, "requests in flight while they keep the process busy");
@@ -93,6 +97,7 @@ for (const [situation, blocked, responds] of [
     if (responds) responses.shift()();
     await turn();
   }
-  assert.ok(responses.length > maxSize - size, `only ${responses.length} requests are in flight while ${situation}`);
+  await turn(); // refills the place of the last response
+  assert.equal(responses.length, maxSize, `requests in flight while ${situation}`);
 }
 console.log("done");
