@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"errors"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -101,95 +100,4 @@ func (c *clock) now() time.Duration {
 		return r.time
 	}
 	return r.time + time.Since(r.at)
-}
-
-// Remaining returns the remaining TTL of an entry that was read from this node. expires is false if it has no
-// TTL. 0 means that it is about to expire. On the leader the value is exact. Other nodes know the cluster's
-// time only from the last command that they have applied, so their value may be up to a second too long.
-func (n *Node) Remaining(entry fsm.Entry) (ttl time.Duration, expires bool) {
-	if entry.Expires == 0 {
-		return 0, false
-	}
-	return max(0, entry.Expires-n.clusterTime()), true
-}
-
-// clusterTime returns the leader's clock, or on other nodes the time of the last applied command.
-func (n *Node) clusterTime() time.Duration {
-	if t, _ := n.currentTerm(); t != nil {
-		return t.clock.now()
-	}
-	return n.machine.Time()
-}
-
-// renewalDelay is how long a renewal waits for others to share its log entry.
-const renewalDelay = 20 * time.Millisecond
-
-// renewals batches requests that each renew one key. There may be thousands per second, from as many clients,
-// and a log entry for each would delay all other writes.
-type renewals struct {
-	mu      sync.Mutex
-	waiting []renewal
-}
-
-type renewal struct {
-	command fsm.Command
-	result  chan error
-}
-
-// renew adds a renewal to the next batch and waits for its result. The first caller proposes the whole batch.
-func (n *Node) renew(t *leaderTerm, c fsm.Command) error {
-	c.RequestID = "" // renewing twice is harmless, so leave the ID table to other writes
-	r := renewal{c, make(chan error, 1)}
-	n.renewals.mu.Lock()
-	n.renewals.waiting = append(n.renewals.waiting, r)
-	first := len(n.renewals.waiting) == 1
-	n.renewals.mu.Unlock()
-	if first {
-		timing.Sleep(t.over, renewalDelay)
-		n.renewals.mu.Lock()
-		all := n.renewals.waiting
-		n.renewals.waiting = nil
-		n.renewals.mu.Unlock()
-		n.renewAll(t, all)
-	}
-	return <-r.result
-}
-
-// renewAll proposes batches of renewals, and waits for their results.
-func (n *Node) renewAll(t *leaderTerm, all []renewal) {
-	var working sync.WaitGroup
-	defer working.Wait()
-	for len(all) > 0 {
-		batch, keys := all, make(map[string]bool)
-		for i, r := range all {
-			if i == fsm.MaxBatch || keys[r.command.Key] {
-				batch = all[:i]
-				break
-			}
-			keys[r.command.Key] = true
-		}
-		all = all[len(batch):]
-		c := fsm.Command{Op: fsm.CommandBatch}
-		for _, r := range batch {
-			c.Batch = append(c.Batch, r.command)
-		}
-		p := n.apply(t, c)
-		working.Go(func() {
-			_, err := p.Wait()
-			if !errors.Is(err, fsm.ErrNotFound) && !errors.Is(err, fsm.ErrConflict) {
-				for _, r := range batch {
-					r.result <- err
-				}
-				return
-			}
-			alone := make([]pending, len(batch)) // one failure fails the whole batch, so retry each renewal separately
-			for i, r := range batch {
-				alone[i] = n.apply(t, r.command)
-			}
-			for i, r := range batch {
-				_, err := alone[i].Wait()
-				r.result <- err
-			}
-		})
-	}
 }

@@ -2,7 +2,6 @@ package node
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -10,6 +9,21 @@ import (
 	"github.com/watchcast/watchcast/internal/precheck"
 	"github.com/watchcast/watchcast/internal/sizes"
 )
+
+// checkCommand rejects a command that the state machine would reject, so that it does not use a log entry.
+func (n *Node) checkCommand(c fsm.Command) error {
+	if c.Op == fsm.CommandHistory {
+		return c.History.Check()
+	}
+	cluster, ok := n.machine.Cluster()
+	if !ok {
+		cluster.MaxValueBytes = fsm.MaxValueLimit
+	}
+	if err := c.Check(cluster); err != nil || len(c.Batch) <= fsm.MaxBatch {
+		return err
+	}
+	return n.checkLargeBatch(c, cluster)
+}
 
 // checkLargeBatch rejects a valid batch of more than [fsm.MaxBatch] operations if this cluster cannot take it.
 func (n *Node) checkLargeBatch(c fsm.Command, cluster fsm.Cluster) error {
@@ -49,24 +63,4 @@ func (n *Node) checkDeliverable(batch []fsm.Command, cluster fsm.Cluster) error 
 		return fmt.Errorf("%w: the keys of the batch are too long for the history to list; split it", fsm.ErrValueTooLarge)
 	}
 	return nil
-}
-
-// upgradeFor moves the cluster to the format that a command needs. A large batch that would be rejected anyway must not
-// prevent a downgrade, so it is first checked against the state. Only a write that races with the upgrade can still make it fail.
-func (n *Node) upgradeFor(ctx context.Context, t *leaderTerm, c fsm.Command) error {
-	format := c.Needs()
-	if format == fsm.LargeBatchFormat {
-		if err := n.reads.wait(ctx); err != nil {
-			return err
-		}
-		reserved, err := n.reserve(c)
-		if err == nil {
-			reserved.Release()
-			_, err = precheck.Run(n.quota, c)
-		}
-		if err != nil && n.machine.Format() < format { // after the upgrade, an earlier attempt may be in flight, so the log decides
-			return err
-		}
-	}
-	return n.upgrade(ctx, t, format)
 }
