@@ -41,7 +41,7 @@ func TestWireErrors(t *testing.T) {
 		{context.DeadlineExceeded, nats.CodeUnavailable},
 		{context.Canceled, nats.CodeInternal},
 	} {
-		err := serviceError(c.err)
+		err := errs.ToProtocol(c.err)
 		e, ok := errors.AsType[*nats.Error](err)
 		if !ok || e.Code != c.code {
 			t.Errorf("%v becomes %v; want code %d", c.err, err, c.code)
@@ -56,14 +56,14 @@ func TestWireErrors(t *testing.T) {
 			t.Errorf("%v is described as %q, want no package prefix", c.err, e.Description)
 		}
 	}
-	if serviceError(nil) != nil || errs.FromRaft(nil, errs.ErrUnknownOutcome) != nil {
+	if errs.ToProtocol(nil) != nil || errs.FromRaft(nil, errs.ErrUnknownOutcome) != nil {
 		t.Error("a nil error was converted to a non-nil one")
 	}
 }
 
 // TestServiceErrorRemoved: over NATS, the error of a removed node makes clients try another one.
 func TestServiceErrorRemoved(t *testing.T) {
-	err := serviceError(fmt.Errorf("get: %w", ErrRemoved))
+	err := errs.ToProtocol(fmt.Errorf("get: %w", ErrRemoved))
 	if !errors.Is(err, &nats.Error{Code: nats.CodeUnavailable}) {
 		t.Errorf("%v; want code %d", err, nats.CodeUnavailable)
 	}
@@ -78,7 +78,7 @@ func TestErrorNamesMatchEitherSource(t *testing.T) {
 		{ErrQuotaExceeded, nats.ErrQuotaExceeded},
 	}
 	for i, outcome := range outcomes {
-		for _, err := range []error{outcome[0], outcome[1], serviceError(outcome[0])} {
+		for _, err := range []error{outcome[0], outcome[1], errs.ToProtocol(outcome[0])} {
 			for j, names := range outcomes {
 				for _, name := range names {
 					if got := errors.Is(err, name); got != (i == j) {
@@ -88,7 +88,7 @@ func TestErrorNamesMatchEitherSource(t *testing.T) {
 			}
 		}
 	}
-	for _, err := range []error{ErrNoLeader, ErrBehind, nats.ErrUnavailable, serviceError(ErrNoLeader)} {
+	for _, err := range []error{ErrNoLeader, ErrBehind, nats.ErrUnavailable, errs.ToProtocol(ErrNoLeader)} {
 		if errors.Is(err, ErrNotLeader) {
 			t.Errorf("%q matches ErrNotLeader; want the kinds of ErrUnavailable to stay distinct", err)
 		}

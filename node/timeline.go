@@ -8,6 +8,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
 // Timeline implements [kvapi.Store]. A follower searches its own history, which keeps the work away from the leader.
@@ -24,7 +25,7 @@ func (b backend) Timeline(q service.TimelineRequest, turn func(work func()) erro
 	page := protocol.Timeline{Revision: t.Revision, Floor: t.Floor, Revisions: []protocol.TimelineRevision{}, Gaps: []protocol.TimelineGap{}}
 	if !q.At.IsZero() {
 		if page.Revision, err = t.RevisionAt(q.At, turn); errors.Is(err, fsm.ErrNoHistory) {
-			err = serviceError(err)
+			err = errs.ToProtocol(err)
 		}
 		return page, err
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
 func (n *Node) write(ctx context.Context, c fsm.Command) (uint64, error) {
@@ -102,7 +103,7 @@ type codedWrite struct{ pending }
 
 func (c codedWrite) Wait() (uint64, error) {
 	revision, err := c.pending.Wait()
-	return revision, serviceError(err)
+	return revision, errs.ToProtocol(err)
 }
 
 // IsRetry tells the service that it need not keep the values.
@@ -115,5 +116,5 @@ func (l delayedWrite) Delayed() {}
 
 func (l delayedWrite) Wait() (uint64, error) {
 	revision, err := l()
-	return revision, serviceError(err)
+	return revision, errs.ToProtocol(err)
 }
