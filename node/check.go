@@ -11,30 +11,30 @@ import (
 )
 
 // checkCommand rejects a command that the state machine would reject, so that it does not use a log entry.
-func (n *Node) checkCommand(c fsm.Command) error {
+func (t *Term) checkCommand(c fsm.Command) error {
 	if c.Op == fsm.CommandHistory {
 		return c.History.Check()
 	}
-	cluster, ok := n.machine.Cluster()
+	cluster, ok := t.o.Machine.Cluster()
 	if !ok {
 		cluster.MaxValueBytes = fsm.MaxValueLimit
 	}
 	if err := c.Check(cluster); err != nil || len(c.Batch) <= fsm.MaxBatch {
 		return err
 	}
-	return n.checkLargeBatch(c, cluster)
+	return t.checkLargeBatch(c, cluster)
 }
 
 // checkLargeBatch rejects a valid batch of more than [fsm.MaxBatch] operations if this cluster cannot take it.
-func (n *Node) checkLargeBatch(c fsm.Command, cluster fsm.Cluster) error {
+func (t *Term) checkLargeBatch(c fsm.Command, cluster fsm.Cluster) error {
 	// Format 4 affects ordinary writes, so a batch must not move the cluster past it.
-	if format := n.machine.Format(); format < fsm.PrefixHistoryFormat {
+	if format := t.o.Machine.Format(); format < fsm.PrefixHistoryFormat {
 		return fmt.Errorf("%w: log format %d allows %d operations in a batch; upgrade all nodes, and then run: watchcast retention on",
 			fsm.ErrOldFormat, format, fsm.MaxBatch)
 	}
-	err := n.checkDeliverable(c.Batch, cluster)
+	err := t.checkDeliverable(c.Batch, cluster)
 	if err != nil {
-		if retry, _ := precheck.Run(n.quota, c); retry { // it has already taken effect, and only gets its result
+		if retry, _ := precheck.Run(t.o.Quota, c); retry { // it has already taken effect, and only gets its result
 			return nil
 		}
 	}
@@ -43,15 +43,15 @@ func (n *Node) checkLargeBatch(c fsm.Command, cluster fsm.Cluster) error {
 
 // checkDeliverable rejects a batch that the next writes could evict from the ring before it is read, or that does not fit in
 // a page of the history, which is one message and never ends within a revision.
-func (n *Node) checkDeliverable(batch []fsm.Command, cluster fsm.Cluster) error {
+func (t *Term) checkDeliverable(batch []fsm.Command, cluster fsm.Cluster) error {
 	const perChange = 48 // bytes in a page besides the key
 	var inRing, inPage int64
 	for _, c := range batch {
-		old, _ := n.machine.Get(c.Key) // a missing key has no value to replace
+		old, _ := t.o.Machine.Get(c.Key) // a missing key has no value to replace
 		inRing += int64(sizes.EventOverhead + len(c.Key) + len(c.Value) + len(old.Value))
 		inPage += int64(perChange + len(fanout.SubjectForm(c.Key)))
 	}
-	ring := n.config.Ring
+	ring := t.o.Ring
 	switch slots := cmp.Or(ring.Slots, fanout.DefaultSlots); {
 	case len(batch) > slots/4:
 		return fmt.Errorf("%w: the batch has %d operations, over a quarter of the ring's %d events; split it, or raise --ring-events",

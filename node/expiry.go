@@ -12,33 +12,32 @@ import (
 )
 
 const (
-	// tickPeriod is how often the leader writes the cluster's time to the log while there are keys
+	// TickPeriod is how often the leader writes the cluster's time to the log while there are keys
 	// with a TTL. The next leader continues from the last value, so the crash of a leader sets the
 	// time back by at most this much.
-	tickPeriod = time.Second
+	TickPeriod = time.Second
 
 	expireRetry    = time.Second
 	restoringRetry = 50 * time.Millisecond // while a restore blocks writes
 )
 
-// expire proposes a command that removes expired keys whenever one is due, and writes the cluster's time to the
-// log once per tickPeriod. Each command removes a bounded number of keys, and the next follows immediately.
-// expire runs until ctx is done.
-func (t *leaderTerm) expire(ctx context.Context) {
-	n := t.node
+// Expire proposes a command that removes expired keys whenever one is due, and writes the cluster's time to the
+// log once per TickPeriod. Each command removes a bounded number of keys, and the next follows immediately.
+// Expire runs until ctx is done.
+func (t *Term) Expire(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {
-		first, changed := n.machine.NextExpiry()
+		first, changed := t.o.Machine.NextExpiry()
 		var due <-chan time.Time
 		if first != 0 { // some key has a TTL
-			wait := min(first, n.machine.Time()+n.config.tuning.Tick) - t.clock.now()
+			wait := min(first, t.o.Machine.Time()+t.o.Tick) - t.clock.now()
 			if wait <= 0 {
 				err := t.recordTime()
 				if errors.Is(err, errs.ErrRestoring) {
 					timing.Sleep(ctx, restoringRetry)
 				} else if err != nil && ctx.Err() == nil {
-					n.log.Warn("cannot remove expired keys; retrying", "error", err)
+					t.o.Logger.Warn("cannot remove expired keys; retrying", "error", err)
 					timing.Sleep(ctx, expireRetry)
 				}
 				continue
@@ -56,19 +55,18 @@ func (t *leaderTerm) expire(ctx context.Context) {
 }
 
 // recordTime writes the cluster's time to the log. This also removes expired keys.
-func (t *leaderTerm) recordTime() error {
-	_, err := t.node.apply(t, fsm.Command{Op: fsm.CommandExpire}).Wait()
-	return err
+func (t *Term) recordTime() error {
+	return t.Apply(fsm.Command{Op: fsm.CommandExpire})
 }
 
-// handOverTime writes the cluster's time to the log before this node gives up leadership. Without that,
-// keys would live up to a tickPeriod longer.
-func (t *leaderTerm) handOverTime() {
-	if first, _ := t.node.machine.NextExpiry(); first == 0 {
+// HandOverTime writes the cluster's time to the log before this node gives up leadership. Without that,
+// keys would live up to a TickPeriod longer.
+func (t *Term) HandOverTime() {
+	if first, _ := t.o.Machine.NextExpiry(); first == 0 {
 		return
 	}
 	if err := t.recordTime(); err != nil {
-		t.node.log.Debug("cannot record the cluster time", "error", err)
+		t.o.Logger.Debug("cannot record the cluster time", "error", err)
 	}
 }
 
@@ -101,3 +99,9 @@ func (c *clock) now() time.Duration {
 	}
 	return r.time + time.Since(r.at)
 }
+
+// Time returns the cluster's time.
+func (t *Term) Time() time.Duration { return t.clock.now() }
+
+// SetTime sets the cluster's time, after a restore has replaced the state.
+func (t *Term) SetTime(now time.Duration) { t.clock.set(now) }

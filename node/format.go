@@ -9,62 +9,65 @@ import (
 
 // needsUpgrade reports whether a command requires a newer log format than the cluster has. Most commands exist
 // in every format, and for those it avoids reading the state, which may be locked.
-func (n *Node) needsUpgrade(c fsm.Command) bool {
+func (t *Term) needsUpgrade(c fsm.Command) bool {
 	needs := c.Needs()
-	return needs > fsm.FirstFormat && needs > n.machine.Format()
+	return needs > fsm.FirstFormat && needs > t.o.Machine.Format()
 }
+
+// CanRenew reports whether the cluster's log format already supports renewals.
+func (t *Term) CanRenew() bool { return !t.needsUpgrade(fsm.Command{Op: fsm.CommandRenew}) }
 
 // upgradeFor moves the cluster to the format that a command needs. A large batch that would be rejected anyway must not
 // prevent a downgrade, so it is first checked against the state. Only a write that races with the upgrade can still make it fail.
-func (n *Node) upgradeFor(ctx context.Context, t *leaderTerm, c fsm.Command) error {
+func (t *Term) upgradeFor(ctx context.Context, c fsm.Command) error {
 	format := c.Needs()
 	if format == fsm.LargeBatchFormat {
-		if err := n.reads.wait(ctx); err != nil {
+		if err := t.o.Linearize(ctx); err != nil {
 			return err
 		}
-		reserved, err := n.reserve(c)
+		reserved, err := t.reserve(c)
 		if err == nil {
 			reserved.Release()
-			_, err = precheck.Run(n.quota, c)
+			_, err = precheck.Run(t.o.Quota, c)
 		}
-		if err != nil && n.machine.Format() < format { // after the upgrade, an earlier attempt may be in flight, so the log decides
+		if err != nil && t.o.Machine.Format() < format { // after the upgrade, an earlier attempt may be in flight, so the log decides
 			return err
 		}
 	}
-	return n.upgrade(ctx, t, format)
+	return t.Upgrade(ctx, format)
 }
 
-// upgrade moves the cluster to a newer log format, if all members support it. Until then, any member can still
+// Upgrade moves the cluster to a newer log format, if all members support it. Until then, any member can still
 // be rolled back to the older version.
-func (n *Node) upgrade(ctx context.Context, t *leaderTerm, format int) error {
-	if !n.upgrading.Take(ctx) {
+func (t *Term) Upgrade(ctx context.Context, format int) error {
+	if !t.upgrading.Take(ctx) {
 		return context.Cause(ctx)
 	}
-	defer n.upgrading.Release()
-	if n.machine.Format() >= format {
+	defer t.upgrading.Release()
+	if t.o.Machine.Format() >= format {
 		return nil
 	}
-	if err := n.members.AllKnow(ctx, format); err != nil {
+	if err := t.o.AllKnow(ctx, format); err != nil {
 		return err
 	}
-	if _, err := n.apply(t, fsm.Command{Op: fsm.CommandUpgrade, Format: format}).Wait(); err != nil {
+	if err := t.Apply(fsm.Command{Op: fsm.CommandUpgrade, Format: format}); err != nil {
 		return err
 	}
-	n.log.Info("the cluster's log format was upgraded; nodes running older versions can no longer join", "format", format)
+	t.o.Logger.Info("the cluster's log format was upgraded; nodes running older versions can no longer join", "format", format)
 	return nil
 }
 
 // withoutUnusedHistory removes the fields of a write that have no effect while history is off. They would
 // otherwise raise the format of the log, which only an operator may decide.
-func (n *Node) withoutUnusedHistory(c fsm.Command) fsm.Command {
+func (t *Term) withoutUnusedHistory(c fsm.Command) fsm.Command {
 	if c.Op == fsm.CommandRenew { // renewals are combined into batches, which have a single author
 		c.Author = fsm.Author{}
 	}
-	if n.machine.HistoryLimits().Enabled() {
+	if t.o.Machine.HistoryLimits().Enabled() {
 		return c
 	}
 	c.Author = fsm.Author{}
-	if c.Op != fsm.CommandHistory && c.Needs() == fsm.HistoryFormat && n.machine.Format() < fsm.HistoryFormat {
+	if c.Op != fsm.CommandHistory && c.Needs() == fsm.HistoryFormat && t.o.Machine.Format() < fsm.HistoryFormat {
 		c.Purge = false
 		for i := range c.Batch {
 			c.Batch[i].Purge = false

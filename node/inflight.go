@@ -9,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
@@ -17,9 +18,9 @@ import (
 const smallWrite = 4 << 10
 
 // errNoRoom rejects a large write while others take their whole share of the memory.
-var errNoRoom = fmt.Errorf("%w: large writes have used up their share of the leader's memory; retry later", ErrBusy)
+var errNoRoom = fmt.Errorf("%w: large writes have used up their share of the leader's memory; retry later", errs.ErrBusy)
 
-// largeBytes returns what a command takes of [memoryShares.writes].
+// largeBytes returns what a command takes of [Options.Memory].
 func largeBytes(c *fsm.Command) int64 {
 	size := len(c.Value)
 	for i := range c.Batch {
@@ -33,60 +34,60 @@ func largeBytes(c *fsm.Command) int64 {
 
 // apply proposes a command to Raft, unless it is the retry of one in flight. Commands enter the log in the order of the calls. It
 // does not wait for memory, and fails with errNoRoom instead.
-func (n *Node) apply(t *leaderTerm, c fsm.Command) pending {
+func (t *Term) apply(c fsm.Command) pending {
 	if first := t.attempts.find(c); first != nil {
 		return pending{attempt: first, retry: true}
 	}
-	if !n.config.memory.writes.TryTake(largeBytes(&c)) {
+	if !t.o.Memory.TryTake(largeBytes(&c)) {
 		return pending{err: errNoRoom}
 	}
-	return n.propose(t, c)
+	return t.propose(c)
 }
 
-// applyWhenRoom is like [Node.apply], but waits for memory until ctx ends. It is for callers that hold the values anyway.
-func (n *Node) applyWhenRoom(ctx context.Context, t *leaderTerm, c fsm.Command) pending {
-	if p := n.apply(t, c); p.err != errNoRoom {
+// applyWhenRoom is like [Term.apply], but waits for memory until ctx ends. It is for callers that hold the values anyway.
+func (t *Term) applyWhenRoom(ctx context.Context, c fsm.Command) pending {
+	if p := t.apply(c); p.err != errNoRoom {
 		return p
 	}
-	if !n.config.memory.writes.Take(ctx, largeBytes(&c)) {
+	if !t.o.Memory.Take(ctx, largeBytes(&c)) {
 		return pending{err: fmt.Errorf("%w: %w", errNoRoom, context.Cause(ctx))}
 	}
 	if first := t.attempts.find(c); first != nil { // it was waiting too
-		n.config.memory.writes.Release(largeBytes(&c))
+		t.o.Memory.Release(largeBytes(&c))
 		return pending{attempt: first, retry: true}
 	}
-	return n.propose(t, c)
+	return t.propose(c)
 }
 
 // propose passes a command to Raft, stamped with the term's clock if it needs a timestamp. It releases the memory that the caller
 // has taken for it when the write ends.
-func (n *Node) propose(t *leaderTerm, c fsm.Command) (p pending) {
+func (t *Term) propose(c fsm.Command) (p pending) {
 	w := &attempt{term: t, id: c.RequestID, bytes: largeBytes(&c)}
 	defer func() {
 		if p.err != nil {
 			w.release()
 		}
 	}()
-	if !n.restore.gate.Enter() {
-		return pending{err: ErrRestoring}
+	if !t.o.Restore.Enter() {
+		return pending{err: errs.ErrRestoring}
 	}
-	defer n.restore.gate.Leave()
-	err := n.Err()
+	defer t.o.Restore.Leave()
+	err := t.o.Life.Err()
 	if err != nil { // Raft may still be running
 		return pending{err: err}
 	}
 	if c.NeedsStamp() {
-		c.Stamp = fsm.Stamp{Term: t.term, Time: t.clock.now()}
+		c.Stamp = fsm.Stamp{Term: t.number, Time: t.clock.now()}
 	}
 	w.data, w.stamp = c.Append(nil), c.Stamp
 	if len(w.data) > raftstore.MaxCommandBytes {
 		return pending{err: fmt.Errorf("%w: the batch takes %d bytes in the Raft log; the limit is %d; send several batches", fsm.ErrValueTooLarge, len(w.data), raftstore.MaxCommandBytes)}
 	}
-	if w.reserved, err = n.reserve(c); err != nil {
+	if w.reserved, err = t.reserve(c); err != nil {
 		return pending{err: err}
 	}
-	if w.proposal, err = n.consensus.Propose(w.data); errors.Is(err, consensus.ErrEnded) {
-		err = n.whyEnded()
+	if w.proposal, err = t.o.Consensus.Propose(w.data); errors.Is(err, consensus.ErrEnded) {
+		err = t.o.WhyEnded()
 	}
 	if err != nil {
 		return pending{err: err}
@@ -95,7 +96,7 @@ func (n *Node) propose(t *leaderTerm, c fsm.Command) (p pending) {
 	return pending{attempt: w}
 }
 
-// pending is the result of [Node.apply].
+// pending is the result of [Term.apply].
 type pending struct {
 	attempt *attempt
 	retry   bool  // an earlier call has proposed the attempt
@@ -113,7 +114,7 @@ func (p pending) Wait() (revision uint64, err error) {
 
 // attempt is a command that was passed to Raft. Retries share its outcome.
 type attempt struct {
-	term     *leaderTerm
+	term     *Term
 	id       string // of the request; empty if it has none
 	data     []byte // the command, which Raft holds anyway; guarded by attempts.mu once it is added there
 	stamp    fsm.Stamp
@@ -133,7 +134,7 @@ func (w *attempt) await() {
 	if err != nil {
 		w.err = err
 	} else if r := result.(fsm.Result); errors.Is(r.Err, fsm.ErrStaleStamp) {
-		w.err = fmt.Errorf("%w: %w", ErrNotLeader, r.Err)
+		w.err = fmt.Errorf("%w: %w", errs.ErrNotLeader, r.Err)
 	} else {
 		w.outcome = outcome{r.Revision, r.Err}
 	}
@@ -141,7 +142,7 @@ func (w *attempt) await() {
 
 func (w *attempt) release() {
 	w.reserved.Release()
-	w.term.node.config.memory.writes.Release(w.bytes)
+	w.term.o.Memory.Release(w.bytes)
 }
 
 // attempts holds a term's writes in flight by request ID. Clients retry after 300 ms, so if each retry were proposed, a slow link

@@ -25,26 +25,26 @@ type renewal struct {
 }
 
 // renew adds a renewal to the next batch and waits for its result. The first caller proposes the whole batch.
-func (n *Node) renew(t *leaderTerm, c fsm.Command) error {
+func (t *Term) renew(c fsm.Command) error {
 	c.RequestID = "" // renewing twice is harmless, so leave the ID table to other writes
 	r := renewal{c, make(chan error, 1)}
-	n.renewals.mu.Lock()
-	n.renewals.waiting = append(n.renewals.waiting, r)
-	first := len(n.renewals.waiting) == 1
-	n.renewals.mu.Unlock()
+	t.renewals.mu.Lock()
+	t.renewals.waiting = append(t.renewals.waiting, r)
+	first := len(t.renewals.waiting) == 1
+	t.renewals.mu.Unlock()
 	if first {
 		timing.Sleep(t.over, renewalDelay)
-		n.renewals.mu.Lock()
-		all := n.renewals.waiting
-		n.renewals.waiting = nil
-		n.renewals.mu.Unlock()
-		n.renewAll(t, all)
+		t.renewals.mu.Lock()
+		all := t.renewals.waiting
+		t.renewals.waiting = nil
+		t.renewals.mu.Unlock()
+		t.renewAll(all)
 	}
 	return <-r.result
 }
 
 // renewAll proposes batches of renewals, and waits for their results.
-func (n *Node) renewAll(t *leaderTerm, all []renewal) {
+func (t *Term) renewAll(all []renewal) {
 	var working sync.WaitGroup
 	defer working.Wait()
 	for len(all) > 0 {
@@ -61,7 +61,7 @@ func (n *Node) renewAll(t *leaderTerm, all []renewal) {
 		for _, r := range batch {
 			c.Batch = append(c.Batch, r.command)
 		}
-		p := n.apply(t, c)
+		p := t.apply(c)
 		working.Go(func() {
 			_, err := p.Wait()
 			if !errors.Is(err, fsm.ErrNotFound) && !errors.Is(err, fsm.ErrConflict) {
@@ -72,7 +72,7 @@ func (n *Node) renewAll(t *leaderTerm, all []renewal) {
 			}
 			alone := make([]pending, len(batch)) // one failure fails the whole batch, so retry each renewal separately
 			for i, r := range batch {
-				alone[i] = n.apply(t, r.command)
+				alone[i] = t.apply(r.command)
 			}
 			for i, r := range batch {
 				_, err := alone[i].Wait()

@@ -8,6 +8,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/service"
+	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
 // window bounds a term's small in-process and HTTP writes in flight, as the service does for those from NATS. Without it, a renewal would
@@ -18,7 +19,7 @@ func newWindow() window { return make(window, service.MaxWrites) }
 
 // enterWindow waits for a place, which the caller leaves when the write ends. A renewal needs none, and neither does a large write,
 // which waits for memory instead.
-func (t *leaderTerm) enterWindow(ctx context.Context, c *fsm.Command) (window, error) {
+func (t *Term) enterWindow(ctx context.Context, c *fsm.Command) (window, error) {
 	if onlyRenews(c) || largeBytes(c) > 0 {
 		return nil, nil
 	}
@@ -37,11 +38,11 @@ func (t *leaderTerm) enterWindow(ctx context.Context, c *fsm.Command) (window, e
 	case timing.AcquireEarly(waiting, t.window):
 		return t.window, nil
 	case ctx.Err() != nil:
-		return nil, fmt.Errorf("%w: the write was not started, because %d others were in flight: %w", ErrBusy, cap(t.window), context.Cause(ctx))
-	case t.node.life.Closing():
-		return nil, ErrClosed
+		return nil, fmt.Errorf("%w: the write was not started, because %d others were in flight: %w", errs.ErrBusy, cap(t.window), context.Cause(ctx))
+	case t.o.Life.Closing():
+		return nil, errs.ErrClosed
 	}
-	return nil, ErrNotLeader
+	return nil, errs.ErrNotLeader
 }
 
 func (w window) leave() {

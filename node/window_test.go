@@ -9,66 +9,77 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// TestWindowOfTheLeader: small writes beyond the window wait without entering the log, and renewals pass them.
-func TestWindowOfTheLeader(t *testing.T) {
-	t.Parallel()
-	n, ctx := lead(t, singleInMemory(t)), wait.Bounded(t)
-	if _, err := n.Put(ctx, "held", nil, TTL(time.Hour)); err != nil {
-		t.Fatal(err)
+func (l *leader) fillWindow() {
+	for range cap(l.window) {
+		l.window <- struct{}{}
 	}
-	term, _ := n.currentTerm()
-	for range cap(term.window) {
-		term.window <- struct{}{}
-	}
+}
 
-	soon, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
-	defer cancel()
-	if _, err := n.Put(soon, "late", nil); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
-		t.Errorf("a put that found no room returned %v, want a timeout without an effect", err)
-	}
-	<-soon.Done()
-	if _, err := n.Put(soon, "late", nil); errors.Is(err, ErrBusy) {
-		t.Errorf("a put after its deadline returned %v, on which callers retry", err)
-	}
-	_, err := n.Batch(ctx, []Op{OpRenew("held", time.Hour)})
-	if err := errors.Join(err, n.Renew(ctx, "held", time.Hour)); err != nil {
-		t.Errorf("a renewal failed: %v", err)
-	}
-	if _, err := n.Put(ctx, "k", make([]byte, smallWrite+1)); err != nil {
-		t.Errorf("a large put, which waits only for memory, failed: %v", err)
-	}
-	deposed := &leaderTerm{node: n, window: term.window, over: soon}
-	if _, err := deposed.enterWindow(ctx, &fsm.Command{Op: fsm.CommandPut}); !errors.Is(err, ErrNotLeader) {
-		t.Errorf("the wait ended with %v after the term, want ErrNotLeader", err)
-	}
-
-	// One place serves any number of writes, however each of them ends.
-	var puts sync.WaitGroup
-	for range 20 {
-		puts.Go(func() {
-			n.Put(soon, "late", nil)
-			n.Delete(context.Background(), "missing")
-			if _, err := n.Put(ctx, "k", nil); err != nil {
-				t.Error(err)
+func TestFullWindowHoldsBackSmallWrites(t *testing.T) {
+	withLeader(t, func(t *testing.T, l *leader) {
+		l.fillWindow()
+		l.wantEntries(0, func() {
+			soon, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := l.Write(soon, putOf("k", smallWrite))
+			if !errors.Is(err, errs.ErrBusy) || !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errs.ErrUnknownOutcome) {
+				t.Errorf("a put that found no room returned %v, want a timeout without an effect", err)
 			}
+			if _, err := l.Write(soon, putOf("k", 0)); errors.Is(err, errs.ErrBusy) {
+				t.Errorf("a put after its deadline returned %v, on which callers retry", err)
+			}
+			time.AfterFunc(time.Second, l.depose)
+			wantError(t, "a put that waited until the term ended", l.write(putOf("k", 0)), errs.ErrNotLeader)
 		})
-	}
-	term.window.leave()
-	puts.Wait()
-	n.Put(soon, "late", nil)
-	if free, keys := cap(term.window)-len(term.window), n.Status().Keys; free != 1 || keys != 2 {
-		t.Errorf("%d places are free and %d keys exist, want 1 and 2", free, keys)
-	}
+	})
+}
+
+// A flood of HTTP or in-process writes must not cost anyone a lock, or shut out the clients of NATS.
+func TestWritesThatBypassTheWindow(t *testing.T) {
+	withLeader(t, func(t *testing.T, l *leader) {
+		wantError(t, "a put", l.write(expiring("held", time.Hour)), nil)
+		l.fillWindow()
+		wantError(t, "a renewal", l.write(renewalOf("held")), nil)
+		wantError(t, "a batch of renewals", l.write(fsm.Command{Op: fsm.CommandBatch, Batch: []fsm.Command{renewalOf("held")}}), nil)
+		wantError(t, "a large put", l.write(putOf("k", smallWrite+1)), nil)
+		wantError(t, "a put from NATS", errorOf(l.Start(putOf("k", 0)).Wait()), nil)
+		wantError(t, "expiry", l.recordTime(), nil)
+	})
+}
+
+// One place serves any number of writes, however each of them ends.
+func TestEveryWriteLeavesTheWindow(t *testing.T) {
+	withLeader(t, func(t *testing.T, l *leader) {
+		l.fillWindow()
+		var puts sync.WaitGroup
+		for range 20 {
+			puts.Go(func() { wantError(t, "a put", l.write(putOf("k", 0)), nil) })
+		}
+		synctest.Wait()
+		l.window.leave()
+		puts.Wait()
+
+		missing := fsm.Command{Op: fsm.CommandDelete, Key: "missing"}
+		wantError(t, "a delete without a deadline", errorOf(l.Write(context.Background(), missing)), fsm.ErrNotFound)
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		wantError(t, "a canceled put", errorOf(l.Write(canceled, putOf("k", 0))), context.Canceled)
+		wantError(t, "Close", l.o.Life.Close(func() func() bool { return func() bool { return true } }), nil)
+		wantError(t, "a put after Close", l.write(putOf("k", 0)), errs.ErrClosed)
+		if free := cap(l.window) - len(l.window); free != 1 {
+			t.Errorf("%d places are free, want 1", free)
+		}
+	})
 }
 
 // A write that starts just before its deadline would only have an unknown outcome.
 func TestWindowLeavesTimeForTheCommit(t *testing.T) {
-	for freedAfter, want := range map[time.Duration]error{8 * time.Second: nil, 9500 * time.Millisecond: ErrBusy} {
+	for freedAfter, want := range map[time.Duration]error{8 * time.Second: nil, 9500 * time.Millisecond: errs.ErrBusy} {
 		synctest.Test(t, func(t *testing.T) {
-			term := &leaderTerm{window: make(window, 1), over: t.Context()}
+			term := &Term{window: make(window, 1), over: t.Context()}
 			term.window <- struct{}{}
 			time.AfterFunc(freedAfter, term.window.leave)
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

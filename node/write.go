@@ -9,17 +9,15 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-func (n *Node) write(ctx context.Context, c fsm.Command) (uint64, error) {
-	t, err := n.lead(ctx)
-	if err != nil {
+// Write proposes a command and waits for its result. It is for in-process and HTTP callers, which can wait for room.
+// If ctx ends after the command was proposed, the error wraps [errs.ErrUnknownOutcome].
+func (t *Term) Write(ctx context.Context, c fsm.Command) (uint64, error) {
+	if err := t.checkCommand(c); err != nil {
 		return 0, err
 	}
-	if err := n.checkCommand(c); err != nil {
-		return 0, err
-	}
-	c = n.withoutUnusedHistory(c)
-	if n.needsUpgrade(c) {
-		if err := n.upgradeFor(ctx, t, c); err != nil {
+	c = t.withoutUnusedHistory(c)
+	if t.needsUpgrade(c) {
+		if err := t.upgradeFor(ctx, c); err != nil {
 			return 0, err
 		}
 	}
@@ -31,20 +29,20 @@ func (n *Node) write(ctx context.Context, c fsm.Command) (uint64, error) {
 		place.leave()
 		return 0, fmt.Errorf("node: the write was not started: %w", context.Cause(ctx))
 	}
-	if err := n.life.StayOpen(); err != nil {
+	if err := t.o.Life.StayOpen(); err != nil {
 		place.leave()
 		return 0, err
 	}
-	p := n.applyWhenRoom(ctx, t, c)
+	p := t.applyWhenRoom(ctx, c)
 	if ctx.Done() == nil || p.err != nil {
-		defer n.life.Done()
+		defer t.o.Life.Done()
 		defer place.leave()
 		return p.Wait()
 	}
 	// A Raft future cannot be cancelled, so a goroutine waits for it.
 	done := make(chan outcome, 1)
 	go func() {
-		defer n.life.Done()
+		defer t.o.Life.Done()
 		revision, err := p.Wait()
 		place.leave()
 		done <- outcome{revision, err}
@@ -53,7 +51,7 @@ func (n *Node) write(ctx context.Context, c fsm.Command) (uint64, error) {
 	case o := <-done:
 		return o.revision, o.err
 	case <-ctx.Done():
-		return 0, fmt.Errorf("%w: %w", ErrUnknownOutcome, context.Cause(ctx))
+		return 0, fmt.Errorf("%w: %w", errs.ErrUnknownOutcome, context.Cause(ctx))
 	}
 }
 
@@ -62,25 +60,27 @@ type outcome struct {
 	err      error
 }
 
-func (b backend) propose(c fsm.Command) service.Pending {
-	if err := b.node.checkCommand(c); err != nil {
+// Start proposes a command without waiting for room or its result. It is for the NATS service, whose handlers must not block,
+// although Raft's full queue can still hold it up. The caller must call Wait, whose errors carry protocol codes.
+func (t *Term) Start(c fsm.Command) service.Pending {
+	if err := t.checkCommand(c); err != nil {
 		return codedWrite{pending{err: err}}
 	}
-	c = b.node.withoutUnusedHistory(c)
-	if b.node.needsUpgrade(c) {
+	c = t.withoutUnusedHistory(c)
+	if t.needsUpgrade(c) {
 		return delayedWrite(func() (uint64, error) {
-			if err := b.node.upgradeFor(b.term.over, b.term, c); err != nil {
+			if err := t.upgradeFor(t.over, c); err != nil {
 				return 0, err
 			}
-			return b.node.applyWhenRoom(b.term.over, b.term, c).Wait()
+			return t.applyWhenRoom(t.over, c).Wait()
 		})
 	}
 	if c.Op == fsm.CommandRenew {
-		return delayedWrite(func() (uint64, error) { return 0, b.node.renew(b.term, c) })
+		return delayedWrite(func() (uint64, error) { return 0, t.renew(c) })
 	}
-	p := b.node.apply(b.term, c)
+	p := t.apply(c)
 	if p.err == errNoRoom {
-		return writeWithoutRoom{p.Wait, b, c}
+		return writeWithoutRoom{p.Wait, t, c}
 	}
 	return codedWrite{p}
 }
@@ -89,13 +89,13 @@ func (b backend) propose(c fsm.Command) service.Pending {
 // client's timeout.
 type writeWithoutRoom struct {
 	delayedWrite
-	backend backend
+	term    *Term
 	command fsm.Command
 }
 
 // AwaitRoom proposes the write once it fits.
 func (w writeWithoutRoom) AwaitRoom() service.Pending {
-	return codedWrite{w.backend.node.applyWhenRoom(w.backend.term.over, w.backend.term, w.command)}
+	return codedWrite{w.term.applyWhenRoom(w.term.over, w.command)}
 }
 
 // codedWrite is a proposed command whose errors carry protocol codes.
@@ -117,4 +117,10 @@ func (l delayedWrite) Delayed() {}
 func (l delayedWrite) Wait() (uint64, error) {
 	revision, err := l()
 	return revision, errs.ToProtocol(err)
+}
+
+// Apply proposes one of the leader's own commands, and waits until it is applied. It skips validation and the window.
+func (t *Term) Apply(c fsm.Command) error {
+	_, err := t.apply(c).Wait()
+	return err
 }

@@ -1,0 +1,72 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/budget"
+	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
+)
+
+// Options holds what a [Proposer] needs from its node. No pointer or function may be nil.
+type Options struct {
+	Consensus *consensus.Participant
+	Machine   *fsm.FSM
+	Quota     *fsm.Quota
+	Memory    *budget.Budget  // for the values of large writes
+	Restore   *consensus.Gate // closed while a restore blocks writes
+	Life      *lifecycle.Life
+	Logger    *slog.Logger
+
+	Ring         fanout.RingOptions // limits large batches
+	MaxDataBytes int64              // the limit of Quota, for the log
+	RestartKey   string             // a full store still accepts this key, with a TTL and a short value
+	Tick         time.Duration      // see [TickPeriod]
+	StoppedClock bool               // only [Term.SetTime] changes the time; for tests
+
+	AllKnow   func(ctx context.Context, format int) error // fails unless every member supports the log format
+	Linearize func(context.Context) error                 // waits until the state includes every acknowledged write
+	WhyEnded  func() error                                // explains Raft's shutdown
+}
+
+// Proposer holds the state that outlasts a term.
+type Proposer struct {
+	o         Options
+	upgrading consensus.Turn // serializes format upgrades
+	renewals  renewals
+	full      fullWarning
+}
+
+// New returns the Proposer of a node. It starts nothing.
+func New(o Options) *Proposer { return &Proposer{o: o, upgrading: consensus.NewTurn()} }
+
+// Term proposes the writes of one term in which the node is the leader.
+type Term struct {
+	*Proposer
+	number   uint64          // Raft's term
+	over     context.Context // canceled when the node loses leadership
+	clock    clock
+	attempts attempts
+	window   window
+}
+
+// NewTerm returns a term that lasts until ctx ends.
+func (p *Proposer) NewTerm(ctx context.Context) *Term {
+	return &Term{
+		Proposer: p,
+		over:     ctx,
+		clock:    clock{moved: make(chan struct{}, 1), stopped: p.o.StoppedClock},
+		window:   newWindow(),
+	}
+}
+
+// Begin sets Raft's term, and starts the clock at the state's time. Call it once all entries of earlier terms are applied, and
+// before any other method. After that, any goroutine may use t.
+func (t *Term) Begin(number uint64) {
+	t.number = number
+	t.clock.set(t.o.Machine.Time())
+}
