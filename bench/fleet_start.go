@@ -24,6 +24,8 @@ type loader interface {
 	load(ctx context.Context, want int, received func(value []byte)) (keys int, err error)
 }
 
+var _ = []loader{watchcastClient{}, mirrorClient{}, replayClient{}, plainClient{}, httpClient{}, (*etcdClient)(nil), (*jetStreamClient)(nil)}
+
 // serviceRecord returns the value of the nth key: a JSON record like those in a service registry, which compresses to
 // about half its size.
 func serviceRecord(n int) []byte {

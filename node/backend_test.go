@@ -6,8 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
@@ -16,8 +14,6 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
-
-var _ raft.MonotonicLogStore = (*raftstore.CoveredLog)(nil)
 
 // TestLargestEntries: the largest put and the largest batch survive a restart. One more byte is rejected, by
 // the Go API and over NATS, and changes nothing. Only the long run stores the batch.

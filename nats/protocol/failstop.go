@@ -6,6 +6,8 @@ import (
 	"syscall"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/extension"
 )
 
 // failStopConn closes the connection when a write fails.
@@ -15,6 +17,11 @@ import (
 // sends what comes next, without an error. The reply to a later ping would then seem to confirm
 // messages that were never sent.
 type failStopConn struct{ net.Conn }
+
+var (
+	_ extension.Lingerer = failStopConn{}
+	_ syscall.Conn       = failStopConn{}
+)
 
 func (c failStopConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)

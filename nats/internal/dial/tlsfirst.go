@@ -34,6 +34,8 @@ type tlsFirstDialer struct {
 	options *nats.Options // read late, to honor the options that follow
 }
 
+var _ interface{ SkipTLSHandshake() bool } = tlsFirstDialer{} // nats.go finds it by a type assertion
+
 // SkipTLSHandshake keeps nats.go from adding TLS again.
 func (tlsFirstDialer) SkipTLSHandshake() bool { return true }
 

@@ -30,6 +30,8 @@ type tlsBlock struct {
 	texts  map[string][]byte // likewise
 }
 
+var _ reload.Certified = (*tlsBlock)(nil)
+
 // Leaf returns the first certificate, for logging.
 func (b *tlsBlock) Leaf() *x509.Certificate {
 	if len(b.config.Certificates) == 0 {
