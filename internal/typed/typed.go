@@ -144,9 +144,9 @@ type Node struct {
 	Exists  bool    // whether Key has a value
 	Members []*Node // in the order in which they were added
 
-	byToken  map[string]*Node
-	part     string                   // where the node is inside the JSON value of Key, such as [0].host; empty for a key
-	foundTag func(string, ForeignTag) // see TagCheck; each node passes it on to the members that it decodes
+	byToken map[string]*Node
+	part    string                  // where the node is inside the JSON value of Key, such as [0].host; empty for a key
+	ignored func(*Node, ForeignTag) // see Checked; each node passes it on to the members that it decodes
 }
 
 // At returns the node of a key in the tree whose root is n, and creates it if necessary.

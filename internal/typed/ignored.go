@@ -8,12 +8,16 @@ import (
 // foreignTags are the struct tags of other configuration libraries, which decoding ignores.
 var foreignTags = []string{"mapstructure", "yaml", "toml", "koanf"}
 
-// TagCheck is a target for [Node.Decode] that decodes into Target, and calls Found for each key that matches a foreign tag
-// but no field. It is a target instead of a parameter so that it can pass through fanout.State.Decode.
-type TagCheck struct {
-	Target any
-	Found  func(key string, tag ForeignTag)
+// Checked is a target for [Node.Decode] that decodes into Target, and calls Ignored for each member of a struct that sets no field.
+// tag is the foreign tag that the member matches, or zero. It is a target instead of a parameter so that it can pass through
+// fanout.State.Decode.
+type Checked struct {
+	Target  any
+	Ignored func(member *Node, tag ForeignTag)
 }
+
+// Part returns where n is inside the JSON value of its key, such as [0].host, or "" if n is a key or a prefix.
+func (n *Node) Part() string { return n.part }
 
 // ForeignTag is the name that a field has in another library.
 type ForeignTag struct {
@@ -21,19 +25,10 @@ type ForeignTag struct {
 	Field, Library, Name string
 }
 
-// checkTags reports those of the unmatched members of n that match a foreign tag in the struct t.
-func (n *Node) checkTags(t reflect.Type, unmatched []*Node) {
-	if n.foundTag == nil || len(unmatched) == 0 {
-		return
-	}
-	tags := foreignTagsOf(t)
-	if len(tags) == 0 {
-		return
-	}
-	for _, m := range unmatched {
-		if tag, ok := tags[foldName(m.Name)]; ok {
-			n.foundTag(m.Key, tag)
-		}
+// ignore reports that n sets no field. tags are those that it may match instead.
+func (n *Node) ignore(tags map[string]ForeignTag) {
+	if n.ignored != nil {
+		n.ignored(n, tags[foldName(n.Name)])
 	}
 }
 

@@ -1,0 +1,167 @@
+package nats
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/typed"
+)
+
+const (
+	ignoredBurst    = 3           // warnings that are logged without delay
+	ignoredInterval = time.Minute // between further ones
+	ignoredShown    = 5           // keys per line
+	ignoredGone     = 1024        // deleted names that may be remembered, so that one that comes and goes is logged once
+)
+
+// ignoredKeys logs the keys that set no field of a [Settings].
+//
+// Programs share prefixes and run on their defaults on purpose, so the first state gets one line at level Info. A key that
+// appears later is probably meant to have an effect, and gets a warning. All keys under one unknown name count as one.
+type ignoredKeys struct {
+	applier *applier // for its pattern and logger
+
+	// Used only by decode.
+	states int                 // that were decoded without an error
+	known  map[ignoredName]int // the value of states when each name was last seen
+	tags   map[typed.ForeignTag]bool
+	limit  *rate.Limiter
+
+	mu      sync.Mutex  // held while logging, so that no line follows Settings.Close
+	pending int         // names that have yet to be logged
+	shown   []string    // the first of them
+	delayed *time.Timer // logs them; nil unless they are waiting for the limit
+}
+
+// ignoredName is a key or a prefix, and optionally a place inside that key's JSON value.
+type ignoredName struct{ key, part string }
+
+func newIgnoredKeys(a *applier) *ignoredKeys {
+	return &ignoredKeys{
+		applier: a, known: make(map[ignoredName]int), tags: make(map[typed.ForeignTag]bool),
+		limit: rate.NewLimiter(rate.Every(ignoredInterval), ignoredBurst),
+	}
+}
+
+// decode calls [fanout.State.Decode], and logs what that ignores. Only one goroutine at a time calls it.
+func (k *ignoredKeys) decode(state *fanout.State, prefix string, target any) error {
+	added := make(map[ignoredName]int)
+	var shown []string
+	present, internal := 0, 0
+	err := state.Decode(prefix, typed.Checked{Target: target, Ignored: func(n *typed.Node, tag typed.ForeignTag) {
+		name := ignoredName{n.Key, n.Part()}
+		if tag != (typed.ForeignTag{}) {
+			k.warnAboutTag(n.Key, tag)
+		} else if _, ok := k.known[name]; ok {
+			k.known[name] = k.states
+			present++
+		} else if key, skipped := firstSetting(n, false); key == "" {
+			internal += skipped
+		} else {
+			added[name] = k.states
+			if len(shown) < ignoredShown {
+				shown = append(shown, ignoredName{key, name.part}.String())
+			}
+		}
+	}})
+	if err != nil {
+		return err // decoding has not reached every key, and the rejection is logged
+	}
+	if len(k.known) > present+ignoredGone {
+		maps.DeleteFunc(k.known, func(_ ignoredName, seen int) bool { return seen != k.states })
+	}
+	maps.Copy(k.known, added)
+	switch {
+	case k.states == 0 && state.Len() == internal:
+		k.applier.log.Info("starting with the defaults, because no setting is stored under the prefix", "pattern", k.applier.pattern)
+	case k.states == 0 && len(added) > 0:
+		k.log(slog.LevelInfo, len(added), shown)
+	case len(added) > 0:
+		k.warn(len(added), shown)
+	}
+	k.states++
+	return nil
+}
+
+func (n ignoredName) String() string {
+	if n.part == "" {
+		return fanout.SubjectForm(n.key)
+	}
+	return fmt.Sprintf("%s at %.200s", fanout.SubjectForm(n.key), n.part)
+}
+
+// firstSetting returns the first key at or under n that belongs to neither a lock nor a rollout report. If there is none, it
+// returns the number of those that do. A mirror knows no TTLs, so it goes by a lock's name and a report's fields.
+func firstSetting(n *typed.Node, inLock bool) (key string, skipped int) {
+	if n.Exists {
+		isReport := bytes.Contains(n.Value, []byte(`"state"`)) && bytes.Contains(n.Value, []byte(`"digests"`))
+		if !inLock && !isReport {
+			return n.Key, 0
+		}
+		skipped++
+	}
+	for _, m := range n.Members {
+		key, under := firstSetting(m, n.Name == "lock")
+		if key != "" {
+			return key, 0
+		}
+		skipped += under
+	}
+	return "", skipped
+}
+
+func (k *ignoredKeys) warnAboutTag(key string, tag typed.ForeignTag) {
+	if !k.tags[tag] {
+		k.tags[tag] = true
+		k.applier.log.Warn(fmt.Sprintf("ignoring %s, which matches only the %s tag of the field %s; put that name in a json tag",
+			tag.Name, tag.Library, tag.Field), "key", key)
+	}
+}
+
+// warn logs new names as soon as the limit allows. Dropping them instead would hide a mistake that follows others.
+func (k *ignoredKeys) warn(count int, shown []string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.pending += count
+	k.shown = append(k.shown, shown[:min(len(shown), ignoredShown-len(k.shown))]...)
+	if k.delayed != nil {
+		return
+	}
+	if delay := k.limit.Reserve().Delay(); delay > 0 {
+		k.delayed = time.AfterFunc(delay, k.flush)
+	} else {
+		k.logPending()
+	}
+}
+
+// flush logs a delayed warning now.
+func (k *ignoredKeys) flush() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.delayed != nil {
+		k.delayed.Stop()
+		k.logPending()
+	}
+}
+
+func (k *ignoredKeys) logPending() {
+	k.log(slog.LevelWarn, k.pending, k.shown)
+	k.pending, k.shown, k.delayed = 0, nil, nil
+}
+
+func (k *ignoredKeys) log(level slog.Level, count int, shown []string) {
+	keys := strings.Join(shown, ", ")
+	if count > len(shown) {
+		keys += fmt.Sprintf(" and %d more", count-len(shown))
+	}
+	k.applier.log.Log(context.Background(), level, "ignoring keys that set no field", "pattern", k.applier.pattern, "keys", keys)
+}
