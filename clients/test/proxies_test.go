@@ -278,17 +278,27 @@ func TestProxiesReportAnAbandonedPut(t *testing.T) {
 // TestNginxAppliesAccessRulesToUploads: large writes have their own location, which must not bypass an operator's rules.
 func TestNginxAppliesAccessRulesToUploads(t *testing.T) {
 	t.Parallel()
-	k := proxyKinds[slices.IndexFunc(proxyKinds, func(k proxyKind) bool { return k.name == "nginx" })]
-	k.replace = slices.Concat(k.replace, []string{
-		"location /watchcast/ {", "location = /watchcast/readyz { return 200; } location /watchcast/ { deny all;",
-	})
-	p := k.start(t, startCluster(t, 1))
-	response, err := p.client.Post(p.url+"/v1/batch", "application/json", strings.NewReader(strings.Repeat(" ", 12_000)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer response.Body.Close()
-	if response.StatusCode != http.StatusForbidden {
-		t.Errorf("a large batch got %s despite deny all, want 403", response.Status)
+	const first, next = "location /watchcast/ {", "}\n        location = /watchcast/v1/backup"
+	const readOnly = "if ($request_method != GET) { return 403; }"
+	c := startCluster(t, 1)
+	for name, rule := range map[string][]string{
+		"deny all":           {first, "location = /watchcast/readyz { return 200; } " + first + " deny all;"},
+		"limit_except":       {next, "limit_except GET { deny all; }" + next},
+		"an if at the start": {first, first + readOnly},
+		"an if at the end":   {next, readOnly + next},
+	} {
+		t.Run(name, func(t *testing.T) {
+			k := proxyKinds[slices.IndexFunc(proxyKinds, func(k proxyKind) bool { return k.name == "nginx" })]
+			k.replace = slices.Concat(k.replace, rule)
+			p := k.start(t, c)
+			response, err := p.client.Post(p.url+"/v1/batch", "application/json", strings.NewReader(strings.Repeat(" ", 12_000)))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer response.Body.Close()
+			if response.StatusCode != http.StatusForbidden {
+				t.Errorf("a large batch got %s, want 403", response.Status)
+			}
+		})
 	}
 }
