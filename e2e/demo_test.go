@@ -5,6 +5,7 @@ package e2e
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -144,5 +145,40 @@ func (c *cluster) promises() map[string]func(command string) {
 				}
 			}
 		},
+	}
+}
+
+// TestDockerRun runs the manual's command for a single node. The host reaches both ports, and a new container has the keys.
+func TestDockerRun(t *testing.T) {
+	const name = project + "-single"
+	c := &cluster{t: t, env: os.Environ()}
+	natsAddress, httpAddress := "127.0.0.1:"+freePort(t), "127.0.0.1:"+freePort(t)
+	command := mustMatch(t, "install.md", readPage(t, "docs/install.md"), "(?s)```sh\n(docker run .*?)```")[1]
+	for old, own := range map[string]string{
+		"docker run": "docker run --detach --pull never --name " + name, "watchcast:/data": name + ":/data",
+		"127.0.0.1:4222:": natsAddress + ":", "127.0.0.1:8080:": httpAddress + ":",
+	} {
+		if !strings.Contains(command, old) { // or the test would use a real port or volume
+			t.Fatalf("the manual's command does not contain %q", old)
+		}
+		command = strings.Replace(command, old, own, 1)
+	}
+	remove := func() {
+		c.docker("rm", "--force", name)
+		c.docker("volume", "rm", name)
+	}
+	remove()
+	t.Cleanup(remove)
+	watchcast := func(args ...string) output { return c.command(filepath.Join(bin, "watchcast"), args...) }
+	run := func() {
+		c.must(c.command("sh", "-c", command))
+		c.eventually("the node is ready", func() bool { return watchcast("health", "--http", httpAddress).err == nil })
+	}
+	run()
+	c.must(watchcast("put", "-s", natsAddress, "k", "kept"))
+	c.must(c.docker("rm", "--force", name))
+	run()
+	if got := c.must(watchcast("get", "-s", natsAddress, "k")); got != "kept" {
+		t.Errorf("the value in a new container is %q, want kept", got)
 	}
 }
