@@ -36,7 +36,7 @@ func TestSettingsDoNotWarnAboutASharedPrefix(t *testing.T) {
 		f.put("app.lock.a1", "")
 		f.put("app.jobs.report.lock.a1", "")
 		f.put("app.status.web-1.7", string(protocol.Report{State: protocol.ReportPending}.Encode()))
-		time.Sleep(time.Hour)
+		time.Sleep(ignoredInterval)
 		f.wantLogged(`level=INFO msg="ignoring keys that set no field" pattern=app.> keys="app.other0.a, `, 1)
 		f.wantLogged("app.other4.a and 2 more", 1)
 		f.wantLogged("\n", 1)
@@ -88,7 +88,7 @@ func TestIgnoredKeyIsNotRepeatedAfterARejection(t *testing.T) {
 		for _, workers := range []string{"many", "8", "0", "8"} { // the first stops the decoding before app.retry
 			f.put("app.workers", workers)
 			f.put("app.typo", "1")
-			time.Sleep(time.Hour)
+			time.Sleep(ignoredInterval)
 		}
 		f.wantLogged("app.retry.cuont", 1)
 		f.wantLogged("app.typo", 1)
@@ -116,7 +116,7 @@ func TestIgnoredKeysAreBounded(t *testing.T) {
 		f.wantLogged("app.last", 0)
 		s.Close()
 		f.wantLogged("app.last", 1)
-		time.Sleep(time.Hour)
+		time.Sleep(ignoredInterval)
 		f.wantLogged(ignoredWarning, ignoredBurst+2)
 		if got := len(s.ignored.known); got > ignoredGone+2 {
 			t.Errorf("%d names are remembered for 2 keys", got)
