@@ -49,5 +49,12 @@ func TestPutWarnsAboutEmptyInputWithoutTheRightToRead(t *testing.T) {
 	})
 	clitest.Put(t, n, "k", "good")
 	term := terminal{t, []string{"-s", n.NATSURL(), "--user", "writer", "--password", "secret"}}
-	term.want(term.run(cli.OK, "put", "k", "--file", clitest.TempFile(t, "empty", "")), "the input was empty, so k is now empty\n$")
+	empty := "--file=" + clitest.TempFile(t, "empty", "")
+	term.run(cli.Conflict, "put", "k", empty, "--if-rev=0")
+	term.run(cli.Conflict, "put", "new", empty, "--if-rev=1")
+	wantCount(t, n, "good", 1)
+	term.want(term.run(cli.OK, "put", "k", empty), "the input was empty, so k is now empty; .*watchcast revert .*--to ")
+	term.want(term.run(cli.OK, "put", "new", empty), `^\d+\n$`)
+	term.want(term.run(cli.OK, "put", "claimed", empty, "--if-rev=0"), `^\d+\n$`)
+	wantCount(t, n, "good", 0)
 }
