@@ -52,8 +52,9 @@ func newIgnoredKeys(a *applier) *ignoredKeys {
 	}
 }
 
-// decode calls [fanout.State.Decode], and logs what that ignores. Only one goroutine at a time calls it.
-func (k *ignoredKeys) decode(state *fanout.State, prefix string, target any) error {
+// decode calls [fanout.State.Decode], and logs what that ignores. Only one goroutine at a time calls it. The application is
+// starting until it has accepted a state, which can be the cache file's after it has rejected the source's.
+func (k *ignoredKeys) decode(state *fanout.State, prefix string, target any, starting bool) error {
 	added := make(map[ignoredName]int)
 	var shown []string
 	present, internal := 0, 0
@@ -82,8 +83,8 @@ func (k *ignoredKeys) decode(state *fanout.State, prefix string, target any) err
 	maps.Copy(k.known, added)
 	switch {
 	case k.states == 0 && state.Len() == internal:
-		k.applier.log.Info("starting with the defaults, because no setting is stored under the prefix", "pattern", k.applier.pattern)
-	case k.states == 0 && len(added) > 0:
+		k.applier.log.Info("no setting is stored under the prefix", "pattern", k.applier.pattern)
+	case starting && len(added) > 0:
 		k.log(slog.LevelInfo, len(added), shown)
 	case len(added) > 0:
 		k.warn(len(added), shown)

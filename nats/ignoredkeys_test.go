@@ -19,8 +19,29 @@ func TestSettingsLogAStartWithoutKeys(t *testing.T) {
 		f.put("app.job.lock.a1", "")
 		f.mustOpen(f.bus, 4)
 		f.put("app.workers", "8")
-		f.wantLogged(`level=INFO msg="starting with the defaults`, 1)
+		f.wantLogged(`level=INFO msg="no setting is stored under the prefix`, 1)
 		f.wantLogged("\n", 1)
+	})
+}
+
+// TestSettingsLogAStartFromTheCacheFile: the stored keys are rejected, so the start has two states, and neither is the defaults.
+func TestSettingsLogAStartFromTheCacheFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		earlier, f := newSettingsFixture(t), newSettingsFixture(t)
+		earlier.put("app.workers", "8")
+		earlier.put("app.other", "1")
+		earlier.mustOpen(earlier.bus, 8).Close()
+		f.o.Cache = earlier.o.Cache
+		s, err := OpenSettings(t.Context(), f.bus, "app", appSettings{}, appSettings.validate, f.o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(ignoredInterval)
+		s.Close()
+		f.wantLogged("defaults", 0)
+		f.wantLogged("no setting is stored", 1)
+		f.wantLogged("app.other", 1)
+		f.wantLogged(ignoredWarning, 0)
 	})
 }
 
