@@ -16,8 +16,9 @@ import (
 type progress struct {
 	requested atomic.Bool // start a round now; see [Registry.requestProgress]
 	ticker    *time.Ticker
-	active    bool // a round of notifications is in progress
-	end       int  // the round still has to visit the roster slots below end; negative before its first slice
+	reported  uint64 // the highest revision of a Progress event
+	active    bool   // a round of notifications is in progress
+	end       int    // the round still has to visit the roster slots below end; negative before its first slice
 }
 
 const progressSlice = 256 // watchers notified between two reads of the ring
@@ -70,6 +71,7 @@ func (p *progress) notifySome(d *Dispatcher) {
 	var slice [progressSlice]*watcher
 	list, end := d.registry.progress.slice(p.end, slice[:0])
 	e := &Event{Op: Progress, Revision: d.reached()}
+	p.reported = max(p.reported, e.Revision)
 	for _, w := range list {
 		if cause := w.noteProgress(e, &d.gaps); cause != nil {
 			d.cancel(w, cause)

@@ -212,6 +212,43 @@ func TestLossIsReportedBeforeReset(t *testing.T) {
 	}
 }
 
+// TestDroppedResetIsReportedInFull: a snapshot stands for changes that had no events on this node. If its Reset is dropped, the lost
+// range includes those, but nothing that the watcher is known to have.
+func TestDroppedResetIsReportedInFull(t *testing.T) {
+	bubble(t, 64, func(t *testing.T, h *harness) {
+		h.ring.Replicated()
+		h.put("a")
+		newest := h.watch(t, ">", WithBuffer(1))
+		oldest := h.watch(t, ">", WithBuffer(1), WithPolicy(DropOldest))
+		cancel := h.watch(t, ">", WithBuffer(1), WithPolicy(Cancel))
+		h.put("a")
+		wantDrain(t, oldest, 2)
+		restore := func(revision uint64) {
+			h.revision = revision
+			h.ring.Reset(revision)
+			h.put("a")
+		}
+		restore(10)
+		wantDrain(t, newest, 2, -3, -11)
+		wantDrain(t, oldest, -3, -10, 11)
+		wantDrain(t, cancel, 2)
+		if got, want := cancel.Err(), laggedFrom(3); got.Error() != want.Error() {
+			t.Errorf("the watcher ended with %q, want %q", got, want)
+		}
+
+		informed := h.watch(t, ">", WithBuffer(1), WithPolicy(DropOldest), WithProgress())
+		h.ring.Quiet(14)
+		if e, err := informed.Next(t.Context()); err != nil || e.Revision != 14 {
+			t.Fatalf("Next = %v, %v; want progress at revision 14", e, err)
+		}
+		ahead := h.watch(t, ">", WithBuffer(1), WithPolicy(DropOldest), FromRevision(17))
+		wantDrain(t, ahead)
+		restore(20)
+		wantDrain(t, informed, -15, -20, 21)
+		wantDrain(t, ahead, -17, -20, 21)
+	})
+}
+
 // TestLaggedEndsAtLastLostRevision: if revisions have gaps, a watcher that lost nothing gets no Lagged
 // event.
 func TestLaggedEndsAtLastLostRevision(t *testing.T) {
