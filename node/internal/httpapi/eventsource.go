@@ -23,6 +23,8 @@ type eventSource struct {
 	refused bool // the response is a 503
 }
 
+var _ interface{ Unwrap() http.ResponseWriter } = (*eventSource)(nil)
+
 // Unwrap is for [http.ResponseController].
 func (e *eventSource) Unwrap() http.ResponseWriter { return e.ResponseWriter }
 
