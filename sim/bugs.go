@@ -1,0 +1,78 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+
+	"github.com/watchcast/watchcast/sim/overlay"
+)
+
+// bug is a deliberate mistake in the product, which shows whether the simulator can fail. See [overlay.Edit] for the fields.
+type bug struct{ name, file, find, with string }
+
+const consensus = "node/internal/consensus/"
+
+var bugs = []bug{
+	{"consensus/unproven-reads", consensus + "heartbeats.go", "\tp.proving.Lock()", "return nil; §"},
+	{"consensus/unbounded-commit", consensus + "rpcfilter.go", "\tboundCommit(request)", ""},
+	{"consensus/no-heartbeat-guard", consensus + "rpcfilter.go", " && r.State() == raft.Follower && request.Term <= r.CurrentTerm()", " && request != nil"},
+	{"consensus/snapshots-skipped", consensus + "rpcfilter.go", "if f.alreadyHas(request) {", "if true {"},
+	{"consensus/never-resigns", consensus + "resign.go", "p.resigned.term.Store(term)", ""},
+	{"consensus/unlimited-pending", "node/internal/transport/layer.go", "pending >= MaxPending", "false"},
+
+	{"publisher/no-republishing", "nats/publisher/acktracker.go", "safe = min(safe, m.received)", "safe = confirmed + 100"},
+	{"publisher/no-links", "nats/publisher/session.go", "After: after[tokens],", "After: 0 * after[tokens],"},
+	{"publisher/batches-of-one", "nats/publisher/session.go", "return s.matching[prefix]", "return 1"},
+
+	{"watch/no-gap", "nats/internal/chain/follower.go", "gap = l.After > end;", "gap = false;"},
+	{"watch/always-linked", "nats/watch_mirrormode.go", "return l.After <= m.through()", "return true"},
+	{"watch/duplicates", "nats/watch_healingmode.go", "if !isNew {", "if !isNew && false {"},
+	{"watch/never-stale-in-process", "fanout/registry.go", "func (r *Registry) whyStale() error {", "§ return nil"},
+	{"watch/short-lagged", "fanout/watcher_buffer.go", "PrevRevision: b.gapFrom,", "PrevRevision: b.gapTo,"},
+
+	{"retry/no-deduplication", "fsm/store.go", `if c.RequestID != "" && r.dependsOnState() {`, "if false {"},
+	{"retry/stays-at-dead-end", "nats/internal/connection/leave.go", "deadEndMaxPause = 30 * time.Second", "deadEndMaxPause = 10 * time.Minute"},
+
+	{"lock/long-lease", "nats/lock/lock.go", "expiry.Reset(time.Until(until))", "expiry.Reset(2 * l.ttl)"},
+	{"lock/no-second-look", "nats/lock/lock.go", `if err == nil && before == "" {`, `if err == nil && (before == "" || !first) {`},
+	{"lock/fast-clock", "node/internal/proposer/expiry.go", "r.time + time.Since(r.at)", "r.time + time.Since(r.at)*51/50"},
+}
+
+func (b bug) edit() overlay.Edit { return overlay.Edit{File: b.file, Find: b.find, With: b.with} }
+
+// plantBugs executes the plan once for each matching bug, up to its first failure.
+func plantBugs(ctx context.Context, p plan, dir, pattern string) error {
+	names, err := regexp.Compile(pattern)
+	if err != nil {
+		return fmt.Errorf("-bugs: %w", err)
+	}
+	chosen := slices.DeleteFunc(slices.Clone(bugs), func(b bug) bool { return !names.MatchString(b.name) })
+	if len(chosen) == 0 {
+		return fmt.Errorf("no bug in sim/bugs.go matches %q; use -bugs . for all", pattern)
+	}
+	caught := 0
+	for _, b := range chosen {
+		binary, err := build(dir, b.edit())
+		if err != nil {
+			return err
+		}
+		verdict := "missed"
+		for r := range p.results(ctx, binary) {
+			if r.err != nil {
+				caught++
+				verdict = fmt.Sprintf("caught by %s, seed %d: %v", r.name, r.seed, r.err)
+				os.RemoveAll(r.dir)
+				break
+			}
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		fmt.Printf("%s: %s\n", b.name, verdict)
+	}
+	fmt.Printf("caught %d of %d bugs\n", caught, len(chosen))
+	return nil
+}

@@ -1,0 +1,62 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// run is a scenario with a configuration. All timeouts are the product's defaults.
+type run struct {
+	name     string
+	scenario func(round int)
+	rounds   int // a killed process is never freed, so use more seeds rather than many more rounds
+	nodes    int
+
+	secure  bool          // encrypt the traffic between nodes, and require a login
+	small   bool          // shrink the log and the ring, so that followers need snapshots and replays fail
+	latency time.Duration // see kernel.Latency
+	sync    time.Duration // see kernel.SyncTime
+	long    bool          // omit it from the sample
+}
+
+var runs = []run{
+	{name: "single", scenario: oneByOne(nodeFaults...), rounds: 2 * len(nodeFaults), nodes: 3},
+	{name: "storm", scenario: storm(faults...), rounds: 25, nodes: 3},
+	{name: "storm-small", scenario: storm(faults...), rounds: 25, nodes: 3, small: true, sync: 10 * time.Millisecond},
+	{name: "storm-5", scenario: storm(faults...), rounds: 15, nodes: 5, small: true},
+	{name: "storm-distant", scenario: storm(faults...), rounds: 10, nodes: 3, secure: true, latency: 16 * time.Millisecond},
+	{name: "storm-raft", scenario: storm(raftFaults...), rounds: 20, nodes: 3, small: true, sync: 30 * time.Millisecond},
+	{name: "storm-clients", scenario: storm(named("isolate-app"), named("reset"), named("transfer")), rounds: 10, nodes: 3},
+	{name: "lost-events", scenario: oneByOne(named("lose-events")), rounds: 8, nodes: 3},
+	{name: "pairs", scenario: pairOfFaults, rounds: 10, nodes: 5},
+	{name: "outage", scenario: outage(20 * time.Minute), rounds: 4, nodes: 3},
+	{name: "hung-disk", scenario: lasting(20*time.Minute, named("hung-disk")), rounds: 1, nodes: 3, small: true},
+	{name: "brief", scenario: storm(faults...), rounds: 3, nodes: 3, secure: true, small: true},
+
+	{name: "single-5", scenario: oneByOne(nodeFaults...), rounds: 2 * len(nodeFaults), nodes: 5, secure: true, long: true},
+	{name: "outage-5", scenario: outage(time.Hour), rounds: 6, nodes: 5, long: true},
+	{name: "lasting", scenario: lasting(2*time.Hour, lastingFaults...), rounds: len(lastingFaults), nodes: 3, small: true, long: true},
+	{name: "day", scenario: everyday, rounds: shiftsPerDay, nodes: 3, secure: true, long: true},
+	{name: "week", scenario: everyday, rounds: 7 * shiftsPerDay, nodes: 3, long: true},
+}
+
+// selectRuns returns the named runs, or without names the sample.
+func selectRuns(names []string) (selected []run) {
+	var known []string
+	for _, r := range runs {
+		known = append(known, r.name)
+		if len(names) == 0 && !r.long {
+			selected = append(selected, r)
+		}
+	}
+	for _, name := range names {
+		i := slices.Index(known, name)
+		if i < 0 {
+			exit(fmt.Sprintf("there is no run %q; use one of %s", name, strings.Join(known, ", ")))
+		}
+		selected = append(selected, runs[i])
+	}
+	return selected
+}

@@ -1,0 +1,111 @@
+package main
+
+import (
+	"errors"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/sim/history"
+)
+
+var errStarting = errors.New("it has not started")
+
+// mirror returns an activity that mirrors a pattern.
+func mirror(pattern string) func(*app) {
+	return func(a *app) {
+		checkMirror(a.name+"'s mirror of "+pattern, pattern, must(a.client.Mirror(ctx, pattern)), &mirrorLimit)
+	}
+}
+
+func (a *app) mirrorWithCache() {
+	const pattern = "app.rare.>"
+	o := nats.MirrorOptions{Cache: filepath.Join(a.name, "keys"), Report: nats.ReportOptions{Prefix: "status", ID: a.name}}
+	m := must(nats.OpenMirror(ctx, a.client, pattern, func(*fanout.State) error { return nil }, o))
+	checkMirror(a.name+"'s cached mirror", pattern, m.Mirror, &mirrorLimit)
+}
+
+// checkMirror compares each state of a mirror with the store's, until the mirror closes.
+func checkMirror(who, pattern string, m *fanout.Mirror, lag *limit) {
+	values := applied.Copy(pattern, func(key string) *fanout.Event { return m.State().Entry(key) })
+	monitor(watcher{name: who, pattern: pattern, limit: lag, missing: values.Missing, stale: m.Stale})
+	states := applied.States(pattern, history.Mirrored)
+	for range m.Changes(ctx) {
+		state := m.State()
+		observe(who, state.Revision(), state.Len())
+		awaitRecording()
+		if !strings.Contains(pattern, "*") { // such a mirror can show a state that never existed
+			check(who, states.Show(state.Revision(), state.All()))
+		}
+	}
+}
+
+// watch returns an activity that keeps a copy of the keys with a self-healing watch.
+func watch(pattern string) func(*app) {
+	return func(a *app) {
+		who, stale, keys := a.name+"'s watch of "+pattern, errStarting, make(keySet)
+		values := applied.Copy(pattern, keys.entry)
+		monitor(watcher{name: who, pattern: pattern, limit: &watchLimit, missing: values.Missing, stale: func() error { return stale }})
+		follow(who, must(a.client.Watch(ctx, pattern, nats.WatchOptions{})), &stale, func(e *fanout.Event) error {
+			defer keys.apply(e)
+			return values.Receive(e)
+		})
+		check(who, history.Complete.Errorf("the watch has ended: %v", stale))
+	}
+}
+
+// watchEveryChange returns an activity that follows "Watch every change" in docs/go-client.md.
+func watchEveryChange(pattern string) func(*app) {
+	return func(a *app) {
+		who, stale, stream := a.name+"'s WatchFrom of "+pattern, errStarting, applied.Stream(pattern, 0)
+		monitor(watcher{name: who, pattern: pattern, limit: &watchLimit, missing: stream.Missing, stale: func() error { return stale }})
+		for ; ; time.Sleep(time.Second) {
+			list, err := a.client.List(ctx, pattern)
+			if err != nil {
+				continue
+			}
+			list.Close()
+			stream.Restart(list.Revision())
+			w, err := a.client.WatchFrom(ctx, pattern, list.Position(), nats.WatchOptions{})
+			if err != nil {
+				continue
+			}
+			follow(who, w, &stale, stream.Receive)
+			if promised.replays || !errors.Is(stale, nats.ErrGone) {
+				check(who, history.Complete.Errorf("the watch has ended: %v", stale))
+			}
+		}
+	}
+}
+
+// follow passes a watch's changes to receive, and keeps stale up to date, finally with the reason for which the watch has ended.
+func follow(who string, w *nats.Watch, stale *error, receive func(*fanout.Event) error) {
+	for u := range w.Updates() {
+		observe(who, u.Kind, u.Revision, u.Cause)
+		switch u.Kind {
+		case nats.Changed:
+			observe(u.Event.Key, u.Event.Revision)
+			check(who, receive(u.Event))
+		case nats.Stale:
+			*stale = errors.New(u.Cause)
+		case nats.Synced, nats.Fresh:
+			*stale = nil
+		}
+	}
+	*stale = w.Err()
+}
+
+// keySet holds the last put of each key that exists.
+type keySet map[string]*fanout.Event
+
+func (k keySet) entry(key string) *fanout.Event { return k[key] }
+
+func (k keySet) apply(e *fanout.Event) {
+	if e.Op == fanout.Put {
+		k[e.Key] = e
+	} else {
+		delete(k, e.Key)
+	}
+}

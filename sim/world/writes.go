@@ -1,0 +1,118 @@
+package main
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/sim/history"
+)
+
+var lastID int
+
+// newID returns a key token or a value that nobody else writes.
+func newID() string {
+	lastID++
+	return fmt.Sprint("#", lastID)
+}
+
+// requestIDLifetime is how long the cluster remembers a write. A later retry may apply it again.
+const requestIDLifetime = 5 * time.Minute
+
+// checkOnce checks a change that the cluster has just applied.
+func checkOnce(e *fanout.Event) error {
+	if !bytes.HasPrefix(e.Value, []byte("#")) {
+		return nil
+	}
+	if puts := applied.Puts(e.Key, e.Value); len(puts) > 1 && e.Time.Sub(puts[len(puts)-2].Time) < requestIDLifetime {
+		return history.Once.Errorf("the nodes have applied %v", puts)
+	}
+	return nil
+}
+
+// checkStored checks a value that a client has written or read.
+func checkStored(who, key string, value []byte, revision uint64) {
+	observe(key, revision)
+	if !applied.Stored(&fanout.Event{Op: fanout.Put, Key: key, Value: value, Revision: revision}) {
+		check(who, history.Durable.Errorf("no node has applied %s=%q at revision %d", key, value, revision))
+	}
+}
+
+// put writes a new value to a key.
+func (a *app) put(key string, opts ...nats.WriteOption) error {
+	value := []byte(newID())
+	revision, err := a.client.Put(ctx, key, value, opts...)
+	if attempted(a.name+"'s put", err) {
+		checkStored(a.name, key, value, revision)
+	}
+	return err
+}
+
+// delete retries until the key is gone.
+func (a *app) delete(key string) {
+	for {
+		revision, err := a.client.Delete(ctx, key)
+		observe(key, revision, err)
+		if err == nil && !applied.Stored(&fanout.Event{Op: fanout.Delete, Key: key, Revision: revision}) {
+			check(a.name, history.Durable.Errorf("no node has applied the delete of %s at revision %d", key, revision))
+		}
+		if err == nil || errors.Is(err, nats.ErrNotFound) {
+			return
+		}
+		rest(time.Second)
+	}
+}
+
+// count keeps rewriting two keys in one batch, and measures how long that takes, including its own retries.
+func (a *app) count() {
+	keys := []string{"app.count." + a.name + ".a", "app.count." + a.name + ".b"}
+	for ; ; rest(300 * time.Millisecond) {
+		for start := time.Now(); ; time.Sleep(100 * time.Millisecond) {
+			sent, value := time.Now(), []byte(newID())
+			revision, err := a.client.Batch(ctx, []nats.Operation{{Key: keys[0], Value: value}, {Key: keys[1], Value: value}})
+			if attempted(a.name+"'s batch", err) {
+				for _, key := range keys {
+					checkStored(a.name, key, value, revision)
+				}
+				promised.writes.check(a.name, time.Since(start), "a batch")
+				a.wrote = sent
+				break
+			}
+		}
+	}
+}
+
+// writeOnce creates keys that never change until their delete, so that no later value hides a lost event.
+func (a *app) writeOnce() {
+	for keys := []string{}; ; rest(time.Second) {
+		keys = append(keys, "app.once."+newID())
+		a.put(keys[len(keys)-1])
+		if len(keys) > 15 {
+			a.delete(keys[0])
+			keys = slices.Delete(keys, 0, 1)
+		}
+	}
+}
+
+// writeRarely makes changes after which no event follows for a while.
+func (a *app) writeRarely() {
+	for ; ; rest(time.Minute) {
+		a.put("app.rare." + a.name)
+	}
+}
+
+// burst starts enough concurrent writes to fill several of Raft's requests, and a small log.
+func (a *app) burst() {
+	value := make([]byte, 4000)
+	for i := range 250 + rand.N(250) {
+		a.process.Go(func() {
+			time.Sleep(rand.N(50 * time.Millisecond))
+			observe(a.client.Put(ctx, fmt.Sprint("bulk.", i%4), value))
+		})
+	}
+}
