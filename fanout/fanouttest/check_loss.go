@@ -224,6 +224,9 @@ func (r *Receiver) Exact() error {
 		if n, _ := slices.BinarySearch(received, from); n < len(received) && received[n] <= to {
 			return h.violation(ErrMarker, i, "%s covers %d, which was received", describe(e), received[n])
 		}
+		if first := h.view.changes[h.indexAfter(from-1)]; first.Op == fanout.Reset {
+			from = first.Revision // it stands for the revisions since the previous change
+		}
 		if h.own && !(h.concerned(from) && h.concerned(to)) {
 			return h.violation(ErrMarker, i, "%s begins or ends with a change that is not for the receiver", describe(e))
 		}

@@ -304,6 +304,7 @@ func TestChecksAcrossReset(t *testing.T) {
 		{"nothing before", nil, "!7 R7 8 9 10", ""},
 		{"read late", nil, "1 2 3 4 5 !7 8 R9 9 10", ""},
 		{"reset within a range", nil, "1 2 3 L4-7 R7 8 9 10", ""},
+		{"reset dropped", []ReceiverOption{OwnLosses()}, "1 2 3 4 5 L6-7 R7 8 9 10", ""},
 		{"reset within a larger range", nil, "1 2 3 L4-8 R8 9 10", ""},
 		{"conflated", []ReceiverOption{Conflated()}, "!7 R7 8 9 10", ""},
 		{"reset lost", nil, "1 2 3 4 5 8 9 10", "diverged lost"},

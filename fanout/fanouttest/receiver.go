@@ -70,7 +70,8 @@ func Initial() ReceiverOption {
 
 // OwnLosses is for a receiver that is notified only of its own losses, such as a watcher that reads no history and
 // whose dispatcher was not overtaken ([fanout.Stats].Gaps is 0). A Lagged event must then start and end with a
-// change for the receiver. Without the option, its range may extend up to the adjacent received events.
+// change for the receiver, where a Reset stands for all revisions since the previous change. Without the option, its
+// range may extend up to the adjacent received events.
 func OwnLosses() ReceiverOption {
 	return func(r *Receiver) { r.own = true }
 }
