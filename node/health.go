@@ -133,6 +133,7 @@ func (n *Node) healthFacts(term uint64) health.Facts {
 			return routed(raft.ServerID(leader)) && (direct || leader != n.config.ID || !n.missingRoute(leader))
 		},
 		RoutedQuorum: consensus.Majority(servers, routed),
+		Beacons:      n.publishing.LeaderActiveSince(time.Time{}),
 	}
 }
 

@@ -247,3 +247,25 @@ func TestUnfitNodePassesLeadershipOn(t *testing.T) {
 		t.Errorf("as the leader, the verdict is %+v; want n3 as the successor", v)
 	}
 }
+
+// TestStrandedWithoutReports: a node that reaches no Raft port sends its NATS clients away only if they may be missing a leader.
+func TestStrandedWithoutReports(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*scene)
+		want   bool
+	}{
+		"the route to the leader is down":     {func(*scene) {}, true},
+		"a new leader serves over its route":  {func(s *scene) { s.Beacons = true }, false},
+		"every route works":                   {func(s *scene) { clear(s.unrouted) }, false},
+		"an overloaded peer is slow to elect": {func(s *scene) { s.n3.Unanswered = 10 * time.Second }, false},
+	} {
+		s := newScene("n2")
+		s.Leader, s.unrouted["n2"] = "", true
+		s.n2, s.n3 = Peer{ID: "n2", Voter: true, Unanswered: time.Minute}, Peer{ID: "n3", Voter: true, Unanswered: time.Minute}
+		c.change(s)
+		verdicts := s.run(5*time.Second, nil)
+		if got := verdicts[len(verdicts)-1].Stranded; got != c.want {
+			t.Errorf("%s: Stranded is %v, want %v", name, got, c.want)
+		}
+	}
+}

@@ -41,6 +41,7 @@ var (
 		}
 		return hold(c.Apart(n), c.routes(n))
 	}}
+	lostRaft = part{"Raft links are down", true, false, func(c *cluster, n *node.Node) func() { return hold(c.Apart(n)) }}
 	lostNATS = part{"NATS is unreachable", false, true, loseNATS}
 
 	parts = []part{
@@ -135,6 +136,7 @@ func TestPairsOfFaults(t *testing.T) {
 		pairs = pairs[:longtest.Pick(1, 5)]
 	}
 	pairs = append(pairs, // each of these needs its own rule
+		pair{layout{size: 3}, breakage{"follower", lostRaft}, breakage{"follower", lostLink}, true},
 		pair{layout{size: 3}, breakage{"leader", lostLink}, breakage{"leader", hungDisk}, true},
 		pair{layout{size: 3}, breakage{"follower", hungDisk}, breakage{"follower", partition}, true},
 		pair{layout{size: 5, external: true}, breakage{"follower", lostNATS}, breakage{"leader", hungDisk}, true},
