@@ -31,6 +31,7 @@ var bugs = []bug{
 	{"watch/always-linked", "nats/watch_mirrormode.go", "return l.After <= m.through()", "return true"},
 	{"watch/duplicates", "nats/watch_healingmode.go", "if !isNew {", "if !isNew && false {"},
 	{"watch/never-stale-in-process", "fanout/registry.go", "func (r *Registry) whyStale() error {", "§ return nil"},
+	{"watch/no-http-resume", "node/internal/kvapi/watch.go", "return after, after == 0, nil", "return 0, true, nil"},
 	{"watch/short-lagged", "fanout/watcher_buffer.go", "PrevRevision: b.gapFrom,", "PrevRevision: b.gapTo,"},
 
 	{"retry/no-deduplication", "fsm/store.go", `if c.RequestID != "" && r.dependsOnState() {`, "if false {"},
@@ -38,12 +39,14 @@ var bugs = []bug{
 
 	{"lock/long-lease", "nats/lock/lock.go", "expiry.Reset(time.Until(until))", "expiry.Reset(2 * l.ttl)"},
 	{"lock/no-second-look", "nats/lock/lock.go", `if err == nil && before == "" {`, `if err == nil && (before == "" || !first) {`},
+	{"lock/no-release", "nats/lock/lock.go", "l.client.Delete(ctx, l.key)", "_ = ctx"},
 	{"lock/fast-clock", "node/internal/proposer/expiry.go", "r.time + time.Since(r.at)", "r.time + time.Since(r.at)*51/50"},
 }
 
 func (b bug) edit() overlay.Edit { return overlay.Edit{File: b.file, Find: b.find, With: b.with} }
 
-// plantBugs executes the plan once for each matching bug, up to its first failure.
+// plantBugs executes the plan once for each matching bug, up to its first failure. A bug changes the schedules, so check
+// that each failure is due to it.
 func plantBugs(ctx context.Context, p plan, dir, pattern string) error {
 	names, err := regexp.Compile(pattern)
 	if err != nil {

@@ -87,14 +87,14 @@ func (p *Process) Forget(port int) {
 	}
 }
 
-// OpenFiles returns the descriptors of the files under dir.
+// OpenFiles returns the descriptors of the files under dir, and of all deleted files, whose directory is unknown.
 func OpenFiles(dir string) (fds []int) {
 	var files []syscall.Stat_t
 	eachFile(dir, func(file *syscall.Stat_t) { files = append(files, *file) })
 	for fd := range maxOpenFiles {
 		var open syscall.Stat_t
 		isSame := func(file syscall.Stat_t) bool { return file.Dev == open.Dev && file.Ino == open.Ino }
-		if syscall.Fstat(fd, &open) == nil && slices.ContainsFunc(files, isSame) {
+		if syscall.Fstat(fd, &open) == nil && (open.Nlink == 0 || slices.ContainsFunc(files, isSame)) {
 			fds = append(fds, fd)
 		}
 	}

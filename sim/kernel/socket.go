@@ -15,7 +15,7 @@ import (
 
 // The defaults of Linux, and for keepalives those of Go.
 const (
-	window          = 4 << 20 // the send and receive buffers together
+	window          = 4 << 20                // the send and receive buffers together
 	minRTO          = 200 * time.Millisecond // the retransmission timeout doubles from here
 	maxRTO          = 2 * time.Minute
 	retransmitLimit = 925 * time.Second

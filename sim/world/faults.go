@@ -74,8 +74,12 @@ var faults = []fault{
 		announce("  its link to %s", peer.name)
 		return kernel.Drop(func(r kernel.Route) bool { return r.Touches(m.host) && r.Touches(peer.host) })
 	}},
-	{"reset", needsProcess | instant, func(m *member) func() { // a firewall has lost its state
-		m.process.Forget(pick(0, raftPort, routesPort))
+	{"reset", needsProcess | instant | silent, func(m *member) func() { // a firewall has lost its state
+		m.process.Forget(0)
+		return nothing
+	}},
+	{"reset-peers", needsProcess | instant, func(m *member) func() {
+		m.process.Forget(pick(raftPort, routesPort))
 		return nothing
 	}},
 	{"lose-events", instant, loseEvents},

@@ -96,6 +96,9 @@ func (w *httpWatch) follow(m *member) error {
 		case field == "event" && text == "stale":
 			return errors.New("its node is stale")
 		case field == "event" && (text == "reset" || text == "lost"):
+			if promised.replays {
+				check(w.name, history.Complete.Errorf("got %q, although the ring should reach back to %s", text, w.id))
+			}
 			continuous, w.stale = false, errMustRead
 		case field == "data" && continuous:
 			check(w.name, w.receive(text))

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"time"
 
 	"github.com/watchcast/watchcast/sim/history"
@@ -32,9 +33,10 @@ type promises struct {
 	inProcess  limit // for which an in-process watcher lacks a change without being stale
 	http       limit // likewise for an HTTP watch
 	plain      limit // for which a plain subscriber is neither served nor disconnected
+	stale      limit // for which a Go client's watch or mirror is stale
 	everyEvent bool  // a plain subscriber that stays connected misses nothing
 	keepsLocks bool  // locks with the default TTL survive
-	replays    bool  // WatchFrom does not end
+	replays    bool  // WatchFrom does not end, and HTTP watches resume
 }
 
 var promised promises
@@ -50,9 +52,16 @@ func promisesUnder(faults ...fault) promises {
 		inProcess:  limit{"lag of an in-process watcher" + under, history.Complete, recovery},
 		http:       limit{"lag of an HTTP watch" + under, history.Complete, recovery},
 		plain:      limit{"lag of a plain subscriber" + under, history.Complete, plain},
+		stale:      limit{"staleness of a Go watch" + under, history.Recovers, 30*time.Second + recovery}, // "Failover" in docs/go-client.md
 		everyEvent: len(faults) == 1 && faults[0].is(lossless),
 		keepsLocks: len(faults) == 1,
 		replays:    len(faults) == 1 && !setup.small,
+	}
+	has := func(name string) bool {
+		return slices.ContainsFunc(faults, func(f fault) bool { return f.name == name })
+	}
+	if has("no-raft") && has("one-link") { // "Where recovery takes longer" in ADR 44
+		p.writes.most = 20 * time.Second
 	}
 	for _, f := range faults {
 		if f.is(silent) { // these clients' own timeouts decide

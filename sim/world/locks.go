@@ -36,6 +36,7 @@ func contend(name string, ttl time.Duration) func(*app) {
 			}
 			a.hold(who, l, ttl >= defaultTTL)
 			l.Release()
+			attempted("the release of "+name, expect(applied.Latest(l.Key()), fanout.Delete))
 		}
 	}
 }

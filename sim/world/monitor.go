@@ -21,6 +21,7 @@ type watcher struct {
 
 	process *kernel.Process
 	excused time.Time       // when it was last stale or paused
+	fresh   time.Time       // when it was last neither
 	lag     time.Duration   // the longest since it was last on time
 	overdue *history.Change // what it lacked then
 }
@@ -52,8 +53,12 @@ func monitorWatchers() {
 func (w *watcher) measure() (time.Duration, *history.Change) {
 	if w.process.Frozen() || w.stale() != nil {
 		w.excused = time.Now()
+		if w.limit == &watchLimit || w.limit == &mirrorLimit { // only a Go client finds a healthy node unaided
+			promised.stale.check(w.name, time.Since(w.fresh), w.stale())
+		}
 		return 0, nil
 	}
+	w.fresh = time.Now()
 	missing := w.missing()
 	if missing == nil {
 		return 0, nil

@@ -29,7 +29,7 @@ var runs = []run{
 	{name: "storm-distant", scenario: storm(faults...), rounds: 10, nodes: 3, secure: true, latency: 16 * time.Millisecond},
 	{name: "storm-raft", scenario: storm(raftFaults...), rounds: 20, nodes: 3, small: true, sync: 30 * time.Millisecond},
 	{name: "storm-clients", scenario: storm(named("isolate-app"), named("reset"), named("transfer")), rounds: 10, nodes: 3},
-	{name: "lost-events", scenario: oneByOne(named("lose-events")), rounds: 8, nodes: 3},
+	{name: "lost-events", scenario: lostEvents, rounds: 8, nodes: 3},
 	{name: "pairs", scenario: pairOfFaults, rounds: 10, nodes: 5},
 	{name: "outage", scenario: outage(20 * time.Minute), rounds: 4, nodes: 3},
 	{name: "hung-disk", scenario: lasting(20*time.Minute, named("hung-disk")), rounds: 1, nodes: 3, small: true},

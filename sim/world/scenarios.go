@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -26,6 +27,14 @@ func oneByOne(faults ...fault) func(int) {
 		time.Sleep(faultTime)
 		end()
 		settle()
+	}
+}
+
+// lostEvents also makes sure that its fault still recognizes events.
+func lostEvents(round int) {
+	oneByOne(named("lose-events"))(round)
+	if round == setup.rounds-1 && lastLoss.IsZero() {
+		check("the simulator", errors.New("no event was lost; update nextRouteMessage"))
 	}
 }
 

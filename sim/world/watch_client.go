@@ -29,11 +29,12 @@ func (a *app) mirrorWithCache() {
 
 // checkMirror compares each state of a mirror with the store's, until the mirror closes.
 func checkMirror(who, pattern string, m *fanout.Mirror, lag *limit) {
-	values := applied.Copy(pattern, func(key string) *fanout.Event { return m.State().Entry(key) })
+	state := m.State() // the last one that Changes has announced
+	values := applied.Copy(pattern, func(key string) *fanout.Event { return state.Entry(key) })
 	monitor(watcher{name: who, pattern: pattern, limit: lag, missing: values.Missing, stale: m.Stale})
 	states := applied.States(pattern, history.Mirrored)
 	for range m.Changes(ctx) {
-		state := m.State()
+		state = m.State()
 		observe(who, state.Revision(), state.Len())
 		awaitRecording()
 		if !strings.Contains(pattern, "*") { // such a mirror can show a state that never existed

@@ -123,7 +123,7 @@ func (s *subscriber) handleEvent(e *fanout.Event, links string) {
 	}
 }
 
-// readKeys relies on the keys' fitting in one chunk.
+// readKeys assumes that the keys fit in one chunk.
 func (s *subscriber) readKeys() error {
 	reply, err := s.conn.Request("kv.list", []byte(checked), 2*time.Second)
 	if err == nil {
