@@ -131,7 +131,10 @@ func (c watchcastClient) lockAndRelease(ctx context.Context, name string) error 
 	return err
 }
 
-var _, _ application = watchcastClient{}, (*etcdClient)(nil)
+var (
+	_ application = watchcastClient{}
+	_ application = (*etcdClient)(nil)
+)
 
 func (c watchcastClient) hold(ctx context.Context, key string) error {
 	go c.Hold(ctx, key, nil, leaseSeconds*time.Second) // Close waits for it

@@ -79,6 +79,10 @@ func supervise(cmd *exec.Cmd, stall time.Duration) (lines []string, failure erro
 			failure = errors.New(violation)
 		}
 	}
+	if err := scanner.Err(); err != nil {
+		failure = fmt.Errorf("reading the output: %w", err)
+		cmd.Process.Kill()
+	}
 	switch err := cmd.Wait(); {
 	case dog.fired.Load():
 		return lines, errStalled
