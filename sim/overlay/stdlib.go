@@ -90,7 +90,9 @@ var Stdlib = []Edit{
 	{"os/sys.go", "return hostname()", `return "simulated", nil`},
 	// So would the host's load and memory, which nats-server and the metrics read.
 	{"syscall/syscall_linux.go", "func Open(path string, mode int, perm uint32) (fd int, err error) {", "§ if simHides(path) { return -1, ENOENT }"},
-	// So would its free disk space, which a node reports.
+	// So would the target of /proc/self, which is the real process ID, and is part of every absolute path.
+	{"syscall/syscall_linux.go", "func Readlink(path string, buf []byte) (n int, err error) {", "§ if simHides(path) { return -1, ENOENT }"},
+	// So would the free disk space, which a node reports.
 	{"syscall/syscall_linux.go", "func Syscall(trap, a1, a2, a3 uintptr) (r1, r2 uintptr, err Errno) {", "§ if trap == SYS_STATFS { return 0, 0, ENOSYS }"},
 
 	// # Sockets
