@@ -39,6 +39,7 @@ var bugs = []bug{
 
 	{"lock/long-lease", "nats/lock/lock.go", "expiry.Reset(time.Until(until))", "expiry.Reset(2 * l.ttl)"},
 	{"lock/no-second-look", "nats/lock/lock.go", `if err == nil && before == "" {`, `if err == nil && (before == "" || !first) {`},
+	{"lock/always-alone", "nats/service/writes.go", "w.wantsAlone && s.isAlone(w.subject, revision)", "w.wantsAlone"},
 	{"lock/no-release", "nats/lock/lock.go", "l.client.Delete(ctx, l.key)", "_ = ctx"},
 	{"lock/fast-clock", "node/internal/proposer/expiry.go", "r.time + time.Since(r.at)", "r.time + time.Since(r.at)*51/50"},
 }

@@ -44,6 +44,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/dryrun"
 	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/uncontended"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -63,7 +64,7 @@ type Lock struct {
 	ctx      context.Context
 	end      context.CancelCauseFunc
 	renewing sync.WaitGroup
-	checked  chan error // one slot: the result of the first renewal, which fails early if renewals do not work
+	alone    bool // the reply to the put has reported that there is no other contender
 }
 
 // Acquire waits until the named lock is free, and takes it. Waiters get the lock in arrival order. If no node
@@ -124,7 +125,16 @@ func isTransient(err error) bool {
 // enqueue creates this contender's key and starts renewing it. The lock is not held until awaitTurn returns.
 func enqueue(ctx context.Context, client *nats.Client, name string, value []byte, ttl time.Duration) (*Lock, error) {
 	l := &Lock{client: client, key: name + contenders + nuid.Next(), ttl: ttl}
-	put := []nats.WriteOption{nats.IfRevision(0), nats.TTL(ttl), nats.RequestID(nuid.Next())}
+	put := []nats.WriteOption{nats.IfRevision(0), nats.TTL(ttl), nats.RequestID(nuid.Next()), uncontended.With[nats.WriteOption](&l.alone)}
+
+	// A dry run travels with the put, so that Acquire fails if renewals do not work, at no extra round trip.
+	prompt := ttl / 16
+	trying, stop := context.WithCancel(ctx)
+	defer stop()
+	defer time.AfterFunc(prompt, stop).Stop() // a deadline that short would make the client leave a server that has merely stalled
+	dryRun := make(chan error, 1)
+	go func() { dryRun <- client.Renew(trying, l.key, ttl, dryrun.With[nats.WriteOption]()) }()
+
 	var err error
 	sent := time.Now() // the store starts the TTL no earlier than this
 	if l.revision, err = client.Put(ctx, l.key, value, put...); err != nil {
@@ -137,22 +147,15 @@ func enqueue(ctx context.Context, client *nats.Client, name string, value []byte
 		return nil, err
 	}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
-	ours := nats.IfRevision(l.revision)
-	renew := func(ctx context.Context) error { return client.Renew(ctx, l.key, ttl, ours) }
-	l.checked = make(chan error, 1)
-	check := func(opts ...nats.WriteOption) error {
-		err := client.Renew(ctx, l.key, ttl, opts...) // fails if, for example, some node does not support renewals
-		if errors.Is(err, nats.ErrNotFound) {
-			err = ErrLost // the key expired before the put's reply arrived
-		}
-		l.checked <- err
-		return err
-	}
-	if time.Since(sent) < ttl/16 {
-		l.renewing.Go(func() { check(ours, dryrun.With[nats.WriteOption]()) }) // while awaitTurn lists the contenders
-	} else { // the put has waited for a node, so a renewal starts the lease
+	renew := func(ctx context.Context) error { return client.Renew(ctx, l.key, ttl, nats.IfRevision(l.revision)) }
+	// A failed dry run proves nothing, because a leader that performs it may not have had the key yet. And if the put has
+	// waited for a node, a renewal has to start the lease.
+	if <-dryRun != nil || time.Since(sent) >= prompt {
 		sent = time.Now()
-		if err := check(ours); err != nil {
+		switch err := renew(ctx); {
+		case errors.Is(err, nats.ErrNotFound): // the key expired before the put's reply arrived
+			return l, ErrLost
+		case err != nil: // for example, some node does not support renewals
 			return l, err
 		}
 	}
@@ -250,9 +253,6 @@ func (l *Lock) awaitTurn(ctx context.Context, name string, wait bool) error {
 	for first := true; ; first = false {
 		before, err := l.predecessor(waiting, name)
 		if first {
-			if err := <-l.checked; err != nil {
-				return err
-			}
 			l.renewing.Go(l.watch) // any earlier, and the watch's start would delay the list
 		}
 		if err == nil && before == "" {
@@ -297,6 +297,9 @@ func (l *Lock) awaitDeletion(ctx context.Context, key string) error {
 
 // predecessor returns the key of the contender that came directly before this one, or "" if there is none.
 func (l *Lock) predecessor(ctx context.Context, name string) (before string, err error) {
+	if l.alone {
+		return "", nil
+	}
 	list, err := l.client.List(ctx, Pattern(name))
 	if err != nil {
 		return "", err

@@ -29,6 +29,15 @@ func (s *Service) WaitingReads() int { return len(s.reads) }
 // OpenListings returns how many replies to list and since requests hold a slot.
 func (s *Service) OpenListings() int { return s.listings.slots.count() }
 
+// MaxTrials is how many lists may wait for their trials.
+const MaxTrials = maxTrials
+
+// Trials returns how many lists wait for their trials.
+func (s *Service) Trials() int { return len(s.listings.trials) }
+
+// SmallPace returns the pace of the trials.
+func (s *Service) SmallPace() *Pace { return s.listings.smallPace }
+
 // LongScans returns how many replies have released their slots to scan.
 func (s *Service) LongScans() int { return len(s.listings.scanning) }
 

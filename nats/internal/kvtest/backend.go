@@ -29,6 +29,7 @@ type Backend struct {
 	Oldest   uint64        // lowest revision that Since accepts
 	Churned  string        // if not empty, Oldest applies only to filters that have a pattern with this prefix
 	Listed   int           // number of calls of List and Since
+	Eager    bool          // it opts out of the shortcuts for small lists and locks, like another program's backend
 	NoResume bool          // lists cannot be resumed
 	Resumed  atomic.Int64  // number of lists that were resumed after a key
 	Scanning atomic.Bool   // lists of the pattern [Scan] only pause

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/micro"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/extension"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/nats/service"
@@ -29,6 +30,11 @@ func (b *Backend) Revision() uint64 {
 
 // Scan is a pattern whose lists make no progress while [Backend.Scanning] is set. It matches the keys of [Backend.Fill].
 const Scan = "*.*"
+
+var _ extension.LazyLister = (*Backend)(nil)
+
+// ListsLazily is true unless [Backend.Eager] is set.
+func (b *Backend) ListsLazily() bool { return !b.Eager }
 
 // List lists the entries that match filter.
 func (b *Backend) List(filter fanout.Filter) (service.Listing, error) { return b.listing(filter, 0) }

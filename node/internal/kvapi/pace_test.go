@@ -124,6 +124,23 @@ func arrives(found <-chan struct{}) bool {
 	}
 }
 
+// occupy takes every turn until release is called.
+func occupy(t *testing.T, pace *service.Pace) (release func()) {
+	var turns []func()
+	for range max(1, runtime.GOMAXPROCS(0)/2) {
+		end, err := pace.Take(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		turns = append(turns, end)
+	}
+	return func() {
+		for _, end := range turns {
+			end()
+		}
+	}
+}
+
 // TestBulkReadsShareOneLimit: while other readers hold every turn, no bulk read makes progress, but live events do.
 func TestBulkReadsShareOneLimit(t *testing.T) {
 	for name, request := range bulkReads {
@@ -134,14 +151,7 @@ func TestBulkReadsShareOneLimit(t *testing.T) {
 				_, fresh := l.watch(t, "match=live")
 				live := []<-chan struct{}{findNeedle(caughtUp), findNeedle(fresh)}
 				synctest.Wait()
-				var turns []func()
-				for range max(1, runtime.GOMAXPROCS(0)/2) {
-					release, err := h.pace.Take(t.Context())
-					if err != nil {
-						t.Fatal(err)
-					}
-					turns = append(turns, release)
-				}
+				release := occupy(t, h.pace)
 				response := findNeedle(l.get(t, request))
 				if arrives(response) {
 					t.Fatal("the read did not wait for a turn")
@@ -151,15 +161,36 @@ func TestBulkReadsShareOneLimit(t *testing.T) {
 				if !arrives(live[0]) || !arrives(live[1]) {
 					t.Error("a live event waited behind bulk reads")
 				}
-				for _, release := range turns {
-					release()
-				}
+				release()
 				if !arrives(response) {
 					t.Error("the read did not continue when a turn became free")
 				}
 			})
 		})
 	}
+}
+
+// smallList is a Store whose lists have a single small entry.
+type smallList struct{ *changes }
+
+func (smallList) List(context.Context, fanout.Filter, bool) (service.Listing, error) {
+	left := 1
+	return service.Listing{Revision: 1, Next: func() (protocol.Change, bool) {
+		left--
+		return protocol.Change{Key: needle, Revision: 1}, left >= 0
+	}}, nil
+}
+
+// TestSmallHTTPListDoesNotWait: a small list is served while bulk reads hold every turn.
+func TestSmallHTTPListDoesNotWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, h, l := serve(t, 1)
+		h.store = smallList{store}
+		defer occupy(t, h.pace)()
+		if !arrives(findNeedle(l.get(t, bulkReads["list"]))) {
+			t.Error("the list waited behind bulk reads")
+		}
+	})
 }
 
 // TestStuckReaderHoldsNoTurn: clients that never read their response do not delay another one.
@@ -186,13 +217,7 @@ func TestAbandonedReadsLeaveTheQueue(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				_, h, l := serveBulk(t)
-				for range max(1, runtime.GOMAXPROCS(0)/2) {
-					release, err := h.pace.Take(t.Context())
-					if err != nil {
-						t.Fatal(err)
-					}
-					defer release()
-				}
+				defer occupy(t, h.pace)()
 				conn := l.get(t, request)
 				synctest.Wait()
 				if !natstest.GoroutineIn("(*Pace).Take") {
