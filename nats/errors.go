@@ -21,8 +21,8 @@ var (
 	ErrGone        = kverr.ErrGone        // the changes since a revision are no longer known; use [Client.List]
 	ErrTooLarge    = kverr.ErrTooLarge    // the key, the value or a batch's values are too large
 	ErrUnavailable = kverr.ErrUnavailable // no leader replied; retry later
-	// ErrUnknownOutcome: the write may have taken effect, or may still do so. Read the key to find out, or
-	// retry the write with the same [RequestID].
+	// ErrUnknownOutcome: the write may have taken effect, or may still do so, even after a read that does not
+	// show it. Retry it with the same [RequestID] or the same [IfRevision], or it can be applied twice.
 	ErrUnknownOutcome = kverr.ErrUnknown
 	// ErrQuotaExceeded: the write would grow the store beyond the leader's --max-data-bytes, and
 	// changed nothing. Delete keys or raise the limit. The client does not retry it.

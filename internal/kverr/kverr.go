@@ -17,7 +17,7 @@ var (
 )
 
 // UnknownAdvice ends the message of a write with an unknown outcome.
-const UnknownAdvice = "read the key to find out, but the write can still take effect later; only a conditional write rules out an overwrite"
+const UnknownAdvice = "a read may not show the write, which can still take effect later; only a conditional write or the same request ID makes a retry safe"
 
 // Discarded wraps the error for a revision that a restore has discarded.
 type Discarded struct {

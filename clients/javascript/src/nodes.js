@@ -185,7 +185,9 @@ export class Nodes {
       if (deadline - performance.now() > 1) continue;
       const reason = describe(url, failure);
       if (maybeApplied && request.method) {
-        throw new UnknownOutcome(`no node confirmed the write within ${timeout} ms; read to find out: ${reason}`);
+        throw new UnknownOutcome(
+          `no node confirmed the write within ${timeout} ms, but it may have been applied or may still be: ${reason}`,
+        );
       }
       // A proxy's 404 that lasts suggests a wrong URL.
       if (lastError && !(lastError instanceof Unavailable || lastError instanceof UnknownOutcome)) throw lastError;

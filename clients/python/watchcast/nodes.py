@@ -138,7 +138,10 @@ class Nodes:
             if time.monotonic() >= deadline:
                 break
         if maybe_applied and method != "GET":
-            raise UnknownOutcome(f"no node confirmed the write within {limits.timeout:g} s; read to find out: {reason}")
+            raise UnknownOutcome(
+                f"no node confirmed the write within {limits.timeout:g} s, "
+                f"but it may have been applied or may still be: {reason}"
+            )
         if last_error and not isinstance(last_error, TRANSIENT):  # a proxy's 404 that lasts suggests a wrong URL
             raise last_error
         raise Unavailable(f"no node served the request within {limits.timeout:g} s: {reason}")

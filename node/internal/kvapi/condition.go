@@ -112,7 +112,7 @@ var ErrReused = errors.New("kvapi: the request ID was used for another write")
 
 // errEarlier is the outcome of a write whose earlier attempt read another revision of the key. That attempt may have
 // reached a leader that failed before it could respond.
-var errEarlier error = &protocol.Error{Code: protocol.CodeUnknown, Description: "an earlier attempt of this request may have changed the key; read it to find out"}
+var errEarlier error = &protocol.Error{Code: protocol.CodeUnknown, Description: "an earlier attempt of this request may have changed the key, or may still do so; use a single ETag in If-Match for writes that you retry"}
 
 // writeIf returns a function that writes under a condition that can hold at several revisions. It reads the key's
 // revision, and writes on condition that the key still has it.
