@@ -45,7 +45,8 @@ func Wake(ch chan<- struct{}) {
 	}
 }
 
-// Acquire takes a slot of a semaphore. It returns false if ctx ends first.
+// Acquire takes a slot of a semaphore. It returns false if ctx ends first. If ctx has already ended and a slot is free,
+// the result is random, whereas consensus.Turn always takes a free turn.
 func Acquire(ctx context.Context, turns chan<- struct{}) bool {
 	select {
 	case turns <- struct{}{}:
