@@ -8,15 +8,9 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
-var processStart = time.Now()
-
-// UntilTick returns the time until the next multiple of period since the process started. Polling loops align
-// to it, so that they wake an idle process together.
-func UntilTick(period time.Duration) time.Duration { return period - time.Since(processStart)%period }
-
-// Tick waits for [UntilTick], and returns false if ctx ends before that.
+// Tick waits for [timing.UntilTick], and returns false if ctx ends before that.
 func Tick(ctx context.Context, period time.Duration) bool {
-	return timing.Sleep(ctx, UntilTick(period))
+	return timing.Sleep(ctx, timing.UntilTick(period))
 }
 
 // Reader returns a reader that fails with the cause of ctx once ctx is done.

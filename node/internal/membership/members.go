@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/watchcast/watchcast/node/internal/lifecycle"
+	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // Member is a node of the cluster.
@@ -157,7 +157,7 @@ func (m *Members) followMembers(ctx context.Context) {
 		m.NoteRemoval()
 		select {
 		case <-m.consensus.MembersChanged:
-		case <-time.After(lifecycle.UntilTick(rosterPeriod)):
+		case <-time.After(timing.UntilTick(rosterPeriod)):
 		case <-ctx.Done():
 			return
 		}
