@@ -2,22 +2,21 @@
 
 # commits lists the releases whose commit row in released.txt meets a condition. The newest comes first, so that it does the
 # work that several releases share.
-commits = $(shell awk '/^[0-9]/ && $$2 == "generation" { starts[$$1] = 1 } /^[0-9]/ && $$2 == "commit" { rows[++n] = $$0 } \
+commits = $(shell awk '/^[0-9]/ && $$2 == "format" { formats[$$1] = 1 } /^[0-9]/ && $$2 == "commit" { rows[++n] = $$0 } \
   END { for (; n; n--) { $$0 = rows[n]; if ($(1)) print $$3 } }' tools/released.txt)
 
 RELEASES := $(call commits,1)
 PACKAGED := $(call commits,$$4 == "clients")
-STARTS   := $(call commits,$$1 in starts)
+FORMATS  := $(call commits,$$1 in formats)
 NEWEST   := $(firstword $(RELEASES))
-# The newest release represents its generation, and the first release each earlier one.
-CLUSTERS := $(NEWEST) $(filter-out $(firstword $(STARTS)),$(STARTS))
+CLUSTERS := $(NEWEST) $(FORMATS)
 CLIENTS  := $(NEWEST) $(lastword $(PACKAGED))
 BUILT    := $(BIN)/released
 
 .PHONY: released released-all released-builds released-nodes released-clients released-shared recordings current-names
 .PHONY: $(foreach step,released record names-of adapters-of examples-of upgrades-of clients-of,$(RELEASES:%=$(step)-%))
 
-released: released-nodes released-clients ## compatibility: every release's recordings and examples, and one build per generation
+released: released-nodes released-clients ## compatibility: every release's recordings and examples, and one build per log format
 released-all: $(RELEASES:%=released-%) ## the same with a build of every release; due before a release
 
 # The parts of released, which .ci/schedule runs at different times.
