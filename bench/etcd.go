@@ -122,21 +122,42 @@ func forwardEtcd(changes clientv3.WatchChan, received func([]byte)) {
 }
 
 func (c *etcdClient) load(ctx context.Context, _ int, received func([]byte)) (keys int, err error) {
-	state, err := c.Get(ctx, fleetPrefix, clientv3.WithPrefix())
-	if err != nil {
-		return 0, err
-	}
-	if c.values != nil {
-		c.values = make(map[string][]byte, len(state.Kvs))
-		for _, kv := range state.Kvs {
-			c.values[string(kv.Key)] = kv.Value
+	changes, err := c.getAndWatch(ctx, fleetPrefix, func(state *clientv3.GetResponse) {
+		keys = len(state.Kvs)
+		if c.values != nil {
+			c.values = valuesOf(state)
 		}
+	})
+	if err == nil {
+		go forwardEtcd(changes, received)
 	}
-	keys = len(state.Kvs)
-	changes := c.Watch(ctx, fleetPrefix, clientv3.WithPrefix(), clientv3.WithRev(state.Header.Revision+1), clientv3.WithCreatedNotify())
+	return keys, err
+}
+
+// getAndWatch reads a key, or a prefix if it ends with a dot, and returns once the server watches it for later changes. It
+// passes the state to read first, so that a starting fleet does not keep it in memory while it waits for its watches.
+func (c *etcdClient) getAndWatch(ctx context.Context, key string, read func(*clientv3.GetResponse), watchOptions ...clientv3.OpOption) (clientv3.WatchChan, error) {
+	var options []clientv3.OpOption
+	if strings.HasSuffix(key, ".") {
+		options = append(options, clientv3.WithPrefix())
+	}
+	state, err := c.Get(ctx, key, options...)
+	if err != nil {
+		return nil, err
+	}
+	read(state)
+	options = append(options, clientv3.WithRev(state.Header.Revision+1), clientv3.WithCreatedNotify())
+	changes := c.Watch(ctx, key, append(options, watchOptions...)...)
 	created := <-changes
-	go forwardEtcd(changes, received)
-	return keys, cmp.Or(created.Err(), ctx.Err())
+	return changes, cmp.Or(created.Err(), ctx.Err())
+}
+
+func valuesOf(state *clientv3.GetResponse) map[string][]byte {
+	values := make(map[string][]byte, len(state.Kvs))
+	for _, kv := range state.Kvs {
+		values[string(kv.Key)] = kv.Value
+	}
+	return values
 }
 
 func (c *etcdClient) close() { c.Close() }

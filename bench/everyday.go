@@ -56,12 +56,8 @@ var everydayRows = slices.Concat(
 	aloneAndInCrowd("get", "Get", getFrom(fromDefault)),
 	aloneAndInCrowd("get-any-node", "Linearizable get at any node", getFrom(fromAnyNode)),
 	aloneAndInCrowd("get-stale", "Stale get", getFrom(fromLocalState)),
-	aloneAndInCrowd("list-10", "List 10 keys", func(ctx context.Context, _ *site, a application, _ int) error {
-		return a.list(ctx, "few.")
-	}),
-	aloneAndInCrowd("list-1000", "List 1,000 keys", func(ctx context.Context, _ *site, a application, _ int) error {
-		return a.list(ctx, "many.")
-	}),
+	aloneAndInCrowd("list-10", "List 10 keys", listAll("few.")),
+	aloneAndInCrowd("list-1000", "List 1,000 keys", listAll("many.")),
 	aloneAndInCrowd("open-watch", "Open a watch", func(ctx context.Context, s *site, a application, i int) error {
 		return closeAgain(a.openWatch(ctx, s.key(i), func() {}))
 	}),
@@ -113,6 +109,10 @@ func aloneAndInCrowd(name, title string, o operation) []everydayRow {
 
 func getFrom(from readFrom) operation {
 	return func(ctx context.Context, s *site, a application, i int) error { return a.get(ctx, s.key(i), from) }
+}
+
+func listAll(prefix string) operation {
+	return func(ctx context.Context, _ *site, a application, _ int) error { return a.list(ctx, prefix) }
 }
 
 func closeAgain(stop func(), err error) error {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
@@ -16,11 +17,12 @@ var burstColumns = []column{
 	{"put-20", "ms", "Send 20 puts and wait for all", []ratio{{watchcast, atMost(1), etcd}}},
 	{"burst", "ms", "30,000 simultaneous puts from one client", []ratio{{watchcast, atMost(1), etcd}}},
 	{"burst-acknowledged", "%", "Share of those that is acknowledged (%)", []ratio{{watchcast, atLeast(100), nil}}},
+	{"lock-beside-lists", "ms", "The longest lock while 200 clients keep listing", []ratio{{watchcast, atMost(0.5), etcd}}},
 }
 
 // runBursts returns a value for each of the [burstColumns].
 func (s *site) runBursts(ctx context.Context) ([]float64, error) {
-	values := []float64{notApplicable, notApplicable, notApplicable}
+	values := []float64{notApplicable, notApplicable, notApplicable, notApplicable}
 	s.hangUp()
 	if s.size.wants("put-20") {
 		d, err := alone(putTwenty)(ctx, s)
@@ -35,6 +37,13 @@ func (s *site) runBursts(ctx context.Context) ([]float64, error) {
 			return nil, fmt.Errorf("burst: %w", err)
 		}
 		values[1], values[2] = d.Seconds()*1000, 100*share
+	}
+	if s.size.wants("lock-beside-lists") {
+		d, err := s.lockBesideLists(ctx)
+		if err != nil {
+			return nil, fmt.Errorf("lock-beside-lists: %w", err)
+		}
+		values[3] = d.Seconds() * 1000
 	}
 	return values, nil
 }
@@ -68,4 +77,27 @@ func (s *site) burst(ctx context.Context, puts int) (mean time.Duration, share f
 		s.rest(ctx, 1)
 	}
 	return mean, float64(acknowledged.Load()) / float64(puts*len(clients)), nil
+}
+
+// lockBesideLists returns the longest time to take and release a free lock, at each server in turn, while 200 clients keep
+// listing 1,000 keys.
+func (s *site) lockBesideLists(ctx context.Context) (longest time.Duration, err error) {
+	listers, err := s.connect(ctx, 200)
+	if err != nil {
+		return 0, err
+	}
+	s.rest(ctx, 2) // the servers may still be busy with the previous row
+	for _, m := range s.members {
+		stopLocking, err := s.store.startWriter(m.url, "lock")
+		if err != nil {
+			return 0, err
+		}
+		_, listErr := s.repeat(ctx, listers, 3*s.size.duration, listAll("many."))
+		d, lockErr := stopLocking()
+		if err := cmp.Or(listErr, lockErr); err != nil {
+			return 0, err
+		}
+		longest = max(longest, d)
+	}
+	return longest, nil
 }

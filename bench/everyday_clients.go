@@ -1,10 +1,10 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -178,23 +178,45 @@ func (c *etcdClient) deleteAll(ctx context.Context, prefix string) error {
 }
 
 func (c *etcdClient) openWatch(ctx context.Context, key string, changed func()) (stop func(), err error) {
-	var options []clientv3.OpOption
-	if strings.HasSuffix(key, ".") {
-		options = append(options, clientv3.WithPrefix())
-	}
-	state, err := c.Get(ctx, key, options...)
-	if err != nil {
-		return nil, err
-	}
 	ctx, stop = context.WithCancel(ctx)
-	changes := c.Watch(ctx, key, append(options, clientv3.WithRev(state.Header.Revision+1), clientv3.WithCreatedNotify())...)
-	created := <-changes
-	go forwardEtcd(changes, func([]byte) { changed() })
-	return stop, cmp.Or(created.Err(), ctx.Err())
+	changes, err := c.getAndWatch(ctx, key, func(*clientv3.GetResponse) {})
+	if err == nil {
+		go forwardEtcd(changes, func([]byte) { changed() })
+	}
+	return stop, err
 }
 
 func (c *etcdClient) openMirror(ctx context.Context, prefix string, changed func()) (stop func(), err error) {
-	return c.openWatch(ctx, prefix, changed)
+	ctx, stop = context.WithCancel(ctx)
+	var m etcdMirror
+	changes, err := c.getAndWatch(ctx, prefix, func(state *clientv3.GetResponse) { m.values = valuesOf(state) })
+	if err == nil {
+		go m.follow(changes, changed)
+	}
+	return stop, err
+}
+
+// etcdMirror is the copy of a prefix that an application would keep, with a lock so that readers never see part of a batch.
+type etcdMirror struct {
+	mu     sync.RWMutex
+	values map[string][]byte
+}
+
+func (m *etcdMirror) follow(changes clientv3.WatchChan, changed func()) {
+	for r := range changes {
+		m.mu.Lock()
+		for _, e := range r.Events {
+			if e.Type == clientv3.EventTypeDelete {
+				delete(m.values, string(e.Kv.Key))
+			} else {
+				m.values[string(e.Kv.Key)] = e.Kv.Value
+			}
+		}
+		m.mu.Unlock()
+		if len(r.Events) > 0 {
+			changed()
+		}
+	}
 }
 
 // startSession creates the lease that all of the client's locks and held keys share, unless it exists.

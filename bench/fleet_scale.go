@@ -22,20 +22,20 @@ var fleetScale = fleetMeasure(comparison{
 		{"elections", incidents, "elections", limitFor(0, watchcast, watchcastSlow, watchcastTLS, httpWatch, httpWatchTLS)},
 		{"latency", "ms", "then p50, ms", []ratio{{watchcast, atMost(1.3), bareNATS}}},
 		{"left", incidents, "left a node", limitFor(0, watchcast, watchcastSlow, watchcastTLS)},
-		{"idle-cpu", "% of a core", "idle servers, % of a core", []ratio{{watchcast, atMost(6), etcdPinned}, {watchcastSlow, atMost(2), etcdPinned}}},
+		{"idle-cpu", "% of a core", "idle servers, % of a core", []ratio{{watchcast, atMost(6), etcdPinned}, {watchcast, atMost(1), etcdProgress}, {watchcastSlow, atMost(2), etcdPinned}}},
 		{"idle-client-cpu", "% of a core", "idle clients, % of a core", nil},
 		{"memory", "MB", "servers' memory, MB", []ratio{{watchcast, atMost(1), etcdPinned}, {watchcastSlow, atMost(1), etcdPinned}}},
 		{"kill", "s", "leader killed, s", []ratio{{watchcast, atMost(2.8), etcdPinned}, {watchcastSlow, atMost(1.2), etcdPinned}}},
 		{"restart", "s", "all restarted, s", nil},
 		{"recovery", "x", "slower of both / start", limitFor(1, watchcast, watchcastTLS)},
 		{"refused", incidents, "failed connections", limitFor(0, watchcast, watchcastSlow, watchcastTLS)},
-		{"failed", incidents, "failed watches", limitFor(0, watchcast, watchcastSlow, watchcastTLS, httpWatch, httpWatchTLS)},
+		{"failed", incidents, "failed watches", limitFor(0, watchcast, watchcastSlow, watchcastTLS, httpWatch, httpWatchTLS, etcdProgress)},
 	}}},
 }, size{watchers: 9000, count: 500, duration: 10 * time.Second})
 
 var (
-	scaleStores = []*store{watchcast, watchcastSlow, watchcastTLS, httpWatch, httpWatchTLS, etcdPinned, bareNATS}
-	idleStores  = []*store{watchcast, watchcastSlow, httpWatch, etcdPinned} // only some, because idling takes a minute
+	scaleStores = []*store{watchcast, watchcastSlow, watchcastTLS, httpWatch, httpWatchTLS, etcdPinned, etcdProgress, bareNATS}
+	idleStores  = []*store{watchcast, watchcastSlow, httpWatch, etcdPinned, etcdProgress} // only some, because idling takes a minute
 )
 
 // limitFor returns the same goal for each of the stores.
@@ -140,7 +140,7 @@ func scale(ctx context.Context, s *store, members []*member, size size) ([]float
 		}
 	}
 	if f.failed > 0 && !size.wants("failed") { // no result would show it
-		return nil, fmt.Errorf("%d watches failed to start or recover", f.failed)
+		return nil, fmt.Errorf("%d watches failed to start or recover, or missed progress notifications", f.failed)
 	}
 	return []float64{
 		start, start / small, longestPut, after - before, p50, left, idle.servers, idle.clients, idle.megabytes,
@@ -154,11 +154,17 @@ type idleUsage struct {
 	megabytes        float64 // resident memory of the servers at the end
 }
 
-// idle waits for settle, and then measures the fleet for d while a key that it does not watch changes 30 times.
+// idle waits for settle, and then measures the fleet for d while a key that it does not watch changes 30 times. A watch of
+// [etcdProgress] that is silent during that time counts as failed.
 func (f *fleet) idle(ctx context.Context, members []*member, settle, d time.Duration) (idleUsage, error) {
+	change := func() error { return f.writers[0].put(ctx, "other", make([]byte, peerValueBytes)) }
+	if err := change(); err != nil { // etcd reports no progress to a watch until its start revision exists
+		return idleUsage{}, err
+	}
 	if _, err := await(ctx, time.After(settle)); err != nil {
 		return idleUsage{}, err
 	}
+	f.silentWatches() // earlier silence does not count, because etcd skips a notification after each event
 	const changes = 30
 	began, tick := time.Now(), time.Tick(d/changes)
 	before, err := totalsOf(members)
@@ -166,13 +172,14 @@ func (f *fleet) idle(ctx context.Context, members []*member, settle, d time.Dura
 		return idleUsage{}, err
 	}
 	for range changes {
-		if err := f.writers[0].put(ctx, "other", make([]byte, peerValueBytes)); err != nil {
+		if err := change(); err != nil {
 			return idleUsage{}, err
 		}
 		<-tick
 	}
 	after, err := totalsOf(members)
 	percent := 100 / time.Since(began).Seconds()
+	f.failed += f.silentWatches()
 	return idleUsage{(after.servers - before.servers) * percent, (after.clients - before.clients) * percent, after.resident / 1e6}, err
 }
 

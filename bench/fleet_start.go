@@ -24,7 +24,7 @@ type loader interface {
 	load(ctx context.Context, want int, received func(value []byte)) (keys int, err error)
 }
 
-var _ = []loader{watchcastClient{}, mirrorClient{}, replayClient{}, plainClient{}, httpClient{}, (*etcdClient)(nil), (*jetStreamClient)(nil)}
+var _ = []loader{watchcastClient{}, mirrorClient{}, replayClient{}, plainClient{}, httpClient{}, (*etcdClient)(nil), (*progressClient)(nil), (*jetStreamClient)(nil)}
 
 // serviceRecord returns the value of the nth key: a JSON record like those in a service registry, which compresses to
 // about half its size.
@@ -54,7 +54,7 @@ type fleet struct {
 	took       time.Duration // until every watch had read the keys or failed
 	longestPut time.Duration // of another key during that time
 	refused    atomic.Int64  // attempts in which a client could not connect to any server
-	failed     int           // number of watches that failed to start or recover
+	failed     int           // number of watches that failed to start or recover, or missed progress notifications
 	failure    error         // why one of them failed to start
 }
 
@@ -72,7 +72,7 @@ func (s *store) startFleet(ctx context.Context, members []*member, user string, 
 		}
 	}()
 	debug.FreeOSMemory() // a new process has no warm heap
-	stopWriter, err := s.startWriter(members[0].url)
+	stopWriter, err := s.startWriter(members[0].url, "put")
 	if err != nil {
 		return nil, err
 	}
@@ -136,9 +136,9 @@ func (f *fleet) close() {
 	hangUp(f.writers)
 }
 
-// startWriter starts [serveWriter]. It is a separate process, so that its puts do not wait for the watchers' goroutines.
-func (s *store) startWriter(url string) (stop func() (longest time.Duration, err error), err error) {
-	writer, stderr := serverCommand("writer", s.name, url), &tail{}
+// startWriter starts [serveWriter]. It is a separate process, so that it does not wait for the other clients' goroutines.
+func (s *store) startWriter(url, write string) (stop func() (longest time.Duration, err error), err error) {
+	writer, stderr := serverCommand("writer", s.name, url, write), &tail{}
 	writer.Stderr, writer.Env = stderr, append(os.Environ(), caVariable+"="+trustedCA())
 	if _, err := writer.StdinPipe(); err != nil { // see serve
 		return nil, err
@@ -162,8 +162,8 @@ func (s *store) startWriter(url string) (stop func() (longest time.Duration, err
 	}, nil
 }
 
-// serveWriter puts a key every 10 ms until it is interrupted. Its arguments are the name of a store and a URL. It prints
-// a line when it is ready, and finally the duration of the longest put.
+// serveWriter writes every 10 ms until it is interrupted. Its arguments are the name of a store, a URL, and "put" to put a key or
+// "lock" to take and release a lock. It prints a line when it is ready, and finally the duration of the longest write.
 func serveWriter(args []string) int {
 	interrupted, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
@@ -175,15 +175,18 @@ func serveWriter(args []string) int {
 		return fail(os.Stderr, err)
 	}
 	defer c.close()
-	put := func() error { return putUntilDone(ctx, c, "other", make([]byte, peerValueBytes), putTimeout) }
-	if err := put(); err != nil {
+	write := func() error { return putUntilDone(ctx, c, "other", make([]byte, peerValueBytes), putTimeout) }
+	if args[2] == "lock" {
+		write = func() error { return c.(application).lockAndRelease(ctx, "other") }
+	}
+	if err := write(); err != nil {
 		return fail(os.Stderr, err)
 	}
 	fmt.Println("ready")
 	var longest time.Duration
 	for {
 		began := time.Now()
-		if err := put(); err != nil {
+		if err := write(); err != nil {
 			return fail(os.Stderr, err)
 		}
 		longest = max(longest, time.Since(began))

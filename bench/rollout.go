@@ -91,7 +91,7 @@ func startReporting(ctx context.Context, members []*member, clients []client) er
 
 // timeRollout changes a key, and waits until all clients are current.
 func timeRollout(ctx context.Context, s *store, members []*member, clients []client) (took, longestPut time.Duration, err error) {
-	stopWriter, err := s.startWriter(members[0].url)
+	stopWriter, err := s.startWriter(members[0].url, "put")
 	if err != nil {
 		return 0, 0, err
 	}
