@@ -63,6 +63,7 @@ func (m *member) config() node.Config {
 		Insecure:      !setup.secure,
 		NATS:          m.host.IP + ":4222",
 		HTTP:          m.host.IP + ":8080",
+		BeaconPeriod:  setup.beacons,
 		BackupDir:     "backups",
 		Logger:        newLogger(m.name, &m.logLines),
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// run is a scenario with a configuration. All timeouts are the product's defaults.
+// run is a scenario with a configuration. Unless it sets them, all timeouts are the product's defaults.
 type run struct {
 	name     string
 	scenario func(round int)
@@ -18,6 +18,7 @@ type run struct {
 	small   bool          // shrink the log and the ring, so that followers need snapshots and replays fail
 	latency time.Duration // see kernel.Latency
 	sync    time.Duration // see kernel.SyncTime
+	beacons time.Duration // see node.Config.BeaconPeriod
 	long    bool          // omit it from the sample
 }
 
@@ -33,10 +34,12 @@ var runs = []run{
 	{name: "pairs", scenario: pairOfFaults, rounds: 10, nodes: 5},
 	{name: "outage", scenario: outage(20 * time.Minute), rounds: 4, nodes: 3},
 	{name: "hung-disk", scenario: lasting(20*time.Minute, named("hung-disk")), rounds: 1, nodes: 3, small: true},
+	{name: "slow-beacons", scenario: noticeSilence, rounds: 6, nodes: 3, beacons: slowPeriod},
 	{name: "brief", scenario: storm(faults...), rounds: 3, nodes: 3, secure: true, small: true},
 
 	{name: "single-5", scenario: oneByOne(nodeFaults...), rounds: 2 * len(nodeFaults), nodes: 5, secure: true, long: true},
 	{name: "outage-5", scenario: outage(time.Hour), rounds: 6, nodes: 5, long: true},
+	{name: "slow-beacons-all", scenario: noticeSilence, rounds: 2 * len(silences), nodes: 3, beacons: slowPeriod, long: true},
 	{name: "lasting", scenario: lasting(2*time.Hour, lastingFaults...), rounds: len(lastingFaults), nodes: 3, small: true, long: true},
 	{name: "day", scenario: everyday, rounds: shiftsPerDay, nodes: 3, secure: true, long: true},
 	{name: "week", scenario: everyday, rounds: 7 * shiftsPerDay, nodes: 3, long: true},
