@@ -187,7 +187,7 @@ func TestMembersCommandsInterrupted(t *testing.T) {
 		want string
 	}{
 		{[]string{"members"}, "node members: interrupted\n"},
-		{[]string{"remove", "n1"}, "node remove: interrupted; the change may have been made, see node members\n"},
+		{[]string{"remove", "n1"}, "node remove: interrupted; the change may have been made, or may still be; see node members\n"},
 		{[]string{"health"}, "node health: interrupted\n"},
 	} {
 		p := clitest.StartProcess(t, nil, append(c.args, "--http", mute.Addr().String(), "--timeout", wait.Timeout.String())...)
@@ -217,7 +217,7 @@ func TestNodeHangsUp(t *testing.T) {
 	t.Cleanup(s.Close)
 	for args, want := range map[string]string{
 		"members":         "",
-		"remove n1":       "; the change may have been made, see node members",
+		"remove n1":       "; the change may have been made, or may still be; see node members",
 		"restore " + file: "; the backup may or may not have been restored, so restore it again",
 	} {
 		words := strings.Fields(args)

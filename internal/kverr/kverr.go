@@ -17,7 +17,7 @@ var (
 )
 
 // UnknownAdvice ends the message of a write with an unknown outcome.
-const UnknownAdvice = "a read may not show the write, which can still take effect later; only a conditional write or the same request ID makes a retry safe"
+const UnknownAdvice = "a read may not show the write, which can still take effect later; a retry is safe only if every attempt has the same condition or request ID"
 
 // Discarded wraps the error for a revision that a restore has discarded.
 type Discarded struct {

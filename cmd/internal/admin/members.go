@@ -138,7 +138,7 @@ func (p Program) members(ctx context.Context, name string, args []string, stdout
 		return nil
 	}()
 	if err != nil {
-		maybe := "; the change may have been made, see " + p.of("members")
+		maybe := "; the change may have been made, or may still be; see " + p.of("members")
 		if name == "members" {
 			maybe = ""
 		}

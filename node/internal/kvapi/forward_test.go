@@ -156,7 +156,7 @@ func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 		}
 		w := httptest.NewRecorder()
 		New(&successor{}, service.NewPace(), lost, 1, t.Context(), slog.New(slog.DiscardHandler)).ServeHTTP(w, httptest.NewRequest("PUT", "/v1/kv/k", nil))
-		if w.Code != http.StatusGatewayTimeout || !strings.Contains(w.Body.String(), "can still take effect later; only a conditional write") {
+		if w.Code != http.StatusGatewayTimeout || !strings.Contains(w.Body.String(), "can still take effect later; a retry is safe only if") {
 			t.Errorf("response = %d %s, want 504 with a warning of a late write", w.Code, w.Body)
 		}
 	})
