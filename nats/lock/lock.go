@@ -31,6 +31,7 @@ package lock
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,6 +44,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/dryrun"
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/internal/uncontended"
 	"github.com/watchcast/watchcast/nats"
@@ -122,6 +124,14 @@ func isTransient(err error) bool {
 	return errors.Is(err, nats.ErrUnavailable) || errors.Is(err, nats.ErrUnknownOutcome) || errors.Is(err, natsgo.ErrConnectionReconnecting)
 }
 
+// denial returns the missing permission that err reports, without any timeout around it, or nil.
+func denial(err error) error {
+	if forbidden, ok := errors.AsType[*natserr.Forbidden](err); ok {
+		return forbidden
+	}
+	return nil
+}
+
 // enqueue creates this contender's key and starts renewing it. The lock is not held until awaitTurn returns.
 func enqueue(ctx context.Context, client *nats.Client, name string, value []byte, ttl time.Duration) (*Lock, error) {
 	l := &Lock{client: client, key: name + contenders + nuid.Next(), ttl: ttl}
@@ -141,16 +151,21 @@ func enqueue(ctx context.Context, client *nats.Client, name string, value []byte
 		if errors.Is(err, nats.ErrUnknownOutcome) {
 			ctx, cancel := l.cleanupContext(ctx)
 			defer cancel()
-			client.Put(ctx, l.key, value, put...) // retry with the same ID, so that the put cannot take effect after the delete
-			client.Delete(ctx, l.key)             // an abandoned key would block the queue
+			_, retried := client.Put(ctx, l.key, value, put...) // retry with the same ID, so that the put cannot take effect after the delete
+			client.Delete(ctx, l.key)                           // an abandoned key would block the queue
+			err = cmp.Or(denial(retried), err)                  // nats.go keeps only the last denial, which may have been the dry run's
 		}
 		return nil, err
 	}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	renew := func(ctx context.Context) error { return client.Renew(ctx, l.key, ttl, nats.IfRevision(l.revision)) }
-	// A failed dry run proves nothing, because a leader that performs it may not have had the key yet. And if the put has
+	tried := <-dryRun
+	if err := denial(tried); err != nil {
+		return l, err
+	}
+	// Any other failure proves nothing, because a leader that performs the dry run may not have had the key yet. And if the put has
 	// waited for a node, a renewal has to start the lease.
-	if <-dryRun != nil || time.Since(sent) >= prompt {
+	if tried != nil || time.Since(sent) >= prompt {
 		sent = time.Now()
 		switch err := renew(ctx); {
 		case errors.Is(err, nats.ErrNotFound): // the key expired before the put's reply arrived

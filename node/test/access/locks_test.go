@@ -1,13 +1,18 @@
 package access_test
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"testing"
 	"time"
+
+	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
 // TestLockNeedsTheRightToRenew: a user who may not renew gets an error, instead of a lock that it would lose later.
@@ -23,5 +28,30 @@ func TestLockNeedsTheRightToRenew(t *testing.T) {
 			t.Errorf("Acquire() as %s = %v, want %v", c.user, err, c.want)
 		}
 		l.Release()
+	}
+}
+
+// TestImpatientLockReportsTheDenial: both the put and the dry run are denied, and the caller gives up right after that. It still
+// gets a permission error, and no unknown outcome.
+func TestImpatientLockReportsTheDenial(t *testing.T) {
+	t.Parallel()
+	n, _ := startWithUsers(t, `{user: reader, password: p, permissions: {publish: {deny: ["kv.put.>", "kv.renew.>"]}}}`)
+	for range 5 { // either denial can come last
+		wait.Unpaused(t, time.Second, func() error {
+			ctx, cancel := context.WithCancel(wait.Bounded(t))
+			defer cancel()
+			denials := 0
+			conn := clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo("reader", "p"), natsgo.ErrorHandler(func(*natsgo.Conn, *natsgo.Subscription, error) {
+				denials++
+				if denials == 2 {
+					cancel()
+				}
+			}))
+			_, err := lock.Acquire(ctx, clustertest.ClientOn(t, conn), "jobs", time.Hour)
+			if !errors.Is(err, nats.ErrRequestForbidden) || errors.Is(err, nats.ErrUnknownOutcome) {
+				return fmt.Errorf("Acquire() = %v, want only a permission error", err)
+			}
+			return nil
+		})
 	}
 }
