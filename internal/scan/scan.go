@@ -22,10 +22,6 @@ type Pace interface {
 // does not wait for one with millions.
 const ShortPauses = 8
 
-// SmallBytes is the size up to which a list costs about as much as a get, and does not wait for larger ones. It has room for
-// about 100 contenders of a lock.
-const SmallBytes = 8 << 10
-
 // A long scan keeps each turn for a share of the time that it has waited for it. Otherwise it would wait for a chunk of every
 // open list after each pause, and take minutes beside a hundred of them. A small read waits for those chunks anyway.
 const (

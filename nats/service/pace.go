@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/scan"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
@@ -27,14 +28,24 @@ const (
 // them in the order of arrival. While readers are waiting, pauses make up half of the time, because sending a chunk and
 // collecting its garbage take about as much CPU time again. A reader never holds a turn while it waits for its client.
 //
+// A node's small lists have as many turns of their own, so that they do not wait for large ones.
+//
 // Create one with [NewPace].
 type Pace struct {
 	turns   chan time.Duration // the free turns, each with its work since the last pause
 	readers atomic.Int32       // that hold a turn or wait for one
+	smallLists
 }
 
+type smallLists = scan.SmallLists // so that the embedded field is not exported
+
 // NewPace returns a Pace to share among all readers of a process.
-func NewPace() *Pace { return newPace(max(1, runtime.GOMAXPROCS(0)/2)) }
+func NewPace() *Pace {
+	turns := max(1, runtime.GOMAXPROCS(0)/2)
+	p := newPace(turns)
+	p.smallLists = scan.NewSmallLists(newPace(turns))
+	return p
+}
 
 func newPace(turns int) *Pace {
 	p := &Pace{turns: make(chan time.Duration, turns)}
