@@ -34,14 +34,8 @@ func (l *listings) admitTrial(q *listingRequest) bool {
 // replyIfSmall sends the reply to q if it is small or an error, and reports whether it has. It frees the place in l.trials.
 func (l *listings) replyIfSmall(ctx context.Context, b Lister, q *listingRequest) bool {
 	defer func() { <-l.trials }()
-	release, err := scan.SmallPace(l.pace).Take(ctx)
-	if err != nil {
-		l.fail(q.caller, l.errStopped)
-		return true
-	}
 	state, err := q.open(b, l)
 	if err != nil {
-		release()
 		l.fail(q.caller, err)
 		return true
 	}
@@ -55,6 +49,11 @@ func (l *listings) replyIfSmall(ctx context.Context, b Lister, q *listingRequest
 		return c, ok
 	}}
 	defer chunks.release()
+	release, err := scan.SmallPace(l.pace).Take(ctx)
+	if err != nil {
+		l.fail(q.caller, l.errStopped)
+		return true
+	}
 	only := chunks.encode()
 	release() // before sending, or a blocked NATS connection would hold up HTTP lists
 	if only.paused || only.more {
