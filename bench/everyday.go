@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -16,9 +17,10 @@ import (
 
 // everyday compares the time of common operations with etcd's.
 var everyday = func() *measure {
+	stricter := map[string]float64{"lock": 0.9, "own-locks-crowd": 0.85, "list-1000-crowd": 0.8}
 	var columns []column
 	for _, r := range everydayRows {
-		goals := []ratio{{watchcast, atMost(1), etcd}}
+		goals := []ratio{{watchcast, atMost(cmp.Or(stricter[r.name], 1)), etcd}}
 		if r.name == bulkDelete {
 			goals = nil
 		}
