@@ -60,7 +60,7 @@ func (n *Node) unready() string {
 	case leader == n.config.ID && t == nil && applied < n.consensus.Store.Last:
 		return fmt.Sprintf("applying the log: revision %d of %d", applied, n.consensus.Store.Last)
 	case leader == n.config.ID && t == nil:
-		return "elected, and about to serve"
+		return cmp.Or(n.broker.Unready(), "elected, and about to serve") // a term cannot start without NATS
 	case !bootstrapped:
 		return fmt.Sprintf("nothing applied yet from the leader, %s", leader)
 	case published > applied:

@@ -205,15 +205,21 @@ func TestReadyWhenUpToDate(t *testing.T) {
 	}
 }
 
-// TestReadyNeedsNATS: a node whose external NATS server is stopped is not ready, because it cannot serve.
-func TestReadyNeedsNATS(t *testing.T) {
-	t.Parallel()
+func startNATS(t *testing.T) *server.Server {
+	t.Helper()
 	broker, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	broker.Start()
 	t.Cleanup(func() { broker.Shutdown(); broker.WaitForShutdown() })
+	return broker
+}
+
+// TestReadyNeedsNATS: a node whose external NATS server is stopped is not ready, because it cannot serve.
+func TestReadyNeedsNATS(t *testing.T) {
+	t.Parallel()
+	broker := startNATS(t)
 	config := clustertest.SingleWithHTTP(t)
 	config.NATS, config.NATSURL = "", broker.ClientURL()
 	n := clustertest.StartReady(t, config)
@@ -224,6 +230,26 @@ func TestReadyNeedsNATS(t *testing.T) {
 	wait.Eventually(t, "the node notices the fault", func() bool { return !clustertest.Inside(n).Broker.Service.IsConnected() })
 	if resp, body := clustertest.Fetch(t, "GET", n.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, "no connection to the NATS server at "+broker.ClientURL()) {
 		t.Errorf("/readyz: %s %q; want 503", resp.Status, body)
+	}
+}
+
+// TestLeaderElectedWithoutNATSReportsTheOutage: such a leader cannot start its term, and /readyz gives the cause.
+func TestLeaderElectedWithoutNATSReportsTheOutage(t *testing.T) {
+	t.Parallel()
+	broker := startNATS(t)
+	url := broker.ClientURL()
+	old, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP, clustertest.QuickClose, func(c *node.Config) {
+		c.NATS, c.Routes, c.JoinRoutes, c.NATSURL = "", "", nil, url
+	}))
+	broker.Shutdown()
+	for _, n := range others {
+		wait.Eventually(t, n.ID()+" notices the outage", func() bool { return clustertest.Inside(n).Broker.Unready() != "" })
+	}
+	clustertest.Kill(t, old, others[0])
+	leader, _ := clustertest.Split(t, others)
+	want := "no connection to the NATS server at " + url
+	if resp, body := clustertest.Fetch(t, "GET", leader.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, want) {
+		t.Errorf("/readyz: %s %q; want 503 and %q", resp.Status, body, want)
 	}
 }
 
