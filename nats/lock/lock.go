@@ -252,15 +252,8 @@ func (l *Lock) keepAlive(renew func(context.Context) error, until time.Time) {
 	}
 }
 
-// watchDelay spares a lock that is held only briefly its watch, which costs a subscription and a read. The watch starts
-// with the key's current state, so it also finds a deletion during the delay.
-const watchDelay = 10 * time.Millisecond
-
 // watch ends the context when the key is deleted.
 func (l *Lock) watch() {
-	if !timing.Sleep(l.ctx, watchDelay) {
-		return
-	}
 	if l.awaitDeletion(l.ctx, l.key) == nil { // after an error the next renewal notices
 		l.end(fmt.Errorf("%w: its key was deleted", ErrLost))
 	}

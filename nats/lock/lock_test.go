@@ -122,18 +122,3 @@ func TestLeaseEndsWhileARenewalHangs(t *testing.T) {
 		})
 	}
 }
-
-// TestBriefLockOpensNoWatch checks that a lock that is released within watchDelay never asks its client for a watch.
-func TestBriefLockOpensNoWatch(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		l := &Lock{key: "jobs.lock.a"} // without a client, opening a watch fails immediately
-		l.ctx, l.end = context.WithCancelCause(t.Context())
-		began, held := time.Now(), watchDelay/2
-		time.AfterFunc(held, func() { l.end(context.Canceled) })
-		l.watch()
-		if took := time.Since(began); took != held {
-			t.Errorf("watch returned after %v, want %v, when the lock is released", took, held)
-		}
-	})
-}
