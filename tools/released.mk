@@ -13,15 +13,15 @@ CLUSTERS := $(NEWEST) $(FORMATS)
 CLIENTS  := $(NEWEST) $(lastword $(PACKAGED))
 BUILT    := $(BIN)/released
 
-.PHONY: released released-all released-builds released-nodes released-clients released-shared recordings current-names
+.PHONY: released released-all released-builds released-nodes released-clients released-shared recordings current-names required-release
 .PHONY: $(foreach step,released record names-of adapters-of examples-of upgrades-of clients-of,$(RELEASES:%=$(step)-%))
 
 released: released-nodes released-clients ## compatibility: every release's recordings and examples, and one build per log format
-released-all: $(RELEASES:%=released-%) ## the same with a build of every release; due before a release
+released-all: $(RELEASES:%=released-%) required-release ## the same with a build of every release; due before a release
 
 # The parts of released, which .ci/schedule runs at different times.
 released-builds: $(CLUSTERS:%=$(BUILT)/%/node) $(CLIENTS:%=$(BUILT)/%/clients.test) $(BIN)/apidiff
-released-nodes: $(CLUSTERS:%=upgrades-of-%) recordings names-of-$(NEWEST) adapters-of-$(NEWEST) $(RELEASES:%=examples-of-%)
+released-nodes: $(CLUSTERS:%=upgrades-of-%) recordings names-of-$(NEWEST) adapters-of-$(NEWEST) required-release $(RELEASES:%=examples-of-%)
 released-clients: $(CLIENTS:%=clients-of-%)
 
 $(RELEASES:%=released-%): released-%: recordings names-of-% adapters-of-% examples-of-% upgrades-of-%
@@ -38,6 +38,9 @@ $(RELEASES:%=names-of-%): names-of-%: $(BUILT)/%/extracted current-names
 
 $(RELEASES:%=adapters-of-%): adapters-of-%: $(BUILT)/%/extracted $(BIN)/apidiff
 	tools/released adapters $* $(BIN)
+
+required-release: $(BUILT)/$(NEWEST)/extracted
+	tools/released required $(NEWEST) $(BIN)
 
 $(RELEASES:%=examples-of-%): examples-of-%: $(BUILT)/%/extracted released-shared
 	tools/released examples $* $(BIN)

@@ -7,7 +7,7 @@ replace github.com/watchcast/watchcast => ../..
 
 require (
 	github.com/nats-io/nats.go v1.56.0
-	github.com/watchcast/watchcast v0.0.0-20261230101304-05086ed45248
+	github.com/watchcast/watchcast v0.0.0-20270102034113-077c85ffa973
 	google.golang.org/grpc v1.83.2
 )
 
