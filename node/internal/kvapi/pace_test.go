@@ -232,3 +232,24 @@ func TestAbandonedReadsLeaveTheQueue(t *testing.T) {
 		})
 	}
 }
+
+// heldTurns is a pace that counts the turns that have not been released.
+type heldTurns int
+
+func (h *heldTurns) Take(context.Context) (func(), error) {
+	*h++
+	return func() { *h-- }, nil
+}
+
+// TestPanickingListReleasesItsTurn: net/http recovers from a panic, so a leaked turn would block all later lists.
+func TestPanickingListReleasesItsTurn(t *testing.T) {
+	t.Parallel()
+	var held heldTurns
+	defer func() {
+		if p := recover(); p != "bug" || held != 0 {
+			t.Errorf("recovered %v with %d turns held; want the listing's panic, and no turns", p, held)
+		}
+	}()
+	list := listEncoder{Listing: service.Listing{Next: func() (protocol.Change, bool) { panic("bug") }}}
+	list.start(t.Context(), &held)
+}
