@@ -6,12 +6,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/nats-io/nats-server/v2/server"
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
@@ -205,21 +205,10 @@ func TestReadyWhenUpToDate(t *testing.T) {
 	}
 }
 
-func startNATS(t *testing.T) *server.Server {
-	t.Helper()
-	broker, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	broker.Start()
-	t.Cleanup(func() { broker.Shutdown(); broker.WaitForShutdown() })
-	return broker
-}
-
 // TestReadyNeedsNATS: a node whose external NATS server is stopped is not ready, because it cannot serve.
 func TestReadyNeedsNATS(t *testing.T) {
 	t.Parallel()
-	broker := startNATS(t)
+	broker, _ := natstest.StartBroker(t)
 	config := clustertest.SingleWithHTTP(t)
 	config.NATS, config.NATSURL = "", broker.ClientURL()
 	n := clustertest.StartReady(t, config)
@@ -236,7 +225,7 @@ func TestReadyNeedsNATS(t *testing.T) {
 // TestLeaderElectedWithoutNATSReportsTheOutage: such a leader cannot start its term, and /readyz gives the cause.
 func TestLeaderElectedWithoutNATSReportsTheOutage(t *testing.T) {
 	t.Parallel()
-	broker := startNATS(t)
+	broker, _ := natstest.StartBroker(t)
 	url := broker.ClientURL()
 	old, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP, clustertest.QuickClose, func(c *node.Config) {
 		c.NATS, c.Routes, c.JoinRoutes, c.NATSURL = "", "", nil, url
