@@ -16,6 +16,9 @@ var (
 	ErrQuotaExceeded = newOutcome("watchcast: the store is full")
 )
 
+// ErrPrefixFull means that a write would grow a prefix beyond its own quota.
+var ErrPrefixFull = New("fsm: the prefix is full", ErrQuotaExceeded)
+
 // UnknownAdvice ends the message of a write with an unknown outcome.
 const UnknownAdvice = "a read may not show the write, which can still take effect later; a retry is safe only if every attempt has the same condition or request ID"
 

@@ -14,3 +14,6 @@ const EventOverhead = 192
 // KeyOverhead is the approximate memory of a stored key, apart from its name and value. It counts toward the quota, so all
 // nodes must agree on it.
 const KeyOverhead = 200
+
+// PrefixMarginShare divides a prefix's quota to give the margin by which locks, held keys and reports may exceed it.
+const PrefixMarginShare = 10
