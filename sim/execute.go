@@ -47,6 +47,7 @@ func execute(ctx context.Context, binary, name string, seed uint64, stall time.D
 	}
 	cmd := exec.CommandContext(ctx, binary, "run", name)
 	cmd.Dir, cmd.Env = r.dir, environment(seed)
+	cmd.Args[0] = "world" // the length of its path must not matter either
 	if r.lines, r.err = supervise(cmd, stall); r.err == nil {
 		r.err = os.RemoveAll(r.dir)
 	}

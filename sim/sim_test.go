@@ -117,6 +117,9 @@ func TestUnsupportedToolchain(t *testing.T) {
 }
 
 func TestBugsStillApply(t *testing.T) {
+	if err := make(overlay.Overlay).Apply("..", hiddenLimits...); err != nil {
+		t.Errorf("%v; update sim/build.go", err)
+	}
 	for _, b := range bugs {
 		if err := make(overlay.Overlay).Apply("..", b.edit()); err != nil {
 			t.Errorf("%v; update %s in sim/bugs.go", err, b.name)

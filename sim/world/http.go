@@ -69,11 +69,40 @@ func (a *app) watchOverHTTP() {
 
 // follow reads from one node until it is time to switch, and returns why.
 func (w *httpWatch) follow(m *member) error {
+	w.stream.Restart(w.revision)
+	continuous := w.id != "" // otherwise the check starts at the next ID
+	return m.watch("match="+checked, w.id, func(field, text string) error {
+		switch {
+		case field == "event" && (text == "reset" || text == "lost"):
+			if promised.replays {
+				check(w.name, history.Complete.Errorf("got %q, although the ring should reach back to %s", text, w.id))
+			}
+			continuous, w.stale = false, errMustRead
+		case field == "data" && continuous:
+			if e := decodeChange(text); e != nil {
+				check(w.name, w.stream.Receive(e))
+			}
+		case field == "id":
+			w.revision = revisionOfID(text)
+			if !continuous {
+				w.stream.Restart(w.revision)
+			}
+			if missing := w.stream.Missing(); missing != nil && missing.Revision <= w.revision {
+				check(w.name, history.Complete.Errorf("got the ID %s without %v", text, missing))
+			}
+			w.id, w.stale, continuous = text, nil, true
+		}
+		return nil
+	})
+}
+
+// watch passes each line of an HTTP watch to handle, until that fails or the node is stale or silent.
+func (m *member) watch(query, lastID string, handle func(field, text string) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timeout := time.AfterFunc(2*time.Second, cancel)
-	request := m.request(ctx, "GET", "/v1/watch?match="+checked, nil)
-	request.Header.Set("Last-Event-ID", w.id)
+	request := m.request(ctx, "GET", "/v1/watch?"+query, nil)
+	request.Header.Set("Last-Event-ID", lastID)
 	r, err := transport.RoundTrip(request)
 	if err != nil {
 		return err
@@ -83,46 +112,38 @@ func (w *httpWatch) follow(m *member) error {
 		return errors.New(r.Status)
 	}
 	silence := must(time.ParseDuration(r.Header.Get("Watch-Silence") + "s"))
-	w.stream.Restart(w.revision)
-	continuous := w.id != "" // otherwise the check starts at the next ID
 	for lines := bufio.NewReader(r.Body); ; {
 		timeout.Reset(silence)
 		line, err := lines.ReadString('\n')
 		if err != nil {
 			return err
 		}
-		observe(line)
-		switch field, text, _ := strings.Cut(strings.TrimSpace(line), ": "); {
-		case field == "event" && text == "stale":
+		observe(line[:min(len(line), 200)])
+		field, text, _ := strings.Cut(strings.TrimSpace(line), ": ")
+		if field == "event" && text == "stale" {
 			return errors.New("its node is stale")
-		case field == "event" && (text == "reset" || text == "lost"):
-			if promised.replays {
-				check(w.name, history.Complete.Errorf("got %q, although the ring should reach back to %s", text, w.id))
-			}
-			continuous, w.stale = false, errMustRead
-		case field == "data" && continuous:
-			check(w.name, w.receive(text))
-		case field == "id":
-			must(fmt.Sscanf(text, "%d", &w.revision))
-			if !continuous {
-				w.stream.Restart(w.revision)
-			}
-			if missing := w.stream.Missing(); missing != nil && missing.Revision <= w.revision {
-				check(w.name, history.Complete.Errorf("got the ID %s without %v", text, missing))
-			}
-			w.id, w.stale, continuous = text, nil, true
+		}
+		if err := handle(field, text); err != nil {
+			return err
 		}
 	}
 }
 
-func (w *httpWatch) receive(data string) error {
+func revisionOfID(id string) (revision uint64) {
+	must(fmt.Sscanf(id, "%d", &revision))
+	return revision
+}
+
+// decodeChange returns nil for the data of any other event.
+func decodeChange(data string) *fanout.Event {
 	var change struct {
 		Op, Key, Value string
 		Revision       uint64
 	}
-	if err := json.Unmarshal([]byte(data), &change); err != nil || change.Key == "" {
-		return err
+	check("an HTTP watch", json.Unmarshal([]byte(data), &change))
+	if change.Key == "" {
+		return nil
 	}
 	op, _ := fanout.ParseOp(change.Op)
-	return w.stream.Receive(&fanout.Event{Op: op, Key: change.Key, Value: []byte(change.Value), Revision: change.Revision})
+	return &fanout.Event{Op: op, Key: change.Key, Value: []byte(change.Value), Revision: change.Revision}
 }

@@ -23,6 +23,8 @@ var (
 	hiddenLossLimit = limit{"lag after a hidden loss", history.Complete, 36*time.Second + watchLimit.most}
 	// "After an outage" there.
 	recoveryLimit = limit{"recovery", history.Recovers, 150 * time.Second}
+	// While all disks hang, a client can still move to another node.
+	stallLimit = limit{"interruption of reads and watches during a disk stall", history.Recovers, 5 * time.Second}
 	// The other faults of a storm may have to end first.
 	operatorLimit = limit{"change of the members", history.Recovers, time.Minute + recoveryLimit.most}
 )

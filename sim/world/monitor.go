@@ -75,8 +75,8 @@ func (w *watcher) measure() (time.Duration, *history.Change) {
 	return time.Since(since), missing
 }
 
-// laggingWatcher describes a watcher that is stale, or has not reached the revision.
-func laggingWatcher(revision uint64) error {
+// laggingWatcher describes a watcher that is stale, or lacks a change from before the given time.
+func laggingWatcher(before time.Time) error {
 	for _, w := range watchers {
 		if w.process.Exited() {
 			continue
@@ -84,7 +84,7 @@ func laggingWatcher(revision uint64) error {
 		if err := w.stale(); err != nil {
 			return fmt.Errorf("%s is stale: %w", w.name, err)
 		}
-		if missing := w.missing(); missing != nil && missing.Revision <= revision {
+		if missing := w.missing(); missing != nil && missing.Applied.Before(before) {
 			return fmt.Errorf("%s lacks %v", w.name, missing)
 		}
 	}
