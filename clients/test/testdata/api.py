@@ -11,6 +11,7 @@ import sys
 import tempfile
 import threading
 import time
+import tracemalloc
 import unittest
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -216,6 +217,16 @@ class CacheFile(unittest.TestCase):
         client.mirror("cached.>", cache=self.file).close()
         eventually(self.file.exists)
 
+    def test_small_file_needs_little_memory(self) -> None:
+        client.put("small.a", "1")
+        client.mirror("small.>", cache=self.file).close()
+        eventually(self.file.exists)
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        with client.mirror("small.>", cache=self.file) as mirror:
+            self.assertEqual(mirror.state(), {"small.a": "1"})
+        self.assertLess(tracemalloc.get_traced_memory()[1], 10 << 20)
+
     def test_writes_pause_although_keys_change_during_each(self) -> None:
         writes, done = [], threading.Event()
         applied: dict[str, str] = {}
@@ -247,6 +258,34 @@ class CacheFile(unittest.TestCase):
         with mock.patch("os.stat", record):
             asyncio.run(use())
         self.assertEqual(readers, {"watchcast"})
+
+
+class RequestsInFlight(unittest.TestCase):
+    def test_cancelled_requests_count_until_they_end(self) -> None:
+        shared, resolve = AsyncClient(node), socket.getaddrinfo
+        stalled, resumed = list[object](), threading.Event()
+        self.addCleanup(resumed.set)
+
+        def stall(*arguments: Any) -> object:
+            stalled.append(arguments)
+            resumed.wait()
+            return resolve(*arguments)
+
+        async def give_up(i: int) -> None:
+            task = asyncio.create_task(shared.put(f"flight.{i}", ""))
+            await asyncio.sleep(0)
+            eventually(lambda: len(stalled) >= min(i + 1, 32))
+            task.cancel()
+            await asyncio.wait([task])
+
+        eventually(threads_have_ended)
+        with mock.patch("socket.getaddrinfo", stall):
+            for i in range(50):
+                asyncio.run(give_up(i))  # the limit also spans event loops
+            self.assertEqual(sum(thread.name == "watchcast" for thread in threading.enumerate()), 32)
+        resumed.set()
+        eventually(threads_have_ended)
+        self.assertLessEqual(len(asyncio.run(shared.list("flight.>"))), 32)
 
 
 class Cancellation(unittest.IsolatedAsyncioTestCase):
