@@ -88,6 +88,23 @@ func lockKeyDeleted(t *testing.T, _ cluster, drivers []*driver) {
 	}
 }
 
+// lockKeyOverwritten: a release frees the lock, although its key now has another revision and no TTL. A held key that was
+// overwritten belongs to the other writer, and stays.
+func lockKeyOverwritten(t *testing.T, _ cluster, drivers []*driver) {
+	for i, d := range drivers {
+		other := drivers[(i+1)%len(drivers)]
+		other.do("put", result[string](d, "lock", "job", longTTL), "overwritten")
+		d.do("release", "job")
+		other.awaitKeys("job.>", 0)
+
+		d.do("hold", d.key("svc"), "up", longTTL)
+		other.awaitKeys(d.key("svc"), 1)
+		other.do("put", d.key("svc"), "overwritten")
+		d.do("release", d.key("svc"))
+		other.do("get", d.key("svc"))
+	}
+}
+
 // lockHolderPaused: the lock of a paused process passes to the next, and the old holder cannot write under it.
 func lockHolderPaused(t *testing.T, c cluster, drivers []*driver) {
 	for _, d := range drivers {

@@ -276,3 +276,18 @@ func TestBurstInJavaScript(t *testing.T) {
 		t.Errorf("the script printed %q, want done", got)
 	}
 }
+
+// TestSystemCAsAreLoadedOnce: Python loads them again only after a failed verification, which lets it find a new CA.
+func TestSystemCAsAreLoadedOnce(t *testing.T) {
+	t.Parallel()
+	cert, key := certificate(t)
+	dir := t.TempDir()
+	files := node.HTTPTLS{Cert: filepath.Join(dir, "cert.pem"), Key: filepath.Join(dir, "key.pem")}
+	writeFile(t, files.Cert, string(cert))
+	writeFile(t, files.Key, string(key))
+	n := nodetest.Start(t, func(c *node.Config) { c.HTTPTLS = files })
+	p := start(t, []string{"SSL_CERT_FILE=" + filepath.Join(dir, "system.pem")}, python.script("trust"), n.HTTPURL(), files.Cert)
+	if loads := p.line(); loads != "1" {
+		t.Errorf("16 connections loaded the CAs %s times; want once", loads)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -38,10 +39,12 @@ var scenarios = []struct {
 	{"reports", 3, reports, ""},
 	{"report after apply", 1, reportAfterApply, ""},
 	{"reads and writes", 1, readsAndWrites, "--max-data-bytes 500000"},
+	{"prefix quota", 1, prefixQuota, "--max-prefix-bytes search=1MiB"},
 	{"history", 1, history, ""},
 	{"delete a prefix", 1, deletePrefix, ""},
 	{"lock queue", 1, lockQueue, ""},
 	{"lock key deleted", 1, lockKeyDeleted, ""},
+	{"lock key overwritten", 1, lockKeyOverwritten, ""},
 	{"lock holder paused", 1, lockHolderPaused, ""},
 	{"cluster frozen", 1, clusterFrozen, ""},
 	{"held keys", 1, heldKeys, ""},
@@ -277,6 +280,36 @@ func readsAndWrites(t *testing.T, c cluster, drivers []*driver) {
 		d.do("delete", "k")
 		d.fails("NotFound", "get", "k")
 		d.fails("NotFound", "delete", "k")
+	}
+}
+
+// prefixQuota: a write that exceeds the quota of a prefix is rejected with the prefix and the remedy. A full prefix still
+// admits locks, held keys and deletes, and affects no other.
+func prefixQuota(t *testing.T, _ cluster, drivers []*driver) {
+	for _, d := range drivers {
+		d.do("put", d.key("search.old"), "")
+	}
+	for i, size := 0, 1<<19; size > 0; i++ {
+		drivers[0].send("put", fmt.Sprint("search.", i), strings.Repeat("x", size))
+		if drivers[0].receive().Error != "" {
+			size /= 2
+		}
+	}
+	value := strings.Repeat("x", 5000)
+	for _, d := range drivers {
+		for _, command := range [][]any{{"put", "search.new", value}, {"batch", values{"shop.new": "", "search.new": value}}} {
+			d.send(command...)
+			r := d.receive()
+			if r.Error != "QuotaExceeded" || !regexp.MustCompile(`prefix is full.*search.*--max-prefix-bytes`).MatchString(r.Message) {
+				t.Errorf("%s: %s failed with %s: %s; want the prefix and the remedy", d.language, command[0], r.Error, r.Message)
+			}
+		}
+		d.fails("NotFound", "get", "shop.new")
+		d.do("put", d.key("shop"), value)
+		d.do("lock", d.key("search.job"), 240)
+		d.do("hold", d.key("search.svc"), "up", 240)
+		d.awaitKeys(d.key("search.svc"), 1)
+		d.do("delete", d.key("search.old"))
 	}
 }
 

@@ -10,10 +10,18 @@ WATCHCAST_HTTP_TOKEN_FILE, or WATCHCAST_HTTP_USER and WATCHCAST_HTTP_PASSWORD. N
 const lineBreaks = /[\u0085\u2028\u2029]/g; // JSON allows them, but some readers end a line there
 const escapeCharacter = character => "\\u" + character.charCodeAt(0).toString(16).padStart(4, "0");
 
+function readToken(file) {
+  try {
+    return fs.readFileSync(file, "utf8").split("\n")[0];
+  } catch (error) { // the variable may hold the token itself
+    throw new Error(`cannot read the file in WATCHCAST_HTTP_TOKEN_FILE: ${error.code}`);
+  }
+}
+
 async function main([urls, match, file]) {
   if (!match) throw new Error(usage);
   const { WATCHCAST_HTTP_TOKEN_FILE: tokens, WATCHCAST_HTTP_USER: user, WATCHCAST_HTTP_PASSWORD: password } = process.env;
-  const token = tokens && fs.readFileSync(tokens, "utf8").split("\n")[0];
+  const token = tokens && readToken(tokens);
   const mirror = await Mirror.open(urls.split(","), match, { token, user, password });
   process.once("SIGINT", () => mirror.close());
   for await (const _ of mirror.changes()) {

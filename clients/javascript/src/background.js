@@ -125,3 +125,14 @@ export function sleep(time, signal) {
     signal?.addEventListener("abort", wake);
   });
 }
+
+/**
+ * Waits for work that may hang, but does not stop it.
+ * @param {number} time
+ * @param {Promise<unknown> | undefined} work
+ */
+export async function waitAtMost(time, work) {
+  const done = new AbortController();
+  await Promise.race([work, sleep(time, done.signal)]);
+  done.abort();
+}

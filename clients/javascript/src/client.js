@@ -3,6 +3,7 @@
 import { encode, toBinary } from "./encoding.js";
 import { rejectUnknown } from "./errors.js";
 import { Hold, Lock } from "./lease.js";
+import { copyHeaders } from "./login.js";
 import { Mirror } from "./mirror.js";
 import { Nodes } from "./nodes.js";
 import { hostName } from "./report.js";
@@ -27,7 +28,7 @@ export class Client extends Store {
     if (!(timeout && timeout > 0 && timeout <= maxTimeout)) {
       throw new RangeError(`the timeout is ${timeout} ms; pass more than 0 and at most ${maxTimeout}`);
     }
-    const headers = new Headers(options.headers);
+    const headers = copyHeaders(options.headers);
     const name = author === "" || headers.has("User-Agent") ? "" : clientName(author);
     if (name) headers.set("User-Agent", toBinary(name));
     const nodes = new Nodes(urls, { ...options, headers, author: author === undefined ? localAuthor() : author });

@@ -36,7 +36,7 @@ export function pathForm(key) {
 /** @param {string} match */
 export function checkPattern(match) {
   if (typeof match === "string") return match;
-  throw new TypeError(`the pattern is ${JSON.stringify(match)}; pass one string, such as "app.>"`);
+  throw new TypeError(`the pattern is of type ${typeof match}; pass one string, such as "app.>"`);
 }
 
 /**

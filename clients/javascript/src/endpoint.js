@@ -24,13 +24,7 @@ export class Endpoint {
 
   /** @param {string} url */
   constructor(url) {
-    if (/^\w+:\/\/[^/]*@/.test(url)) throw new TypeError("a URL contains a user; pass the options user and password instead");
-    if (/^https?:\/\/[\da-f]*:[\da-f]*:/i.test(url)) {
-      throw new TypeError(`"${url}" is not the URL of a node; put an IPv6 address in brackets: http://[::1]:8080`);
-    }
-    if (!/^https?:\/\/[^/,][^,]*$/.test(url) || !new URL(url).host) {
-      throw new TypeError(`"${url}" is not the URL of a node; pass one such as http://127.0.0.1:8080, or an array`);
-    }
+    checkURL(url);
     this.url = url;
   }
 
@@ -96,4 +90,19 @@ export class Endpoint {
   #markFailed(addresses) {
     this.#failed = [...this.#failed.filter(address => !addresses.includes(address)), ...addresses];
   }
+}
+
+/**
+ * Its errors quote no part of the URL, because a malformed one can have a password anywhere.
+ * @param {string} url
+ */
+function checkURL(url) {
+  try {
+    if (/^https?:\/\/[^/,?#@]+(\/[^,?#]*)?$/.test(url) && new URL(url).host) return;
+  } catch { /* this error contains the URL */ }
+  if (url.includes("@")) throw new TypeError("a URL contains a user; pass the options user and password instead");
+  if (/^https?:\/\/[\da-f]*:[\da-f]*:/i.test(url)) {
+    throw new TypeError("a URL is malformed; put an IPv6 address in brackets: http://[::1]:8080");
+  }
+  throw new TypeError("a URL is malformed; pass one such as http://127.0.0.1:8080, or an array");
 }

@@ -21,7 +21,7 @@ export class Conflict extends WatchcastError {}
 export class Gone extends WatchcastError {}
 /** A key, value or batch exceeds its limit. */
 export class TooLarge extends WatchcastError {}
-/** The store is full. */
+/** The store is full, or a prefix has reached its quota. */
 export class QuotaExceeded extends WatchcastError {}
 /** No node served the request in time. */
 export class Unavailable extends WatchcastError {}
@@ -29,7 +29,7 @@ export class Unavailable extends WatchcastError {}
 export class UnknownOutcome extends WatchcastError {}
 /** Another process holds the lock. */
 export class LockHeld extends WatchcastError {}
-/** The lock was not renewed in time, or its key was deleted. */
+/** The lock was not renewed in time, or its key was deleted or overwritten. */
 export class LockLost extends WatchcastError {}
 
 /** @typedef {Record<number, typeof WatchcastError>} Kinds */
@@ -48,13 +48,15 @@ const proxyErrors = new WeakSet();
  * @param {string} url
  * @param {number} status
  * @param {string} body
+ * @param {string} [secret] is removed from a proxy's error page, which may repeat the request's headers
  */
-export function fromResponse(url, status, body) {
+export function fromResponse(url, status, body, secret, hint = "") {
   const text = nodeError(body);
   let Kind = rejections[status] ?? outages[status];
   if (text === undefined) Kind ??= status >= 300 && status < 500 ? WatchcastError : UnknownOutcome;
   else Kind ??= verdicts[status] ?? WatchcastError;
-  const error = new Kind(`${url}: ${status} ${text ?? body.slice(0, 300).trim().replace(/\s+/g, " ")}`);
+  if (secret) body = body.split(secret).join("***");
+  const error = new Kind(`${redact(url)}: ${status} ${text ?? body.slice(0, 300).trim().replace(/\s+/g, " ")}${hint}`);
   if (text === undefined) proxyErrors.add(error);
   return Object.assign(error, { status });
 }
@@ -94,7 +96,15 @@ export function isOutage(error) {
  */
 export function describe(url, error) {
   if (error instanceof WatchcastError) return error.message;
-  return `${url}: ${error.cause?.message || error.cause?.code || error.message}`;
+  return `${redact(url)}: ${error.cause?.message || error.cause?.code || error.message}`;
+}
+
+/**
+ * Hides what precedes an at sign. That may be part of a path, or else a password that contains a slash.
+ * @param {string} url
+ */
+export function redact(url) {
+  return url.replace(/\/\/.*@/s, "//***@");
 }
 
 /**

@@ -1,8 +1,8 @@
 // A live copy of keys in memory.
 
-import { maxDelay, sleep } from "./background.js";
+import { maxDelay, sleep, waitAtMost } from "./background.js";
 import { Cache } from "./cache.js";
-import { checkPattern, decode, keyOf, storedOf, toBytes } from "./encoding.js";
+import { checkPattern, decode, keyOf, storedOf, subjectForm, toBytes } from "./encoding.js";
 import { Unavailable, rejectUnknown } from "./errors.js";
 import { Nodes } from "./nodes.js";
 import { Reporter, checksum } from "./report.js";
@@ -37,6 +37,7 @@ const saveTimeout = 2000; // how long opening and closing wait for the cache fil
 /** @type {RequestCache[]} fetch also has an option named cache, and Mirror.open passes these values on to it */
 const fetchCacheModes = ["default", "force-cache", "no-cache", "no-store", "only-if-cached", "reload"];
 
+const sealedPrefix = "watchcast-sealed:";
 const anotherCluster = "the node belongs to another cluster, which lacks many of the keys";
 
 /**
@@ -64,6 +65,7 @@ export class Mirror {
   #loaded = false; // a node has sent them
   #lastChange = 0; // the revision of the last put or delete, or 0
   #emptied = -Infinity; // when the loss of all keys was last logged
+  #warnedSealed = false;
   #rejection = ""; // why the application has rejected the newest state
   #sum = 0; // of the checksums
   /** @type {{digest: string, revision: number} | undefined} the last state that was accepted or rejected, if tracked */
@@ -128,7 +130,7 @@ export class Mirror {
       }
       if (mirror.#error) throw mirror.#error;
       if (wait) await mirror.#until(() => cache?.accepted || mirror.#consumed(0), Infinity, signal);
-      if (wait && cache) await briefly(cache.file.flush());
+      if (wait && cache) await waitAtMost(saveTimeout, cache.file.flush());
     } catch (error) {
       mirror.close();
       throw error;
@@ -216,8 +218,8 @@ export class Mirror {
   /** @param {Cache} cache */
   async #closeCache(cache) {
     cache.warnIfForeign();
-    await briefly(Promise.all([cache.file.close(), this.#consuming])); // apply may be about to accept a state
-    await briefly(cache.file.close());
+    await waitAtMost(saveTimeout, Promise.all([cache.file.close(), this.#consuming])); // apply may be about to accept a state
+    await waitAtMost(saveTimeout, cache.file.close());
   }
 
   /**
@@ -331,6 +333,7 @@ export class Mirror {
     cache.warnIfForeign();
     const { saved } = cache;
     if (!saved) return false;
+    this.#warnIfSealed(saved.values);
     try {
       if (apply) await apply(this.#decode(saved.values));
       cache.accept(saved, reason);
@@ -403,6 +406,23 @@ export class Mirror {
     console.warn(`no key is named "${this.#match}", but there are keys under it; to mirror those, use the pattern "${below}"`);
   }
 
+  /**
+   * Warns once per mirror, because the application may mistake the ciphertext for a password.
+   * @param {Map<string, Value | undefined>} values
+   */
+  #warnIfSealed(values) {
+    if (this.#warnedSealed) return;
+    for (const [key, entry] of values) {
+      if (typeof entry?.stored !== "string" || !entry.stored.startsWith(sealedPrefix)) continue;
+      this.#warnedSealed = true;
+      console.warn(
+        `${subjectForm(key)} is sealed, and this client cannot open sealed values, so the mirror holds their ciphertext; ` +
+        "read them through watchcast run or watchcast sync with --identity",
+      );
+      return;
+    }
+  }
+
   #wake() {
     for (const check of this.#waiting) check();
   }
@@ -448,6 +468,7 @@ export class Mirror {
       if (stored === undefined) return [keyOf(change), undefined];
       return [keyOf(change), { stored, revision, checksum: this.#applied ? checksum(change) : 0 }];
     }));
+    this.#warnIfSealed(changes);
     for (const key of this.#obsolete(update, changes)) changes.set(key, undefined);
     for (const [key, entry] of changes) {
       const old = this.#values.get(key);
@@ -492,16 +513,6 @@ export class Mirror {
     this.#kept = new Set(missing);
     return [];
   }
-}
-
-/**
- * Waits for work on the cache file, unless the disk or the application hangs.
- * @param {Promise<unknown>} work
- */
-async function briefly(work) {
-  const done = new AbortController();
-  await Promise.race([work, sleep(saveTimeout, done.signal)]);
-  done.abort();
 }
 
 /**

@@ -1,6 +1,6 @@
 // Reports which state a mirror has applied, for watchcast rollout. docs/protocol.md defines the format.
 
-import { Backoff, ProblemLog, sleep } from "./background.js";
+import { Backoff, ProblemLog, sleep, waitAtMost } from "./background.js";
 import { subjectForm, toBytes } from "./encoding.js";
 import { Store, defaultSilence, uniqueId } from "./store.js";
 
@@ -82,13 +82,13 @@ export class Reporter {
   async close() {
     this.#closed.abort();
     this.#news.abort();
-    await this.#running;
+    await waitAtMost(3 * closeTimeout, this.#running); // an attempt in flight may last for renewInterval
   }
 
   async #run() {
     const { signal } = this.#closed, key = this.#key;
-    const backoff = new Backoff({ first: minInterval });
-    const limits = { timeout: renewInterval, maxSilence: defaultSilence, signal, finish: true, backoff };
+    const backoff = new Backoff({ first: minInterval }), patience = { silence: 0 };
+    const limits = { timeout: renewInterval, maxSilence: defaultSilence, signal, finish: true, backoff, patience };
     const store = new Store(this.#nodes, false, limits);
     const log = new ProblemLog(`cannot write the report ${key}`, `the report ${key} is being written again`);
     let written = "", ifRevision = 0;

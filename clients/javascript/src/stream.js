@@ -2,7 +2,7 @@
 
 import { Backoff, StreamLog, sleep } from "./background.js";
 import { checkPattern } from "./encoding.js";
-import { describe, isFromProxy, isOutage } from "./errors.js";
+import { describe, isFromProxy, isOutage, redact } from "./errors.js";
 import { Attempt } from "./nodes.js";
 import { afterPoll } from "./pace.js";
 
@@ -181,7 +181,7 @@ export class Stream {
     this.persistent = true;
     this.#servedSince = Math.min(this.#servedSince, performance.now());
     if (stale || doubt) {
-      this.#warn(`${connection.node.endpoint.url}: ${stale || doubt}`);
+      this.#warn(`${redact(connection.node.endpoint.url)}: ${stale || doubt}`);
       connection.staleSince ??= performance.now();
       if (stale && this.#nodes.size > 1) throw new Error(stale);
       return;
@@ -237,7 +237,7 @@ export class Stream {
         connection.thawed = true;
         attempt.maxSilence = connection.linger;
         drain = maxDrain;
-        this.#warn(`${connection.node.endpoint.url}: ${frozen}`);
+        this.#warn(`${redact(connection.node.endpoint.url)}: ${frozen}`);
       } else if (connection.thawed) {
         const took = performance.now() - read.started;
         if (read.waited || drain <= 0) attempt.maxSilence -= took;

@@ -1,4 +1,5 @@
 export function sleep(time: number, signal?: AbortSignal | undefined): Promise<void>;
+export function waitAtMost(time: number, work: Promise<unknown> | undefined): Promise<void>;
 export const maxDelay: number;
 export class Backoff {
     constructor({ first, urgent }?: {

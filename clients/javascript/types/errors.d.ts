@@ -1,9 +1,10 @@
-export function fromResponse(url: string, status: number, body: string): WatchcastError & {
+export function fromResponse(url: string, status: number, body: string, secret?: string | undefined, hint?: string): WatchcastError & {
     status: number;
 };
 export function isFromProxy(error: any): boolean;
 export function isOutage(error: any): boolean;
 export function describe(url: string, error: any): string;
+export function redact(url: string): string;
 export function rejectUnknown(options: object, known?: string[]): void;
 export class WatchcastError extends Error {
     status: number;

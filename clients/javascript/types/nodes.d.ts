@@ -6,7 +6,7 @@ export class Nodes {
     isCurrent({ endpoint, address }: Node): boolean;
     leave({ endpoint, address }: Node, error: any, lasting: boolean): Promise<void>;
     send({ endpoint, address }: Node, path: string, request: Request, attempt: Attempt): Promise<Response>;
-    request<T>(path: string, request: Request, { timeout, maxSilence, signal, finish, backoff }: Limits, parse: (body: Uint8Array, headers: Headers) => T): Promise<T>;
+    request<T>(path: string, request: Request, limits: Limits, parse: (body: Uint8Array, headers: Headers) => T): Promise<T>;
     #private;
 }
 export class Attempt {
@@ -27,12 +27,16 @@ export type OwnOptions = {
     author?: string | undefined;
 };
 export type Options = OwnOptions & RequestInit;
+export type Patience = {
+    silence: number;
+};
 export type Limits = {
     timeout: number;
     maxSilence: number;
     signal?: AbortSignal | undefined;
     finish?: boolean | undefined;
     backoff?: Backoff | undefined;
+    patience?: Patience | undefined;
 };
 export type Request = {
     method?: string;

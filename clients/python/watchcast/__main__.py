@@ -22,8 +22,11 @@ def printable(value: str) -> str | dict[str, str]:
 def main(urls: str, match: str, file: str | None = None) -> None:
     token = None
     if tokens := os.environ.get("WATCHCAST_HTTP_TOKEN_FILE"):
-        with open(tokens) as f:
-            token = f.readline()
+        try:
+            with open(tokens, errors="surrogateescape") as f:
+                token = f.readline()
+        except OSError as e:  # the variable may hold the token itself
+            raise OSError(f"cannot read the file in WATCHCAST_HTTP_TOKEN_FILE: {e.strerror}") from None
     user, password = os.environ.get("WATCHCAST_HTTP_USER"), os.environ.get("WATCHCAST_HTTP_PASSWORD", "")
     with Mirror(urls.split(","), match, token=token, user=user, password=password) as mirror:
         for _ in mirror.changes():

@@ -25,7 +25,7 @@ def subject_form(key: str) -> str:
 
 def check_pattern(match: str) -> str:
     if not isinstance(match, str):
-        raise TypeError(f'the pattern is {match!r}; pass one string, such as "app.>"')
+        raise TypeError(f'the pattern is of type {type(match).__name__}; pass one string, such as "app.>"')
     return match
 
 

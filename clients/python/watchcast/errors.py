@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 
 class Error(Exception):
@@ -43,7 +44,7 @@ class TooLarge(Error):
 
 
 class QuotaExceeded(Error):
-    """The store is full."""
+    """The store is full, or a prefix has reached its quota."""
 
 
 class Unavailable(Error, TimeoutError):
@@ -55,7 +56,7 @@ class UnknownOutcome(Error):
 
 
 class LockLost(Error):
-    """The lock was not renewed in time, or its key was deleted."""
+    """The lock was not renewed in time, or its key was deleted or overwritten."""
 
 
 class LockHeld(TimeoutError):
@@ -72,16 +73,21 @@ _OUTAGES: dict[int, type[Error]] = {429: Unavailable, 503: Unavailable, 502: Unk
 _VERDICTS: dict[int, type[Error]] = {404: NotFound, 409: Conflict, 410: Gone, 412: Conflict, 507: QuotaExceeded}
 
 
-def from_response(url: str, status: int, body: bytes) -> Error:
-    """Returns the error for a response from a node, or from a proxy, whose response says nothing about a key."""
+def from_response(url: str, status: int, body: bytes, secret: str, hint: str) -> Error:
+    """Returns the error for a response from a node, or from a proxy, whose response says nothing about a key.
+
+    A proxy's error page may repeat the request's headers, so the secret is removed from it.
+    """
     text = _node_error(body)
     from_proxy = text is None
     if from_proxy:
+        if secret:
+            body = body.replace(secret.encode("latin-1"), b"***")
         text = " ".join(body[:300].decode(errors="replace").split())
         kind = (_REJECTIONS | _OUTAGES).get(status, Error if 300 <= status < 500 else UnknownOutcome)
     else:
         kind = (_REJECTIONS | _OUTAGES | _VERDICTS).get(status, Error)
-    error = kind(f"{url}: {status} {text}")
+    error = kind(f"{redact(url)}: {status} {text}{hint}")
     error.status, error._from_proxy = status, from_proxy
     return error
 
@@ -105,4 +111,9 @@ def is_outage(error: Error) -> bool:
 
 def describe(url: str, error: Exception) -> str:
     """Explains a failed attempt at a node."""
-    return str(error) if isinstance(error, Error) else f"{url}: {str(error) or type(error).__name__}"
+    return str(error) if isinstance(error, Error) else f"{redact(url)}: {str(error) or type(error).__name__}"
+
+
+def redact(url: str) -> str:
+    """Hides what precedes an @. That may be part of a path, or else a password that contains a slash."""
+    return re.sub("(?s)//.*@", "//***@", url)

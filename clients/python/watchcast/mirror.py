@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 
 from .background import Signal, deadline_after, log, spawn
 from .cache import SAVE_TIMEOUT, Cache, Path, Snapshot, Stored
-from .encoding import bytes_of, check_pattern, decode, key_of
+from .encoding import bytes_of, check_pattern, decode, key_of, subject_form
 from .errors import Error, Unavailable
 from .nodes import Limits, Nodes
 from .report import CLOSE_TIMEOUT, Reporter, check_prefix, checksum
@@ -32,6 +32,7 @@ NODE_PATIENCE = 1.0  # its share for a silent node, so that the others get a tur
 MIN_ATTEMPTS = 2  # with the cache file's keys, before older ones from a node without quorum get a turn
 EMPTY_LOG_INTERVAL = 60.0  # between warnings that all keys are gone, which is routine for a list of jobs
 
+SEALED_PREFIX = b"watchcast-sealed:"
 ANOTHER_CLUSTER = "the node belongs to another cluster, which lacks many of the keys"
 
 _adopting: dict[int, threading.RLock] = {}  # by process ID, because an inherited lock may be held forever
@@ -81,6 +82,7 @@ class BaseMirror(Mapping[str, Any]):
         self._kept: set[str] = set()  # keys from that cluster, while the mirror follows one that lacks them
         self._refusals = 0
         self._emptied = -math.inf  # when the loss of all keys was last logged
+        self._warned_sealed = False
         self._rejection = ""  # why the application has rejected the newest state
         self._unseen: dict[object, set[str]] = {}  # for each iterator of changes
         self._error: Error | None = None  # with which a node has rejected the watch
@@ -234,8 +236,22 @@ class BaseMirror(Mapping[str, Any]):
                     self._match, below,
                 )
 
+    def _warn_if_sealed(self, values: Mapping[str, Stored | None]) -> None:
+        """Warns once per mirror, because the application may mistake the ciphertext for a password."""
+        if self._warned_sealed:
+            return
+        for key, stored in values.items():
+            if stored and stored.data.startswith(SEALED_PREFIX):
+                self._warned_sealed = True
+                log.warning(
+                    "%s is sealed, and this client cannot open sealed values, so the mirror holds their ciphertext; "
+                    "read them through watchcast run or watchcast sync with --identity", subject_form(key),
+                )
+                return
+
     def _apply(self, update: Update) -> None:
         changes, cache = {key_of(change): _stored(change) for change in update.changes}, self._cache
+        self._warn_if_sealed(changes)
         is_identified = cache and cache.foreign and cache.identify(update.cluster)
         with self._changed:
             if self._closed:
@@ -345,6 +361,7 @@ class BaseMirror(Mapping[str, Any]):
         cache.warn_if_foreign()
         if not (saved := cache.saved):
             return None
+        self._warn_if_sealed(saved.values)
         apply, values, stop = self._consumer.apply, _bytes(saved.values), self._stop
         error = _call(apply, values, self._typed) if apply else None
         stop.check()

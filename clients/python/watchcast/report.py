@@ -19,7 +19,7 @@ from typing import Any
 from .background import Backoff, ProblemLog, Signal, jitter, spawn
 from .encoding import subject_form
 from .errors import Error
-from .nodes import Limits, Nodes
+from .nodes import Limits, Nodes, Patience
 from .store import Renew, Store
 
 TTL = 30.0
@@ -86,7 +86,8 @@ class Reporter:
 
     def _keep(self) -> None:
         backoff = Backoff(MIN_INTERVAL)
-        store = Store(self._nodes, False, Limits(RENEW_INTERVAL, signal=self._stop, backoff=backoff))
+        limits = Limits(RENEW_INTERVAL, signal=self._stop, backoff=backoff, patience=Patience())
+        store = Store(self._nodes, False, limits)
         log = ProblemLog(f"cannot write the report {self._key}", f"the report {self._key} is being written again")
         written: dict[str, object] = {}
         revision = 0

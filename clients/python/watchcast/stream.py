@@ -14,7 +14,7 @@ from urllib.parse import urlencode
 from .background import Backoff, Signal, StreamLog
 from .connection import MAX_LINGER, Connection
 from .encoding import check_pattern
-from .errors import Error, describe, from_response, is_outage
+from .errors import Error, describe, is_outage, redact
 from .nodes import Nodes
 
 MAX_SILENCE = 20.0  # how long a stream may be silent, unless the node specifies another time
@@ -176,7 +176,7 @@ class Stream:
         self.position, self._reset = update.position, False
         self._served_since = min(self._served_since, time.monotonic())
         if update.stale or update.doubt:
-            self._warn(f"{url}: {update.stale or update.doubt}")
+            self._warn(f"{redact(url)}: {update.stale or update.doubt}")
             self._stale_since = min(self._stale_since, time.monotonic())
         elif not (self._connection and self._connection.thawed):
             if self._log:
@@ -219,7 +219,7 @@ class Stream:
         headers = self._nodes.headers | ({"Last-Event-ID": self.position} if self.position else {})
         response = connection.request("GET", self._path, headers)
         if response.status != 200:
-            raise from_response(url, response.status, response.read(4096))
+            raise self._nodes.login.error(url, response.status, response.read(4096))
         connection.max_silence = float(response.headers.get("Watch-Silence", MAX_SILENCE))
         return self._parse(connection, response, started)
 
@@ -229,7 +229,7 @@ class Stream:
         self.replaying, first = bool(self.position), True
         for event in _events(lines):
             if connection.thawed and not self.problem:
-                self._warn(f"{connection.url}: {FROZEN}")
+                self._warn(f"{redact(connection.url)}: {FROZEN}")
                 yield None
             name = event.get("event")
             if name == "lost":

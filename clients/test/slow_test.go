@@ -1,0 +1,94 @@
+//go:build clients
+
+package clients_test
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// fiveNodes returns five URLs of a node, which is enough that a lease's or report's request ends within its first round. The
+// response to a write is sent once delay has returned true.
+func fiveNodes(t *testing.T, n *node.Node, delay func(*http.Request) bool) (urls []string) {
+	for range 5 {
+		urls = append(urls, intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if r.Method == http.MethodGet {
+				node.ServeHTTP(w, r)
+				return
+			}
+			response := httptest.NewRecorder()
+			node.ServeHTTP(response, r)
+			if delay(r) {
+				w.WriteHeader(response.Code)
+				w.Write(response.Body.Bytes())
+			}
+		}))
+	}
+	return urls
+}
+
+// TestHoldInSlowCluster: a hold recreates its key although responses take over half of its TTL. Once they are fast again, it
+// leaves silent nodes as quickly as before.
+func TestHoldInSlowCluster(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		const fast, slow, flaky = 0, 1, 2
+		var phase, renewals atomic.Int64
+		var attempts sync.Map // by request ID, for every other renewal
+		var reachedThird atomic.Bool
+		n := nodetest.Start(t)
+		d := startDriver(t, l, nil, fiveNodes(t, n, func(r *http.Request) bool {
+			if phase.Load() == slow {
+				return timing.Sleep(r.Context(), 1200*time.Millisecond)
+			}
+			id := r.Header.Get("Idempotency-Key")
+			switch earlier, _ := attempts.Load(id); {
+			case earlier == 2:
+				reachedThird.Store(true)
+				return true
+			case earlier == 1:
+				attempts.Store(id, 2)
+			case phase.Load() == flaky && r.Method == http.MethodPost && renewals.Add(1)%2 == 0:
+				attempts.Store(id, 1)
+			default:
+				return true
+			}
+			<-r.Context().Done()
+			return false
+		})...)
+		d.do("hold", "svc", "up", 2)
+		phase.Store(slow)
+		n.Delete(t.Context(), "svc") // on a busy host, it may have expired
+		d.awaitLog("the held key svc is in the store again")
+		d.awaitKeys("svc", 1)
+		phase.Store(flaky)
+		wait.Eventually(t, "a renewal gets past two silent nodes", reachedThird.Load)
+	})
+}
+
+// TestLockInSlowCluster: a lock is acquired although responses take over an eighth of its TTL.
+func TestLockInSlowCluster(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		urls := fiveNodes(t, nodetest.Start(t), func(r *http.Request) bool { return timing.Sleep(r.Context(), time.Second) })
+		d := startDriver(t, l, nil, urls...)
+		d.do("lock", "job", 6, wait.Timeout.Seconds())
+	})
+}
+
+// TestReportInSlowCluster: a report is confirmed although responses take longer than a node may usually be silent.
+func TestReportInSlowCluster(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		urls := fiveNodes(t, nodetest.Start(t), func(r *http.Request) bool { return timing.Sleep(r.Context(), 2500*time.Millisecond) })
+		d := startDriver(t, l, nil, urls...)
+		d.do("report", "app.>", "status", "web")
+		d.awaitLog("is being written again")
+	})
+}
