@@ -49,7 +49,7 @@ func TestAdvice(t *testing.T) {
 		{"watch|app.color|sh|--count|1", cli.OK, `watching "sh" as a key; put -- before a command`},
 		{"put|k|-5", cli.Usage, `unknown flag -5; if it is a key or a value, put -- before it`},
 		{"put|k|deep|blue", cli.Usage, `unexpected argument blue; quote arguments that contain spaces`},
-		{"put|k|v|--file|f", cli.Usage, `both a value, "v", and --file were passed; pass only one`},
+		{"put|k|v|--file|f", cli.Usage, `both a value and --file were passed; pass only one`},
 		{"get|k|--timeout=-1s", cli.Usage, `--timeout is -1s; use a positive duration`},
 	} {
 		if code, _, said := typed(strings.Split(c.args, "|")...); code != c.code || !strings.Contains(said, c.want) {

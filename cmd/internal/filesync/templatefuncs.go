@@ -214,7 +214,7 @@ func indent(spaces int, value any) (any, error) {
 		return "", err
 	}
 	if spaces < 0 {
-		return "", fmt.Errorf("cannot indent by %d spaces", spaces)
+		return "", errors.New("cannot indent by a negative number of spaces")
 	}
 	if spaces > maxFileBytes/(strings.Count(text, "\n")+1) {
 		return "", errTooLarge
@@ -254,7 +254,11 @@ func parseJSON(value any) (v any, err error) {
 	}
 	decoder := json.NewDecoder(strings.NewReader(text))
 	decoder.UseNumber() // so that numbers keep their notation
-	if err := decoder.Decode(&v); err != nil {
+	err = decoder.Decode(&v)
+	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok { // its text quotes a part of the value
+		return nil, fmt.Errorf("the value is not valid JSON at byte %d", syntax.Offset)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("the value is not valid JSON: %w", jsonerr.Plain(err))
 	}
 	if _, err := decoder.Token(); err != io.EOF {
