@@ -9,7 +9,7 @@
 //  1. Resolving the path, because a deploy may have repointed a link (location.go).
 //  2. The rollback of a check that was interrupted (undo.go).
 //  3. The content. A single file is encoded or rendered from all keys (file.go, templatefile.go). A directory takes only the keys
-//     that differ from its index (dir.go, index.go).
+//     that differ from its index (dir.go, index.go). Sealed values are opened here, so the later steps compare clear text.
 //  4. The comparison with the files on disk. If they are equal, steps 5 to 7 are skipped.
 //  5. The choice of the drifted files that may be restored with this update (repair.go).
 //  6. The check, on a private copy or with the new files in place (check.go). An update that fails it is rejected.

@@ -177,8 +177,11 @@ func join(between, list any) (any, error) {
 	parts, elements := make([]string, v.Len()), make([]any, v.Len())
 	for i := range parts {
 		element := v.Index(i).Interface()
-		if k, ok := element.(templateKey); ok {
+		switch k := element.(type) {
+		case templateKey:
 			element = k.Value
+		case unopenedKey:
+			return k.Value()
 		}
 		parts[i], elements[i] = fmt.Sprint(element), element
 	}

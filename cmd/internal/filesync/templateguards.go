@@ -164,7 +164,7 @@ func unmark(v any) any {
 
 func inGoNotation(v any) bool {
 	switch v.(type) {
-	case goText, []any, map[string]any, []string, noParts, templateKey, []templateKey:
+	case goText, []any, map[string]any, []string, noParts, templateKey, unopenedKey, keyList:
 		return true
 	}
 	return false

@@ -10,6 +10,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/linediff"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/typed"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
@@ -59,7 +60,7 @@ func (f *historyFlags) needsValues(ch change) bool {
 	if f.Diff {
 		return ch.Op == nats.VersionPut || ch.Op == nats.VersionDelete
 	}
-	return !f.JSON && ch.Preview != "" && (len(ch.Preview) < ch.Size || ch.isMultiline())
+	return !f.JSON && ch.Preview != "" && !ch.isSealed() && (len(ch.Preview) < ch.Size || ch.isMultiline())
 }
 
 func (f *historyFlags) compareOne(ctx context.Context, c *nats.Client, ch *change) error {
@@ -86,12 +87,14 @@ func (f *historyFlags) compareOne(ctx context.Context, c *nats.Client, ch *chang
 		}
 	}
 	if f.Diff {
-		ch.Diff = linediff.Unified("", "", before.Value, after.Value)
+		ch.Diff = diff(before.Value, after.Value)
 	} else {
-		ch.summary = linediff.Summarize(before.Value, after.Value)
+		ch.summary = linediff.Summarize(shownChange(before.Value, after.Value))
 	}
 	return nil
 }
+
+func (ch change) isSealed() bool { return typed.IsSealed([]byte(ch.Preview)) }
 
 func (ch change) isMultiline() bool { return strings.Contains(strings.TrimSpace(ch.Preview), "\n") }
 
@@ -105,6 +108,8 @@ func (ch change) text(withDiff bool) string {
 		return "-"
 	case ch.Size == 0:
 		return `""`
+	case ch.isSealed():
+		return sealedLabel
 	case ch.Preview == "":
 		return fmt.Sprintf("(binary, %s)", size)
 	case s.Lines != nil:

@@ -7,11 +7,14 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/typed"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -142,6 +145,9 @@ func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (en
 }
 
 func (f *exportFlags) write(stdout io.Writer, reporter *connect.Reporter, format keyfile.Format, entries []keyfile.Entry) error {
+	if i := slices.IndexFunc(entries, func(e keyfile.Entry) bool { return typed.HoldsSealed(e.Value) }); i >= 0 {
+		reporter.Printf("sealed values such as %s stay sealed; for a file that a program reads, use watchcast sync --identity", fanout.SubjectForm(entries[i].Key))
+	}
 	if format == directory {
 		return asUsageError(keyfile.WriteDir(f.To, entries))
 	}

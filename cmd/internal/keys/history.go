@@ -12,7 +12,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/cmd/internal/linediff"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/jsonline"
 	"github.com/watchcast/watchcast/nats"
@@ -105,7 +104,7 @@ func printVersionTable(out io.Writer, versions []nats.Version) {
 			verified = "yes"
 		}
 		if v.Kind == nats.VersionPut {
-			value = connect.FormatValue(v.Value)
+			value = connect.FormatValue(shown(v.Value))
 		}
 		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", v.Revision, v.Time.Format(time.RFC3339), v.Kind, authorName(v.Author.Name), verified, value)
 	}
@@ -137,7 +136,7 @@ func diffOf(versions []nats.Version, i int) string {
 	if i+1 < len(versions) {
 		before = versions[i+1].Value
 	}
-	return linediff.Unified("", "", before, versions[i].Value)
+	return diff(before, versions[i].Value)
 }
 
 // jsonValue is a value in JSON output, with the field names of get --json.

@@ -26,10 +26,10 @@ const (
 	releaseTimeout = 3 * time.Second // limit for deleting the key on exit; otherwise it expires
 )
 
-// withClient connects, calls do with the client and the TTL, and returns the exit code. If no node is reachable, it still
+// withClient connects, calls do with the session and the TTL, and returns the exit code. If no node is reachable, it still
 // calls do, which must wait for one.
 func (f *leaseFlags) withClient(
-	ctx context.Context, name string, stderr io.Writer, do func(*connect.Reporter, *nats.Client, time.Duration) (int, error),
+	ctx context.Context, name string, stderr io.Writer, do func(*connect.Reporter, *connect.Session, time.Duration) (int, error),
 ) int {
 	ttl, ok := protocol.ParseTTL(f.TTL)
 	err := error(nil)
@@ -62,7 +62,7 @@ func (f *leaseFlags) withClient(
 	if f.Verbose {
 		reporter.Printf("connected to %s", s.URL)
 	}
-	code, err := do(reporter, s.Client, ttl)
+	code, err := do(reporter, s, ttl)
 	if err != nil {
 		return connect.ExitCode(name, s.Explain(ctx, err), stderr)
 	}

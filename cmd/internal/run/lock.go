@@ -67,7 +67,8 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	}
 	accepted, cancel := f.UntilRejected(ctx) // only for the wait: a holder that is rejected loses its lock
 	defer cancel()
-	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, c *nats.Client, ttl time.Duration) (int, error) {
+	return f.withClient(ctx, name, stderr, func(reporter *connect.Reporter, s *connect.Session, ttl time.Duration) (int, error) {
+		c := s.Client
 		queued, stopHangup := connect.CancelOnHangup(accepted) // once the program runs, it gets SIGHUP instead
 		defer stopHangup()
 		acquiring, stop := context.WithCancel(queued)

@@ -1,0 +1,42 @@
+//go:build cli
+
+package e2e
+
+import (
+	"os"
+	"regexp"
+	"testing"
+)
+
+// TestSealedValuesWithAge runs the recipes of the manual with the age command, which opens what put has sealed, and the reverse.
+func TestSealedValuesWithAge(t *testing.T) {
+	recipes := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(readPage(t, "docs/sealed.md"), -1)
+	if len(recipes) != 3 {
+		t.Fatalf("the page has %d recipes, want those for sealing, git and a new identity", len(recipes))
+	}
+	n := startNode(t, t.TempDir())
+	t.Chdir(t.TempDir())
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	t.Setenv("NATS_URL", n.url)
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	t.Setenv("password", "it's $ecret")
+	expect := func(script, want string) {
+		t.Helper()
+		p := start(t, "bash", "-c", "set -eo pipefail\n"+script)
+		if code := p.exit(); code != 0 {
+			t.Fatalf("%s: exit code %d: %s", script, code, p.output())
+		}
+		mustMatch(t, script, p.output(), regexp.QuoteMeta(want))
+	}
+	const decrypt = `watchcast get shop.db.password --json | grep -o 'watchcast-sealed:[^"]*' | cut -d: -f2 | base64 -d | age -d -i `
+
+	expect("printf '#!/bin/sh\\necho \"got $DB_PASSWORD\"\\n' >server; chmod +x server\n"+recipes[0][1], "got it's $ecret\n")
+	expect(decrypt+"shop.key", "shop.db.password\nit's $ecret")
+
+	expect("password=from-git\n{ printf db.password=\n"+recipes[1][1]+"} >git.env", "")
+	for _, prefix := range []string{"canary", "shop"} {
+		expect("watchcast import git.env --prefix "+prefix+"; watchcast get --identity shop.key "+prefix+".db.password", "from-git")
+	}
+
+	expect("age-keygen -o new.key; age-keygen -y new.key >new.pub\n"+recipes[2][1]+decrypt+"new.key", "shop.db.password\nfrom-git")
+}

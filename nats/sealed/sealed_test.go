@@ -1,0 +1,225 @@
+package sealed_test
+
+import (
+	"bytes"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"filippo.io/age"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/integrations/koanfprovider"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/sealed"
+)
+
+const password = "correct-horse"
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func write(t *testing.T, path, text string) {
+	t.Helper()
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// newIdentity returns a new private key, an identity with it, and the path of that identity's file.
+func newIdentity(t *testing.T) (*age.X25519Identity, *sealed.Identity, string) {
+	key, path := must(age.GenerateX25519Identity()), filepath.Join(t.TempDir(), "identity")
+	write(t, path, key.String())
+	return key, must(sealed.ReadIdentity(path)), path
+}
+
+// seal returns a sealed value, whose content starts with the line of keys.
+func seal(to *age.X25519Identity, content string) []byte {
+	file := must(io.ReadAll(must(age.EncryptReader(strings.NewReader(content), to.Recipient()))))
+	return base64.StdEncoding.AppendEncode([]byte("watchcast-sealed:"), file)
+}
+
+func newBus(t *testing.T) *fanout.Bus {
+	bus := must(fanout.NewBus(fanout.BusOptions{}))
+	t.Cleanup(bus.Close)
+	return bus
+}
+
+func options(id interface {
+	Open(string, []byte) ([]byte, error)
+}) nats.MirrorOptions {
+	return nats.MirrorOptions{Identity: id, Logger: slog.New(slog.DiscardHandler)}
+}
+
+// TestRecordedValueOpens: every later version must open what the first one with sealed values has stored.
+func TestRecordedValueOpens(t *testing.T) {
+	const dir = "../../e2e/testdata/released/sealed/"
+	got, err := must(sealed.ReadIdentity(dir+"identity.txt")).Open("shop.db main.password", must(os.ReadFile(dir+"value.txt")))
+	if want := "correct horse\nbattery staple\n"; err != nil || string(got) != want {
+		t.Errorf("Open = %q, %v; want %q", got, err, want)
+	}
+}
+
+func TestOpen(t *testing.T) {
+	key, id, _ := newIdentity(t)
+	other, _, _ := newIdentity(t)
+	good := string(seal(key, "canary.pw app.pw\n"+password))
+	for _, value := range []string{good, good + "\r\n", good[:76] + "\n" + good[76:], password} {
+		if got, err := id.Open("app.pw", []byte(value)); err != nil || string(got) != password {
+			t.Errorf("Open(%q) = %q, %v", value, got, err)
+		}
+	}
+	for name, c := range map[string]struct{ value, want string }{
+		"another identity":  {string(seal(other, "app.pw\n"+password)), "no key in"},
+		"another key":       {string(seal(key, "app.pw2 x.app.pw\n"+password)), "for another key"},
+		"no line of keys":   {string(seal(key, password)), "for another key"},
+		"only the key":      {string(seal(key, "app.pw")), "for another key"},
+		"sealed twice":      {string(seal(key, "app.pw\n"+good)), "sealed twice"},
+		"a failed pipeline": {"watchcast-sealed:", "corrupt"},
+		"truncated":         {good[:len(good)-8], "corrupt"},
+		"in a URL":          {"postgres://app:" + good + "@db", "only a part"},
+		"in a list":         {`["` + good + `"]`, "only a part"},
+	} {
+		got, err := id.Open("app.pw", []byte(c.value))
+		if text := fmt.Sprint(err); got != nil || !strings.Contains(text, c.want) || !strings.Contains(text, "app.pw") || strings.Contains(text, password) {
+			t.Errorf("%s: Open = %q, %v; want an error with the key and %q", name, got, err, c.want)
+		}
+	}
+	if _, err := (*sealed.Identity)(nil).Open("app.pw", []byte(good)); err == nil {
+		t.Error("a nil identity has opened a value")
+	}
+}
+
+func TestReadIdentity(t *testing.T) {
+	key, _, path := newIdentity(t)
+	write(t, path, "\ufeff# from Windows\r\n\r\n  "+key.String()+" \r\n")
+	if _, err := must(sealed.ReadIdentity(path)).Open("k", seal(key, "k\nv")); err != nil {
+		t.Error(err)
+	}
+	secret := strings.TrimPrefix(key.String(), "AGE-SECRET-KEY-1")[:20]
+	for _, text := range []string{"", "# none\n", key.Recipient().String(), key.String() + key.String(), "key=" + key.String()} {
+		write(t, path, text)
+		if _, err := sealed.ReadIdentity(path); err == nil || !strings.Contains(err.Error(), path) || strings.Contains(err.Error(), secret) {
+			t.Errorf("for %q, the error is %v; want one with the path, and without the key", text, err)
+		}
+	}
+	if _, err := sealed.ReadIdentity("# comment\n" + key.String()); err == nil || strings.Contains(err.Error(), secret) {
+		t.Errorf("for a key in place of the path, the error is %v", err)
+	}
+}
+
+// TestSettingsNeedOnlyTheValuesOfTheirFields: with or without an identity, a value for another program blocks nothing, and a field
+// never gets ciphertext.
+func TestSettingsNeedOnlyTheValuesOfTheirFields(t *testing.T) {
+	key, id, path := newIdentity(t)
+	other, _, _ := newIdentity(t)
+	bus, ctx := newBus(t), t.Context()
+	must(bus.Put("app.password", seal(key, "app.password\n"+password)))
+	must(bus.Put("app.foreign", seal(other, "app.foreign\nx")))
+	type config struct{ Password, Token string }
+
+	must(nats.OpenSettings(ctx, bus, "app", struct{ Host string }{}, nil, options(nil))).Close()
+	if _, err := nats.OpenSettings(ctx, bus, "app", config{}, nil, options(nil)); !strings.Contains(fmt.Sprint(err), `"app.password" is sealed`) {
+		t.Errorf("without an identity, the error is %v", err)
+	}
+	if _, err := koanfprovider.Open(ctx, bus, "app", nil, options(id)); !strings.Contains(fmt.Sprint(err), "sealed value of app.foreign") {
+		t.Errorf("koanf, which takes all keys, got the error %v", err)
+	}
+	if _, err := nats.OpenMirror(ctx, bus, "app.>", func(*fanout.State) error { return nil }, options(id)); err == nil {
+		t.Error("apply got a state with ciphertext")
+	}
+
+	s := must(nats.OpenSettings(ctx, bus, "app", config{}, nil, options(id)))
+	defer s.Close()
+	err := s.WaitApplied(ctx, must(bus.Put("app.token", seal(other, "app.token\nt"))))
+	if !strings.Contains(fmt.Sprint(err), "sealed value of app.token") || s.Get() != (config{password, ""}) {
+		t.Errorf("after a value for another identity, the settings are %v, and the error is %v", s.Get(), err)
+	}
+	write(t, path, key.String()+"\n"+other.String())
+	if err := s.WaitApplied(ctx, must(bus.Put("app.any", nil))); err != nil || s.Get() != (config{password, "t"}) {
+		t.Errorf("after the file has gained a key, the settings are %v, and the error is %v", s.Get(), err)
+	}
+}
+
+func TestErrorsAndCacheFileOmitOpenedValues(t *testing.T) {
+	key, id, _ := newIdentity(t)
+	bus, ctx := newBus(t), t.Context()
+	value := seal(key, "app.password\n"+password)
+	must(bus.Put("app.password", value))
+	type config struct{ Password string }
+	var log bytes.Buffer
+	o := nats.MirrorOptions{Identity: id, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	tooShort := errors.New("too short")
+	for _, validate := range []func(config) error{
+		func(c config) error { return fmt.Errorf("%q is %w", c.Password, tooShort) },
+		func(c config) error { panic(c.Password) },
+	} {
+		_, err := nats.OpenSettings(ctx, bus, "app", config{}, validate, o)
+		if text := fmt.Sprint(err, &log); strings.Contains(text, password) || !strings.Contains(text, "[sealed]") {
+			t.Errorf("the error and the log are %s", text)
+		}
+		if !errors.Is(err, tooShort) && !errors.As(err, new(*fanout.PanicError)) {
+			t.Errorf("%v does not wrap the rejection", err)
+		}
+	}
+	o.Cache = filepath.Join(t.TempDir(), "cache")
+	must(nats.OpenSettings(ctx, bus, "app", config{}, nil, o)).Close()
+	if file := must(os.ReadFile(o.Cache)); !bytes.Contains(file, value) || bytes.Contains(file, []byte(password)) {
+		t.Errorf("the cache file is %s", file)
+	}
+}
+
+type countingIdentity struct {
+	*sealed.Identity
+	calls atomic.Int64
+}
+
+func (c *countingIdentity) Open(key string, value []byte) ([]byte, error) {
+	c.calls.Add(1)
+	return c.Identity.Open(key, value)
+}
+
+// TestAChangeDecryptsOnlyItsOwnKey includes a value for another identity, which is not tried again.
+func TestAChangeDecryptsOnlyItsOwnKey(t *testing.T) {
+	const keys = 1000
+	key, id, _ := newIdentity(t)
+	other, _, _ := newIdentity(t)
+	bus, ctx, counter := newBus(t), t.Context(), &countingIdentity{Identity: id}
+	for i := range keys {
+		name := fmt.Sprint("app.passwords.", i)
+		must(bus.Put(name, seal(key, name+"\n"+password)))
+	}
+	must(bus.Put("app.foreign", seal(other, "app.foreign\nx")))
+	s := must(nats.OpenSettings(ctx, bus, "app", struct{ Passwords map[string]string }{}, nil, options(counter)))
+	defer s.Close()
+	counter.calls.Store(0)
+	for _, c := range []struct {
+		key   string
+		value []byte
+		calls int64
+	}{
+		{"app.a", []byte("1"), 0}, {"app.a", []byte("2"), 0}, {"app.z", []byte("1"), 0},
+		{"app.passwords.7", seal(key, "app.passwords.7\nnew"), 1},
+	} {
+		if err := s.WaitApplied(ctx, must(bus.Put(c.key, c.value))); err != nil {
+			t.Fatal(err)
+		}
+		if calls := counter.calls.Swap(0); calls != c.calls {
+			t.Errorf("a put of %s decrypted %d values, want %d", c.key, calls, c.calls)
+		}
+	}
+	if got := s.Get().Passwords; len(got) != keys || got["0"] != password || got["7"] != "new" {
+		t.Errorf("there are %d passwords, including %q and %q", len(got), got["0"], got["7"])
+	}
+}
