@@ -91,6 +91,10 @@ func evaluate[T any](p *Provider, flag string, fallback T, want string, parse fu
 		d.Reason = openfeature.DefaultReason
 		return d
 	}
+	if holdsSealed(e.Value) {
+		d.ResolutionError = openfeature.NewParseErrorResolutionError("the value of " + key + " is sealed, which a flag cannot be; read it with nats.OpenSettings")
+		return d
+	}
 	switch value, ok := parse(e.Value); {
 	case ok && stale:
 		d.Value, d.Reason = value, staleReason
@@ -102,6 +106,13 @@ func evaluate[T any](p *Provider, flag string, fallback T, want string, parse fu
 		d.ResolutionError = openfeature.NewTypeMismatchResolutionError("the value of " + key + " is not " + want)
 	}
 	return d
+}
+
+// holdsSealed reports whether a value is sealed, or contains one that is; see docs/protocol.md. The provider opens none, because the
+// SDK passes each value to hooks, which often log it.
+func holdsSealed(raw []byte) bool {
+	const prefix = "watchcast-sealed:"
+	return bytes.HasPrefix(raw, []byte(prefix)) || bytes.Contains(raw, []byte(prefix+"YWdlLWVuY3J5cHRpb24"))
 }
 
 const jsonSpace = " \t\r\n"

@@ -4,7 +4,8 @@
 //	err := openfeature.SetProviderAndWait(flagprovider.New(client, "flags", nats.MirrorOptions{Cache: "flags.keys"}))
 //
 // With the prefix "flags", the key flags.checkout is the flag "checkout". A value that is valid JSON means that JSON, and any
-// other is a string, as for "watchcast import --typed". There is no targeting, so the evaluation context is ignored.
+// other is a string, as for "watchcast import --typed". There is no targeting, so the evaluation context is ignored. A sealed
+// value yields the default with an error, even if the options include an identity.
 //
 // The provider emits these events:
 //

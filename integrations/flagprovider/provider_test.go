@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -138,4 +139,25 @@ func TestFirstEvaluationAfterAFreezeIsStale(t *testing.T) {
 			t.Errorf("the evaluation returned %+v, want true with the reason STALE", d)
 		}
 	})
+}
+
+func TestSealedValueYieldsTheDefault(t *testing.T) {
+	const sealed = "watchcast-sealed:YWdlLWVuY3J5cHRpb24ub3JnL3Yx"
+	bus := newBus(t)
+	for key, value := range map[string]string{"flags.password": sealed, "flags.db": `{"password": "` + sealed + `"}`} {
+		if _, err := bus.Put(key, []byte(value)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	p := flagprovider.New(bus, "flags", nats.MirrorOptions{})
+	if err := p.Init(openfeature.EvaluationContext{}); err != nil {
+		t.Fatal(err)
+	}
+	defer p.Shutdown()
+	if d := p.StringEvaluation(t.Context(), "password", "default", nil); d.Value != "default" || !strings.Contains(fmt.Sprint(d.Error()), "flags.password is sealed") {
+		t.Errorf("the string is %q, with the error %v", d.Value, d.Error())
+	}
+	if d := p.ObjectEvaluation(t.Context(), "db", nil, nil); d.Value != nil || d.Error() == nil {
+		t.Errorf("the object is %v, with the error %v", d.Value, d.Error())
+	}
 }
