@@ -48,9 +48,16 @@ export function size(bytes) {
   return bytes < 1e6 ? (bytes / 1024).toFixed(bytes < 10240 ? 1 : 0) + " KiB" : (bytes / 1048576).toFixed(1) + " MiB";
 }
 
+// isSealed reports whether a text, or its start, is that of a sealed value.
+export const isSealed = text => Boolean(text?.startsWith("watchcast-sealed:"));
+
+// unlessSealed returns a text, or a word in place of ciphertext.
+export const unlessSealed = text => isSealed(text) ? "sealed" : text;
+
 // valueText describes a value in one line. start is its beginning as text, and is missing for a binary or empty value.
 export function valueText(start, bytes) {
   if (!bytes) return "(empty)";
+  if (isSealed(start)) return "sealed";
   if (!start) return `(binary, ${size(bytes)})`;
   return start + (new TextEncoder().encode(start).length < bytes ? "…" : "");
 }

@@ -1,6 +1,8 @@
 // Three ways to show and edit the bytes of a value: as text, as formatted JSON, and in hexadecimal. An edit changes
 // only what the user typed: it preserves line endings, a byte order mark and the JSON style.
 
+import { isSealed } from "./ask.js";
+
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const encode = text => new TextEncoder().encode(text);
 
@@ -111,9 +113,16 @@ const hex = {
   },
 };
 
+// ---- A sealed value shows as an empty field, in which the user can type a replacement.
+
+const sealed = { fits: bytes => isSealed(textOf(bytes)), show: () => "", read: encode };
+
+// unseals reports whether a write replaces a sealed value with clear text.
+export const unseals = (before, after) => Boolean(before && after) && sealed.fits(before) && !sealed.fits(after);
+
 // Each form has three functions: fits reports whether it can show a value, show returns the text for the textarea,
 // and read converts edited text back to bytes, given the bytes before the edit.
-export const forms = { text, json, hex };
+export const forms = { text, json, hex, sealed };
 
 // characters returns the ASCII column of a hex dump.
 export const characters = bytes => inLines(bytes, b => b >= 0x20 && b < 0x7f ? String.fromCharCode(b) : "·", "");

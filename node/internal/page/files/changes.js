@@ -1,7 +1,7 @@
 // The live feed of changes. They may arrive faster than anyone can read, so the page keeps only the newest ones, and
 // renders them a few times per second.
 
-import { $, ask, count, make, pause, seen } from "./ask.js";
+import { $, ask, count, make, pause, seen, unlessSealed } from "./ask.js";
 import { address, plain } from "./names.js";
 import { firstBranch } from "./rights.js";
 
@@ -16,7 +16,7 @@ let incomplete = false; // some changes never arrived, so that number is too low
 function row(c) {
   const key = make("a", { href: address("keys", c.key), title: plain(c.key) }, plain(c.key));
   const time = c.time ? new Date(c.time) : null;
-  const value = c.value !== undefined ? c.value.slice(0, longest) : c.base64 ? "binary" : "";
+  const value = c.value !== undefined ? unlessSealed(c.value).slice(0, longest) : c.base64 ? "binary" : "";
   return make("tr", { "data-op": c.op },
     make("td", { class: "time", title: time?.toLocaleString("en-GB") ?? "" }, time?.toLocaleTimeString("en-GB") ?? ""),
     make("td", { class: "op" }, c.op === "present" ? "present" : c.op),

@@ -1,6 +1,6 @@
 // Line diffs of values.
 
-import { count, make, size, valueText } from "./ask.js";
+import { count, isSealed, make, size, unlessSealed, valueText } from "./ask.js";
 
 const maxCells = 1e6; // of the table for the longest common subsequence; larger changes are shown as one block
 const context = 3; // unchanged lines around a change
@@ -10,6 +10,8 @@ const summaryLead = 30; // characters that a shortened line keeps before its fir
 
 // diff returns the lines of a unified diff as [sign, line]. The sign is "-", "+", " ", or "…" for omitted lines.
 export function diff(before, after) {
+  if (isSealed(before) && isSealed(after) && before !== after) after = "sealed again";
+  [before, after] = [unlessSealed(before), unlessSealed(after)];
   const a = before === "" ? [] : before.split("\n"), b = after === "" ? [] : after.split("\n");
   let first = 0, last = 0;
   while (first < a.length && a[first] === b[first]) first++;
@@ -22,7 +24,7 @@ export function diff(before, after) {
 export const diffLine = ([sign, line]) => make({ "-": "del", "+": "ins" }[sign] ?? "span", {}, sign + line + "\n");
 
 // needsSummary reports whether a value is more than one short line, given its start as text and its size.
-export const needsSummary = (start, bytes) => Boolean(start) && (isMultiline(start) || isCut(start, bytes));
+export const needsSummary = (start, bytes) => Boolean(start) && !isSealed(start) && (isMultiline(start) || isCut(start, bytes));
 
 const isMultiline = text => text.trim().includes("\n");
 const isCut = (start, bytes) => new TextEncoder().encode(start).length < bytes;

@@ -54,6 +54,7 @@ function display(as) {
   lock(locked);
   $("cut").hidden = !isCut();
   $("editor").dataset.form = form;
+  $("value").placeholder = form === "sealed" ? "sealed" : "";
   for (const button of $("forms").children) button.setAttribute("aria-pressed", button.value === form);
   offer(bytes);
   paint();
@@ -62,7 +63,8 @@ function display(as) {
 // fill shows a value, in the current form or in the one that suits it best.
 export function fill(value, keepForm) {
   original = bytes = value;
-  display(keepForm && forms[form].fits(value) ? form : forms.json.fits(value) ? "json" : forms.text.fits(value) ? "text" : "hex");
+  if (forms.sealed.fits(value)) display("sealed");
+  else display(keepForm && forms[form].fits(value) ? form : forms.json.fits(value) ? "json" : forms.text.fits(value) ? "text" : "hex");
 }
 
 // settle records that a value was saved from this text. Later edits are kept.

@@ -1,8 +1,8 @@
 // Reading, changing, creating and deleting one key. Every write is conditional on the revision that is shown. It is sent
 // as a batch, because JSON can hold any key, whereas a browser rewrites some keys in a path, such as "..".
 
-import { $, ask, json, make, size, span } from "./ask.js";
-import { forms, fromJSON, textOf, toJSON } from "./bytes.js";
+import { $, ask, json, make, size, span, unlessSealed } from "./ask.js";
+import { forms, fromJSON, same, textOf, toJSON } from "./bytes.js";
 import { showWatchers } from "./census.js";
 import { sure } from "./dialog.js";
 import { current, edited, fill, lock, reset, settle } from "./editor.js";
@@ -178,7 +178,7 @@ function compare() {
   $("theirs-facts").textContent = exists ? `at revision ${theirs.revision}, ${ago(theirs.time)}` : "";
   $("theirs-value").hidden = !exists;
   const form = forms.json.fits(theirs.bytes) ? forms.json : forms.text.fits(theirs.bytes) ? forms.text : forms.hex;
-  if (exists) $("theirs-value").replaceChildren(...lines(form.show(theirs.bytes), $("value").value));
+  if (exists) $("theirs-value").replaceChildren(...lines(unlessSealed(form.show(theirs.bytes)), $("value").value));
   $("take").textContent = exists ? "Use theirs" : "Discard yours";
   tell();
 }
@@ -226,14 +226,24 @@ async function change(operation) {
   return (await here(written)).revision;
 }
 
+// checkNotSealed fails like a conflict if a key that is meant to be new is sealed. Nodes also log the value of a rejected write.
+async function checkNotSealed(key) {
+  const { bytes } = await load(key).catch(() => none); // the user may have no right to read it
+  if (forms.sealed.fits(bytes)) throw Object.assign(new Error("The key is sealed."), { status: 409 });
+}
+
+const mayReplaceSealed = (key, bytes) => sure("Replace this sealed value?", plain(key) +
+  (forms.sealed.fits(bytes) ? "" : " will hold clear text, which stays in logs and backups. To keep it sealed, use watchcast put --seal."), "Replace");
+
 async function put() {
   const key = chosen();
   if (!key) { say("Enter a key name.", "bad"); $("key").focus(); return; }
   const known = key === entry.key;
-  const at = known ? (theirs ?? entry).revision : 0;
+  const { revision: at, bytes: old } = known ? theirs ?? entry : none;
   try {
     const bytes = current(), text = $("value").value;
-    const revision = await change(ttl().then(ttl => ({ op: "put", key, if_rev: at, ttl, ...toJSON(bytes) })));
+    if (forms.sealed.fits(old) && !same(old, bytes) && !await here(mayReplaceSealed(key, bytes))) return;
+    const revision = await change(Promise.all([ttl(), at || checkNotSealed(key)]).then(([ttl]) => ({ op: "put", key, if_rev: at, ttl, ...toJSON(bytes) })));
     if (!known) may = await here(rightsFor(key));
     const e = await get(key);
     if (e.revision === revision && $("value").value === text) show(e, true);

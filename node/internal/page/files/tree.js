@@ -1,7 +1,7 @@
 // The key tree, split at dots. The page loads only the open branches, a few hundred entries at a time, so it stays fast
 // with a million keys.
 
-import { $, ask, count, icon, json, make, pause } from "./ask.js";
+import { $, ask, count, icon, json, make, pause, unlessSealed } from "./ask.js";
 import { address, addressOf, parents, place, plain } from "./names.js";
 
 const step = 200; // entries of a branch that are added at a time
@@ -63,7 +63,7 @@ function row(entry, depth, text, find) {
       link.setAttribute("aria-expanded", open.has(id));
       link.replaceChildren(icon("open"), name(text), make("span", { class: "count" }, count(entry.keys)));
     } else {
-      link.replaceChildren(icon("key"), name(text, find), make("span", { class: "preview" }, entry.preview ?? (entry.size ? "binary" : "")));
+      link.replaceChildren(icon("key"), name(text, find), make("span", { class: "preview" }, unlessSealed(entry.preview) ?? (entry.size ? "binary" : "")));
     }
   }
   link.setAttribute("aria-selected", id === selected);

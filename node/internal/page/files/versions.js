@@ -1,7 +1,7 @@
 // The history of a key: a dialog that lists its versions, compares one with the current value, and offers to revert to it.
 
 import { $, ask, count, json, make, size } from "./ask.js";
-import { fromJSON, same, textOf, toJSON } from "./bytes.js";
+import { fromJSON, same, textOf, toJSON, unseals } from "./bytes.js";
 import { diff, diffLine, needsSummary, summary, withoutSummary } from "./diff.js";
 import { path, plain } from "./names.js";
 
@@ -98,6 +98,7 @@ function compare(entry, target) {
   } else {
     clear(`Reverting to ${name} replaces ${size(entry.bytes.length)} with ${size(target.bytes.length)}. Binary values have no diff.`);
   }
+  if (unseals(entry.bytes, target.bytes)) $("versions-note").prepend("This replaces a sealed value with clear text. ");
   $("revert").disabled = false;
 }
 
