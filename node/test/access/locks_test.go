@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -53,5 +54,32 @@ func TestImpatientLockReportsTheDenial(t *testing.T) {
 			}
 			return nil
 		})
+	}
+}
+
+// TestDeniedLockCleansUpNothing: another denial hides that of the put. A retry and a delete would each wait for a reply that never
+// comes, long after the caller's deadline.
+func TestDeniedLockCleansUpNothing(t *testing.T) {
+	t.Parallel()
+	n, _ := startWithUsers(t, `{user: reader, password: p, permissions: {publish: {deny: ["kv.put.>", "kv.delete.>", "other"]}}}`)
+	ctx, cancel := context.WithCancel(wait.Bounded(t))
+	defer cancel()
+	denials := make(chan string, 100)
+	conn := clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo("reader", "p"), natsgo.ErrorHandler(func(conn *natsgo.Conn, _ *natsgo.Subscription, err error) {
+		if strings.Contains(err.Error(), "kv.put") && ctx.Err() == nil {
+			conn.Publish("other", nil)
+			conn.Flush()
+			cancel()
+		}
+		denials <- err.Error()
+	}))
+	if _, err := lock.Acquire(ctx, clustertest.ClientOn(t, conn), "jobs", time.Hour); !errors.Is(err, nats.ErrRequestForbidden) {
+		t.Errorf("Acquire() = %v, want a permission error", err)
+	}
+	conn.Publish("kv.put.end", nil)
+	for denial := ""; !strings.Contains(denial, "kv.put.end"); {
+		if denial = wait.Within(t, "the next denial", func() string { return <-denials }); strings.Contains(denial, "kv.delete") {
+			t.Error("Acquire tried to delete a key that it could not create")
+		}
 	}
 }
