@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
@@ -222,11 +223,11 @@ func TestReadyNeedsNATS(t *testing.T) {
 	}
 }
 
-// TestLeaderElectedWithoutNATSReportsTheOutage: such a leader cannot start its term, and /readyz gives the cause.
-func TestLeaderElectedWithoutNATSReportsTheOutage(t *testing.T) {
-	t.Parallel()
+// electWithoutNATS returns a leader that was elected after the external NATS server at url had stopped.
+func electWithoutNATS(t *testing.T) (leader *node.Node, url string) {
+	t.Helper()
 	broker, _ := natstest.StartBroker(t)
-	url := broker.ClientURL()
+	url = broker.ClientURL()
 	old, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP, clustertest.QuickClose, func(c *node.Config) {
 		c.NATS, c.Routes, c.JoinRoutes, c.NATSURL = "", "", nil, url
 	}))
@@ -235,11 +236,34 @@ func TestLeaderElectedWithoutNATSReportsTheOutage(t *testing.T) {
 		wait.Eventually(t, n.ID()+" notices the outage", func() bool { return clustertest.Inside(n).Broker.Unready() != "" })
 	}
 	clustertest.Kill(t, old, others[0])
-	leader, _ := clustertest.Split(t, others)
+	leader, _ = clustertest.Split(t, others)
+	return leader, url
+}
+
+// TestLeaderElectedWithoutNATSReportsTheOutage: such a leader cannot start its term, and /readyz gives the cause.
+func TestLeaderElectedWithoutNATSReportsTheOutage(t *testing.T) {
+	t.Parallel()
+	leader, url := electWithoutNATS(t)
 	want := "no connection to the NATS server at " + url
 	if resp, body := clustertest.Fetch(t, "GET", leader.HTTPURL()+"/readyz"); resp.StatusCode != 503 || !strings.Contains(body, want) {
 		t.Errorf("/readyz: %s %q; want 503 and %q", resp.Status, body, want)
 	}
+}
+
+// TestLeaderElectedWithoutNATSStopsInTime: Close does not wait for the 10 s in which the NATS server could confirm the subscriptions.
+func TestLeaderElectedWithoutNATSStopsInTime(t *testing.T) {
+	t.Parallel()
+	wait.Faster(t, "Close", 8*time.Second, func() time.Duration {
+		leader, _ := electWithoutNATS(t)
+		inside := clustertest.Inside(leader)
+		wait.Eventually(t, "the leader begins its term", func() bool {
+			position, _ := inside.Publishing.Record.Get()
+			return position.Term == inside.Consensus.CurrentTerm()
+		})
+		began := time.Now()
+		clustertest.Shutdown(t, leader)
+		return time.Since(began)
+	})
 }
 
 // TestTwoNodesInOneProcess: nodes in the same process share nothing, not even metrics.
