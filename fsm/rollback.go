@@ -9,10 +9,11 @@ import (
 // rollback keeps the ring's revisions increasing after a snapshot older than the state is restored.
 // Otherwise the ring's readers would discard the following events as already seen.
 //
-// Raft normally avoids this for backups, by giving them an index above the whole log. But a leader may
-// restore a backup and lose its term before replicating it. As a follower, its log then resumes far below
-// the revisions that its ring has published. Until the log catches up, each batch with a change is published
-// as a [fanout.Reset] at the next higher revision, and watchers reread the state. A restart also ends this.
+// That happens if a leader restores a backup and loses its term before replicating it. As a follower, its log then resumes
+// far below the revisions that its ring has published. Until the log catches up, each batch with a change is published as a
+// [fanout.Reset] at the next higher revision, and watchers reread the state. A restart also ends this.
+//
+// A node avoids that case by staging the backup until it is committed; see [internal.Stage].
 type rollback struct {
 	at     uint64 // last revision in the ring since the rollback; 0 if there is none, or if the log has caught up
 	logged bool

@@ -76,8 +76,14 @@ var ErrBroken = errors.New("connection reset")
 // it has lost leadership. That takes one lease, unless another node deposes it.
 func RestoreAlone(t *testing.T, leader *node.Node, others ...Impersonator) {
 	t.Helper()
+	RestoreBackupAlone(t, leader, Inside(leader).Machine.Backup(), others...)
+}
+
+// RestoreBackupAlone is [RestoreAlone] with another state.
+func RestoreBackupAlone(t *testing.T, leader *node.Node, b *fsm.Backup, others ...Impersonator) {
+	t.Helper()
 	const above = 1000
-	b, last := Inside(leader).Machine.Backup(), leader.Revision()
+	last := leader.Revision()
 	cluster, _ := Inside(leader).Machine.Cluster()
 	if err := b.MoveTo(cluster, last+above); err != nil {
 		t.Fatal(err)
@@ -89,6 +95,14 @@ func RestoreAlone(t *testing.T, leader *node.Node, others ...Impersonator) {
 	}
 	err := wait.Within(t, "restore", func() error { return <-done })
 	errstest.OneLine(t, err, node.ErrUnknownOutcome, "restore it again")
+}
+
+// LoadedRevision returns the revision of the state that Raft has loaded, which the node may not serve yet.
+func LoadedRevision(n *node.Node) uint64 {
+	if revision, ok := Inside(n).Consensus.Staged(); ok {
+		return revision
+	}
+	return n.Revision()
 }
 
 const (

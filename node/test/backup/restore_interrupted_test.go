@@ -105,7 +105,7 @@ func dropConnections(nodes []*node.Node) {
 	}
 }
 
-// TestRestoreInterrupted: a leader loses all other nodes after it has replaced its own state, and reports an
+// TestRestoreInterrupted: a leader loses all other nodes after it has loaded the backup, and reports an
 // unknown outcome. A second restore makes all nodes converge, whichever one is the leader by then.
 func TestRestoreInterrupted(t *testing.T) {
 	t.Parallel()
@@ -131,8 +131,8 @@ func TestRestoreInterrupted(t *testing.T) {
 	clustertest.Impersonate(t, others[0]).Depose(leader, last+3) // the entry after the restored snapshot
 	err = wait.Within(t, "restore", func() error { return <-done })
 	errstest.OneLine(t, err, node.ErrUnknownOutcome, "restore it again")
-	if leader.Revision() != last+1 {
-		t.Fatalf("the leader is at revision %d; want %d", leader.Revision(), last+1)
+	if loaded := clustertest.LoadedRevision(leader); loaded != last+1 || leader.Revision() != last {
+		t.Fatalf("the leader has loaded revision %d, and serves %d; want %d and %d", loaded, leader.Revision(), last+1, last)
 	}
 	for _, n := range others {
 		links[n.ID()].Allow()
@@ -175,7 +175,7 @@ func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 	go func() { done <- clustertest.Inside(leader).Install(b, last+10, wait.Timeout) }()
 	clustertest.Impersonate(t, behind).Depose(leader, last+12) // the entry after the restored snapshot
 	wait.Eventually(t, "the leader restores the backup and loses leadership", func() bool {
-		return leader.Revision() == last+10 && leader.Leader() == ""
+		return clustertest.LoadedRevision(leader) == last+10 && leader.Leader() == ""
 	})
 	links[behind.ID()].Allow()
 	dropConnections([]*node.Node{leader, behind})

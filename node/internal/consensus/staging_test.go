@@ -1,0 +1,155 @@
+package consensus
+
+import (
+	"bytes"
+	"io"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
+)
+
+var stagedCluster = fsm.Cluster{ID: "c", MaxValueBytes: 100}
+
+// stagingLog returns the entries from one index through another. The first of the log initializes the cluster.
+func stagingLog(from, through uint64) (logs []*raft.Log) {
+	for index := from; index <= through; index++ {
+		data := putCommand(1)
+		if index == 1 {
+			data = fsm.Command{Op: fsm.CommandInit, Cluster: stagedCluster}.Append(nil)
+		}
+		logs = append(logs, &raft.Log{Index: index, Data: data})
+	}
+	return logs
+}
+
+// stateAt returns the state at a revision of that log. If restoredAt is not 0, it is prepared for a restore.
+func stateAt(t *testing.T, revision, restoredAt uint64) *fsm.Backup {
+	state := fsm.New(fsm.Options{})
+	state.ApplyBatch(stagingLog(1, revision))
+	b := state.Backup()
+	if restoredAt != 0 {
+		must(t, b.MoveTo(stagedCluster, restoredAt))
+	}
+	return b
+}
+
+// stagingTest has served revision 5, and then staged a backup at revision 100.
+type stagingTest struct {
+	*staging
+	t      *testing.T
+	index  uint64 // of the last loaded snapshot
+	events *fanout.Cursor
+}
+
+func newStagingTest(t *testing.T) *stagingTest {
+	ring, err := fanout.NewRing(fanout.RingOptions{})
+	must(t, err)
+	s := &stagingTest{t: t, events: ring.Cursor(5)}
+	s.staging = newStaging(fsm.New(fsm.Options{Ring: ring}), func() uint64 { return s.index })
+	s.ApplyBatch(stagingLog(1, 5))
+	s.load(stateAt(t, 2, 100))
+	s.want(5)
+	return s
+}
+
+func (s *stagingTest) load(b *fsm.Backup) {
+	var data bytes.Buffer
+	_, err := b.WriteTo(&data)
+	s.index = b.Info().Revision + 1
+	must(s.t, err)
+	must(s.t, s.Restore(io.NopCloser(&data)))
+}
+
+// want checks the served revision, and the events since the previous call. The last of those must have that revision.
+func (s *stagingTest) want(revision uint64, ops ...fanout.Op) {
+	s.t.Helper()
+	events := s.events.Poll(make([]*fanout.Event, 0, 8))
+	if got := s.served.Revision(); got != revision || len(events) != len(ops) {
+		s.t.Fatalf("revision %d is served, with %d new events; want %d, with %v", got, len(events), revision, ops)
+	}
+	for i, e := range events {
+		if e.Op != ops[i] || i == len(ops)-1 && e.Revision != revision {
+			s.t.Errorf("event %d is a %v at revision %d; want %v up to revision %d", i, e.Op, e.Revision, ops, revision)
+		}
+	}
+}
+
+func TestBackupIsServedOnlyOnceCommitted(t *testing.T) {
+	s := newStagingTest(t)
+	s.confirm(s.staged.Load(), 100)
+	s.want(5)
+	s.confirm(s.staged.Load(), 101)
+	s.want(100, fanout.Reset)
+}
+
+func TestAppliedEntryCommitsTheBackup(t *testing.T) {
+	s := newStagingTest(t)
+	s.ApplyBatch(stagingLog(103, 103))
+	s.want(103, fanout.Reset, fanout.Put)
+}
+
+// TestCommitOfAnotherLogConfirmsNothing: the commit index was read after the next leader's snapshot had replaced the backup.
+func TestCommitOfAnotherLogConfirmsNothing(t *testing.T) {
+	s := newStagingTest(t)
+	discarded := s.staged.Load()
+	s.load(stateAt(t, 200, 0))
+	s.confirm(discarded, 200)
+	s.want(200, fanout.Reset)
+}
+
+// TestOlderSnapshotCatchesUpUnseen: reads do not go back in time, and watchers get neither duplicates nor a reset.
+func TestOlderSnapshotCatchesUpUnseen(t *testing.T) {
+	s := newStagingTest(t)
+	s.load(stateAt(t, 2, 0))
+	s.ApplyBatch(stagingLog(3, 3))
+	s.want(5)
+	if results := s.ApplyBatch(stagingLog(4, 7)); len(results) != 4 || results[3].(fsm.Result).Revision != 7 {
+		t.Errorf("the results are %v; want one for each of the revisions 4 to 7", results)
+	}
+	s.want(7, fanout.Put, fanout.Put)
+}
+
+// TestSnapshotHasTheStagedState: Raft stores it under the staged state's index.
+func TestSnapshotHasTheStagedState(t *testing.T) {
+	snapshot, err := newStagingTest(t).Snapshot()
+	must(t, err)
+	store := raft.NewInmemSnapshotStore()
+	sink, err := store.Create(1, 101, 1, raft.Configuration{}, 1, nil)
+	must(t, err)
+	must(t, snapshot.Persist(sink))
+	_, in, err := store.Open(sink.ID())
+	must(t, err)
+	if info, err := fsm.CheckBackup(in); err != nil || info.Revision != 100 {
+		t.Errorf("the snapshot is at revision %d, %v; want 100", info.Revision, err)
+	}
+}
+
+// unreadableSnapshots is a disk that stores snapshots, but cannot read them.
+type unreadableSnapshots struct{ raft.SnapshotStore }
+
+func (unreadableSnapshots) Open(string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	return nil, nil, syscall.EIO
+}
+
+// TestUnreadableRestoreDoesNotPanic: the leader loads the backup from memory. No follower can get it, so it is never served.
+func TestUnreadableRestoreDoesNotPanic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := startMember(t, nil, func(s raft.SnapshotStore) raft.SnapshotStore { return unreadableSnapshots{s} })
+		m.lead()
+		m.script(failRPC, "n0", "n2", "n3")
+		b := stateAt(t, 2, 100)
+		size, err := b.WriteTo(io.Discard)
+		must(t, err)
+		loaded, err := m.Restore(b, 100, size)
+		if revision, _ := m.Staged(); !loaded || err == nil || revision != 100 {
+			t.Errorf("Restore() = %v, %v, and revision %d is staged; want true, an error and 100", loaded, err, revision)
+		}
+		time.Sleep(time.Minute) // Raft does not wait for its replication to end
+	})
+}
