@@ -117,7 +117,7 @@ func TestUnsupportedToolchain(t *testing.T) {
 }
 
 func TestBugsStillApply(t *testing.T) {
-	if err := make(overlay.Overlay).Apply("..", hiddenLimits...); err != nil {
+	if err := make(overlay.Overlay).Apply("..", productEdits...); err != nil {
 		t.Errorf("%v; update sim/build.go", err)
 	}
 	for _, b := range bugs {

@@ -2,6 +2,7 @@ package history
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -115,5 +116,19 @@ func TestCallsMustBeLinearizable(t *testing.T) {
 		if err := exampleLog(t).CheckCalls("a", c.calls); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v; want %v", name, err, c.want)
 		}
+	}
+}
+
+// A disk stall leaves that many. A search through their subsets would never end.
+func TestManyUnknownOutcomesAreChecked(t *testing.T) {
+	const writes = 200
+	l, calls := NewLog(), []Call{{Outcome: OK, Revision: writes, Start: time.Unix(2, 0), End: time.Unix(3, 0)}}
+	for i := range uint64(writes) {
+		e := put("a", fmt.Sprint(i), i+1, 0)
+		l.add(&Change{Event: e})
+		calls = append(calls, Call{Value: e.Value, Outcome: Unknown, Start: time.Unix(1, -int64(i))})
+	}
+	if err := l.CheckCalls("a", calls); err != nil {
+		t.Error(err)
 	}
 }
