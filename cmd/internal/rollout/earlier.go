@@ -12,7 +12,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// expiry is a report that had expired before the command started. The store remembers its key, but not its value.
+// expiry is a report that has expired, but is not listed as gone. If that was before the command started, the store remembers
+// only its key.
 type expiry struct {
 	Key  string    `json:"key"`
 	Time time.Time `json:"time"`

@@ -361,7 +361,7 @@ type summary struct {
 	Total     int       `json:"total"`   // including the missing ones
 	Missing   int       `json:"missing"` // expected, but without a report
 	Consumers []verdict `json:"consumers"`
-	Expired   []expiry  `json:"expired,omitempty"` // earlier losses that are not among Consumers
+	Expired   []expiry  `json:"expired,omitempty"` // losses that are not among Consumers
 
 	loaded     bool
 	unsettled  bool // a verdict is about to change
@@ -383,7 +383,8 @@ func (f *fleet) summarize(expect int) (summary, error) {
 		}
 		s.Consumers = append(s.Consumers, v)
 	}
-	s.Consumers = withoutReplaced(s.Consumers, expect > 0) // the count then guards against a wrong guess
+	var replaced []verdict
+	s.Consumers, replaced = withoutReplaced(s.Consumers, expect > 0) // the count then guards against a wrong guess
 	reporting := 0
 	for _, v := range s.Consumers {
 		if !v.consumer.expired {
@@ -398,6 +399,7 @@ func (f *fleet) summarize(expect int) (summary, error) {
 	}
 	s.Total = max(expect, len(s.Consumers))
 	s.Missing = max(expect-reporting, 0)
+	s.Expired = doubtfulLosses(replaced, s.Total-len(s.Consumers))
 	return s, f.err
 }
 

@@ -88,9 +88,9 @@ func (f *fleet) dropRestored(restored time.Time) {
 	f.reporter.Printf("ignoring reports that came back with a backup and were never renewed: %s; if those consumers should be running, count them in --expect", names)
 }
 
-// withoutReplaced omits each lost consumer for which another one of its group started after it was last heard from. Those with
-// the same name are paired first. Guessed starts count only if trustGuesses is set.
-func withoutReplaced(all []verdict, trustGuesses bool) []verdict {
+// withoutReplaced omits each lost consumer for which another one of its group started after it was last heard from, and returns
+// those as omitted. Consumers with the same name are paired first. Guessed starts count only if trustGuesses is set.
+func withoutReplaced(all []verdict, trustGuesses bool) (kept, omitted []verdict) {
 	var lost, successors []*consumer
 	for _, v := range all {
 		if v.Status == gone {
@@ -98,7 +98,7 @@ func withoutReplaced(all []verdict, trustGuesses bool) []verdict {
 		}
 	}
 	if len(lost) == 0 {
-		return all
+		return all, nil
 	}
 	slices.SortFunc(lost, func(a, b *consumer) int { return a.lastHeard.Compare(b.lastHeard) })
 	for _, v := range all {
@@ -125,5 +125,27 @@ func withoutReplaced(all []verdict, trustGuesses bool) []verdict {
 		}
 		successors = unpaired
 	}
-	return slices.DeleteFunc(all, func(v verdict) bool { return replaced[v.consumer] })
+	for _, v := range all {
+		if replaced[v.consumer] {
+			omitted = append(omitted, v)
+		} else {
+			kept = append(kept, v)
+		}
+	}
+	return kept, omitted
+}
+
+// doubtfulLosses returns the latest expiries during the wait that seemed to be replaced, if consumers are missing after all.
+// A consumer that froze while its group was starting looks as if one of the others had replaced it.
+func doubtfulLosses(replaced []verdict, missing int) (named []expiry) {
+	if missing == 0 {
+		return nil
+	}
+	for _, v := range replaced {
+		if expired := v.consumer.expiredAt; !expired.IsZero() {
+			named = append(named, expiry{Key: v.Key, Time: expired})
+		}
+	}
+	slices.SortFunc(named, func(a, b expiry) int { return b.Time.Compare(a.Time) })
+	return named[:min(len(named), missing+maxNamedLosses)]
 }

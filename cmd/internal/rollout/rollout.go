@@ -136,7 +136,7 @@ func (f *rolloutFlags) await(ctx context.Context, all *fleet, began time.Time) (
 				continue
 			}
 			if err == nil && f.isFinal(s, time.Since(began)) {
-				s.Expired = all.earlierLosses(s.Total - len(s.Consumers))
+				s.Expired = append(s.Expired, all.earlierLosses(s.Total-len(s.Consumers))...)
 				return s, nil
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -309,6 +310,34 @@ func TestOneStartExplainsOnlyOneEarlierLoss(t *testing.T) {
 		}
 	}
 	wantRollout(t, n, "", cli.OK, "the report web1.1 expired at", "nothing has replaced it")
+}
+
+// web2 freezes just before web1 starts, so web1 seems to replace it. --expect shows that it does not.
+func TestSeeminglyReplacedConsumerIsNamedIfOneIsMissing(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	o := observe(t, n)
+	o.await(1, "")
+	began := time.Now()
+	o.mu.Lock()
+	for i, name := range []string{"web2", "web1"} {
+		r := protocol.Report{Name: name, State: protocol.ReportOK, UptimeMillis: 1}
+		at := began.Add(time.Duration(i) * 10 * time.Millisecond)
+		o.record(t.Context(), &fanout.Event{Op: fanout.Put, Key: prefix + "." + name + ".1", Value: r.Encode(), Time: at})
+	}
+	o.record(t.Context(), &fanout.Event{Op: fanout.Expire, Key: prefix + ".web2.1", Time: began.Add(30 * time.Second)})
+	o.mu.Unlock()
+	for expect, want := range map[int]string{1: "1 of 1 is current\n$", 2: "1 of the 2 expected\nthe report web2.1 expired at "} {
+		f := &rolloutFlags{Prefix: prefix, Expect: expect, Timeout: wait.Timeout}
+		var out strings.Builder
+		s, err := f.await(t.Context(), o.fleet, time.Now())
+		if err == nil {
+			err = f.print(&out, connect.NewReporter("rollout", &out), s)
+		}
+		if err != nil || !regexp.MustCompile(want).MatchString(out.String()) {
+			t.Errorf("--expect %d printed %q, %v; want %q", expect, &out, err, want)
+		}
+	}
 }
 
 // A consumer that started before the lost one's last renewal ran concurrently with it, so it is not a replacement.
