@@ -104,6 +104,17 @@ func TestAdminPasswordFile(t *testing.T) {
 	}
 }
 
+// Such a node accepts neither a token nor a certificate, so the error suggests neither.
+func TestUsersOnlyAsksForAUser(t *testing.T) {
+	t.Parallel()
+	users := clitest.TempFile(t, "users.conf", `authorization { users = [{user: ops, password: of-ops}] }`)
+	url := nodetest.Start(t, func(c *node.Config) { c.HTTP, c.NATSConfig, c.HTTPUsersOnly = "127.0.0.1:0", users, true }).HTTPURL()
+	err := askNode(t.Context(), http.MethodGet, httpFlags{HTTP: url}, "/v1/status", nil, nil)
+	if err == nil || !strings.Contains(err.Error(), "--user") || strings.Contains(err.Error(), "token") {
+		t.Errorf("the error is %v; want one that asks only for --user", err)
+	}
+}
+
 func TestURLMayHaveAPathPrefix(t *testing.T) {
 	t.Parallel()
 	for flag, want := range map[string]string{

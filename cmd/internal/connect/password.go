@@ -11,6 +11,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/internal/redact"
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
@@ -24,7 +25,7 @@ func ReadPassword(path string) (string, error) {
 	}
 	text, err := textfile.Read(path)
 	if err != nil {
-		return "", fmt.Errorf("--password-file: %w", err)
+		return "", fmt.Errorf("--password-file: %w", redact.FileError(err))
 	}
 	password := strings.TrimRight(string(text), "\n")
 	if password == "" || strings.Contains(password, "\n") {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/alecthomas/kong"
@@ -70,6 +71,7 @@ type settings struct {
 // because a value or a path follows. TestCheck pins them.
 var (
 	flagIn     = regexp.MustCompile(`^(?:unknown flag )?--([a-z][a-z-]*)`)
+	positionIn = regexp.MustCompile(`^(?:unknown flag|unexpected argument) in position (\d+)`)
 	argumentIn = regexp.MustCompile(`^unexpected argument (\S+)`)
 )
 
@@ -79,6 +81,10 @@ func (s *settings) without(message string) bool {
 	if strings.HasPrefix(message, "the --config file contains ") || strings.HasPrefix(message, "the --config file sets ") {
 		s.lenient = true
 		return true
+	}
+	if m := positionIn.FindStringSubmatch(message); m != nil {
+		position, _ := strconv.Atoi(m[1]) // it matched digits
+		return s.blank(position-1, position)
 	}
 	if m := argumentIn.FindStringSubmatch(message); m != nil {
 		return s.cut(func(arg string) bool { return arg == m[1] })
@@ -112,8 +118,15 @@ func (s *settings) cut(matches func(arg string) bool) bool {
 	if needsValue && end < len(s.args) && !strings.HasPrefix(s.args[end], "--") {
 		end++
 	}
-	s.args = slices.Delete(slices.Clone(s.args), at, end)
-	return true
+	return s.blank(at, end)
+}
+
+// blank replaces arguments with a flag that changes nothing, so that the others keep the positions that errors refer to. It
+// reports whether that has changed them.
+func (s *settings) blank(from, to int) bool {
+	before := s.args
+	s.args = slices.Concat(before[:from], slices.Repeat([]string{"--check"}, to-from), before[to:])
+	return !slices.Equal(s.args, before)
 }
 
 func (s *settings) load(r io.Reader) (kong.Resolver, error) {

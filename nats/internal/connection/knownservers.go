@@ -15,6 +15,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/redact"
 	"github.com/watchcast/watchcast/nats/internal/dial"
 )
 
@@ -213,7 +214,7 @@ func (c *Conn) restoreServers(missing []*url.URL) bool {
 		return false
 	}
 	c.servers.tellDialer(c.nc)
-	c.servers.suspected.Store(&suspectedPartition{c.Number(), c.nc.ConnectedUrlRedacted(), missing})
+	c.servers.suspected.Store(&suspectedPartition{c.Number(), redact.URL(c.nc.ConnectedUrl()), missing})
 	return true
 }
 

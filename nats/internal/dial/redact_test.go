@@ -3,6 +3,7 @@ package dial
 import (
 	"crypto/tls"
 	"errors"
+	"net"
 	"strings"
 	"testing"
 
@@ -17,6 +18,8 @@ func TestRedact(t *testing.T) {
 		"nats://secret@a:4222":                      "nats://a:4222", // a token
 		"nats://u:secret@a:4222,nats://v:secret@b":  "nats://a:4222,nats://b",
 		"nats://u:secret@a:4222, tls://v:secret@b ": "nats://a:4222,tls://b",
+		"user:sec://ret@a:4222":                     "nats://a:4222",
+		"wss://a/nats?token=secret":                 "wss://a/nats",
 		"user:secret@a:4222":                        "nats://a:4222",
 		"a:4222,secret@b:4222":                      "nats://a:4222,nats://b:4222",
 		"nats://u:sec%ret@a:4222":                   "nats://a:4222", // not a valid URL
@@ -61,5 +64,20 @@ func TestRedactError(t *testing.T) {
 	}
 	if err := RedactError("nats://b", nats.ErrNoServers); !errors.Is(err, nats.ErrNoServers) {
 		t.Errorf("an error without a URL was changed to %v", err)
+	}
+}
+
+// A slash or a comma in a token makes nats.go look up the start of the token as a host name.
+func TestRedactErrorHidesCredentialsThatPassForAHost(t *testing.T) {
+	lookup := &net.OpError{Op: "dial", Err: &net.DNSError{Name: "secret", Err: "no such host"}}
+	for urls, want := range map[string]string{
+		"nats://secret/x@a:4222":     "write %40 for @",
+		"nats://secret,x@a:4222":     "write %40 for @",
+		"nats://u:p@secret/x@a:4222": "write %40 for @",
+		"nats://u:p@secret:4222":     "lookup secret",
+	} {
+		if said := RedactError(urls, lookup).Error(); !strings.Contains(said, want) {
+			t.Errorf("RedactError(%s) = %q; want %q", urls, said, want)
+		}
 	}
 }
