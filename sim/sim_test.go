@@ -104,6 +104,23 @@ func TestStalledOrCrashedRunFails(t *testing.T) {
 	}
 }
 
+func TestSavedWorldRunsWithoutTheCheckout(t *testing.T) {
+	if _, err := findToolchain(); err != nil {
+		t.Skip(err)
+	}
+	p, saved := plan{runs: []string{"slow-hold"}, seed: 1, seeds: 1, parallel: 1}, filepath.Join(t.TempDir(), "saved")
+	if err := simulate(p, options{save: saved}); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(filepath.Dir(saved))
+	if err := simulate(p, options{load: "saved"}); err != nil {
+		t.Error(err)
+	}
+	if err := simulate(p, options{load: "saved", bugs: "."}); err == nil {
+		t.Error("-load with -bugs succeeded, although no bug can be planted without a build")
+	}
+}
+
 func TestUnsupportedToolchain(t *testing.T) {
 	for want, c := range map[string]toolchain{
 		"not go1.99.1 on linux/amd64": {"go1.99.1", "linux", "amd64", "/go", "/mod"},

@@ -56,7 +56,8 @@ func compareSizes(who string, n *node.Node, metrics prometheus.Gatherer) error {
 			}
 		}
 		if reported[prefix] != stored || stored > quota+quota/10 { // small keys with a short TTL have that margin
-			check(who, history.Bounded.Errorf("at revision %d, %s holds %d bytes, counts as %d, and has a quota of %d", revision, prefix, stored, reported[prefix], quota))
+			check(who, history.Bounded.Errorf("at revision %d, %s holds %d bytes, counts as %d, and has a quota of %d",
+				revision, prefix, stored, reported[prefix], quota))
 		}
 	}
 	return nil
