@@ -730,7 +730,7 @@ func TestPublishRejectsBadOptions(t *testing.T) {
 		{"no Raft", nil, c.url, good, "raft.NewRaft"},
 		{"no URL", r, " ,", good, "nats://host:4222"},
 		{"a malformed URL", r, "nats://user:secret%@host:4222", good, "malformed"},
-		{"another scheme", r, "http://user:secret@host:8222", good, "http://user:xxxxx@host:8222"},
+		{"another scheme", r, "http://user:secret@host:8222", good, "contains http://host:8222"},
 		{"a malformed publisher URL", r, c.url, PublishOptions{Cluster: "c", Node: "n1", PublisherURL: "nats://"}, "PublisherURL"},
 		{"no cluster", r, c.url, PublishOptions{Node: n.id}, "PublishOptions.Cluster"},
 		{"no node", r, c.url, PublishOptions{Cluster: "services"}, "PublishOptions.Node"},

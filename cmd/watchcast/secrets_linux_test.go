@@ -80,6 +80,7 @@ func TestNoOutputContainsASecret(t *testing.T) {
 		{args: "get|k|--password|two|words", want: "unexpected argument in position 4"},
 		{args: "get|k|--password $S", want: "unknown flag in position 2"},
 		{args: "get|k|--pasword=$S", want: "did you mean"},
+		{args: "--password=$S|get|k", want: "put the command before its flags"},
 		{args: "run|app.>|--|PASSWORD=$S|true", want: "start it with env"},
 		{args: "status|--password=|$S", want: "unexpected argument in position 2"},
 		{args: "$CHECK|--cluster-secret|-$S", want: "write --cluster-secret=VALUE"},

@@ -36,7 +36,7 @@ func TestIsName(t *testing.T) {
 // The redaction of nats.go and net/url keeps the user name, which is the token in nats://TOKEN@host.
 func TestNoCodeShowsTheUserOfAURL(t *testing.T) {
 	root := os.DirFS("../..")
-	for _, dir := range []string{"cmd", "internal", "nats", "node"} {
+	for _, dir := range []string{"cmd", "internal", "nats", "node", "raftwatch"} {
 		err := fs.WalkDir(root, dir, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 				return err
