@@ -26,6 +26,7 @@ var (
 	elsewhere = map[string]string{
 		"TestTutorial":              `docs/tutorial.md: `,
 		"TestReadme":                `README.md: (go run ./cmd/)?watchcast `,
+		"TestProduction":            `docs/production.md: `,
 		"TestNginx":                 `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
 		"TestRolloutWithNginx":      `docs/rollout.md: watchcast (sync .* --report|import site/|rollout|revert shop)`,
 		"TestUsers":                 `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
