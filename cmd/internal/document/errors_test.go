@@ -23,6 +23,7 @@ func TestYAMLErrorsPointToTheMistake(t *testing.T) {
 		{long + "  a: 1\n    b: 2\n", 203, "indentation"},
 		{long + "  origin: *.example.org\n", 202, "in quotes"},
 		{long + "  password: *hidden\n", 202, "in quotes"},
+		{"password: !hidden x\n", 1, "in quotes"},
 		{long + "  a: \x01\n", 202, "control characters"},
 		{"version: @project.version@\n", 1, "in quotes"},
 		{"hosts:\n- *.example.org\n", 2, "in quotes"},

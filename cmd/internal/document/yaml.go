@@ -117,7 +117,7 @@ func checkTag(y *yaml.Node) error {
 		y.Kind == yaml.MappingNode && tag == "!!map",
 		y.Kind == yaml.SequenceNode && tag == "!!seq":
 		return nil
-	case y.Kind == yaml.ScalarNode && y.Value == "": // the tag may be a password that starts with !
+	case y.Kind == yaml.ScalarNode: // the tag may be a password that starts with !, or its first word
 		return Errorf(y.Line, "! starts a tag, which is not supported; if the value is text, put it in quotes")
 	}
 	return Errorf(y.Line, "the tag %s is not supported", tag)
