@@ -92,3 +92,25 @@ func TestReportInSlowCluster(t *testing.T) {
 		d.awaitLog("is being written again")
 	})
 }
+
+// TestLeaseLeavesADegradingNode: a node that gets slower with each response does not teach a lease to wait for it.
+func TestLeaseLeavesADegradingNode(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		var renewals atomic.Int64
+		var left atomic.Bool
+		// The first delay is within an eighth of the TTL, and the second is less than twice the first.
+		delays := []time.Duration{400 * time.Millisecond, 700 * time.Millisecond}
+		degrading := intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if r.Method != http.MethodPost || timing.Sleep(r.Context(), delays[min(renewals.Add(1)-1, 1)]) {
+				node.ServeHTTP(w, r)
+			}
+		})
+		healthy := intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			left.Store(true)
+			node.ServeHTTP(w, r)
+		})
+		startDriver(t, l, nil, degrading, healthy).do("hold", "svc", "up", 4)
+		wait.Eventually(t, "a renewal reaches the healthy node", left.Load)
+	})
+}
