@@ -130,6 +130,7 @@ func TestNoOutputContainsASecret(t *testing.T) {
 		// Other addresses.
 		{args: "status|--http|http://app:$S@$HTTP", want: onlyAddress},
 		{args: "status|--http|http://app:$S/$S@$HTTP", want: onlyAddress},
+		{args: "status|--http|http://127.0.0.1:1/$S@$HTTP", want: "if it contains credentials"}, // the password is 1/$S
 		{args: "status|--http|$S@$HTTP", want: onlyAddress},
 		{args: "health", variable: "WATCHCAST_HTTP=http://$HTTP/proxy?token=$S", want: onlyAddress},
 		{args: "$CHECK|--http|http://app:$S@$HTTP", want: "--http " + onlyAddress},
@@ -148,6 +149,7 @@ func TestNoOutputContainsASecret(t *testing.T) {
 		// Config files.
 		{args: "$CHECK|--config|$FILE", file: "{cluster-secret:$S}", want: "a space after the colon"},
 		{args: "$CHECK|--config|$FILE", file: "id: a\ncluster-secret:$S", want: "a space after the colon"},
+		{args: "$CHECK|--config|$FILE", file: "raft.advertise: $S", want: `did you mean "raft-advertise"`},
 		{args: "$CHECK|--config|$FILE", file: "cluster-secret: *$S", want: "put it in quotes"},
 		{args: "$CHECK|--config|$FILE", file: "cluster-secret: !$S", want: "put it in quotes"},
 		{args: "$CHECK|--config|$FILE", file: "cluster-secret: [$S]", want: "a list or map"},

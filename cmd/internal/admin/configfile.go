@@ -75,7 +75,7 @@ func (c ConfigFile) Validate(app *kong.Application) error {
 		case key == "config":
 			problems = append(problems, errors.New("the --config file sets config; only one file is read"))
 		case slices.Contains(names, key):
-		case !redact.IsName(key): // such as cluster-secret:VALUE, without a space
+		case !redact.IsName(key) && len(key) > len(meant)+2: // not just a typo, but perhaps cluster-secret:VALUE, without a space
 			problems = append(problems, fmt.Errorf("the --config file contains a name in line %d that is not a flag; write name: value, with a space after the colon", c[key].Line))
 		case meant != "":
 			problems = append(problems, fmt.Errorf("the --config file contains %q, which is not a flag; did you mean %q?", key, meant))

@@ -25,6 +25,9 @@ func TestRedact(t *testing.T) {
 		"nats://u:sec%ret@a:4222":                   "nats://a:4222", // not a valid URL
 		"nats://u:sec,ret@a:4222":                   "nats://a:4222", // a comma ends the URL
 		"tls://b:4222,tls://u:se,cr:1,et@a:4222":    "tls://b:4222,tls://a:4222",
+		"nats://u:123,ret@a:4222":                   "nats://a:4222", // its start looks like a port
+		"nats://a:4222,u:secret@b:4222":             "nats://a:4222,nats://b:4222",
+		"nats://a:4222,nats://secret@b:4222":        "nats://a:4222,nats://b:4222",
 		"u:sec,ret@a:4222,b":                        "nats://a:4222,nats://b",
 		"nats://sec,ret@a:4222,tls://b,c":           "nats://a:4222,tls://b,nats://c",
 		"nats://u:secret@a:4222,u:secret@b":         "nats://a:4222,nats://b",
