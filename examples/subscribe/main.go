@@ -8,8 +8,10 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
+	"net/url"
 	"os"
 	"os/signal"
 
@@ -28,11 +30,14 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, url string) error {
+func run(ctx context.Context, server string) error {
 	closed := make(chan error, 1)
-	conn, err := nats.Connect(url,
+	conn, err := nats.Connect(server,
 		nats.MaxReconnects(-1), // try until the node is back
 		nats.ClosedHandler(func(c *nats.Conn) { closed <- c.LastError() })) // called if the broker refuses the client
+	if _, malformed := errors.AsType[*url.Error](err); malformed { // its message would quote the password
+		return errors.New("the URL is malformed; in a password, write %2F for /, %25 for %, and so on")
+	}
 	if err != nil {
 		return err
 	}
@@ -46,7 +51,9 @@ func run(ctx context.Context, url string) error {
 	if err := conn.Flush(); err != nil { // wait until the broker has the subscription
 		return err
 	}
-	fmt.Println("subscribed to watch.> at", conn.ConnectedUrlRedacted())
+	if at, err := url.Parse(conn.ConnectedUrl()); err == nil {
+		fmt.Printf("subscribed to watch.> at %s://%s\n", at.Scheme, at.Host) // without the user, which can be a token
+	}
 	select {
 	case err := <-closed:
 		return fmt.Errorf("the connection is closed: %w", err)

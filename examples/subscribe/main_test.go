@@ -15,6 +15,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -115,5 +116,22 @@ func TestSubscribeUsage(t *testing.T) {
 	exit, ok := err.(*exec.ExitError)
 	if !ok || exit.ExitCode() != 2 || string(out) != "usage: subscribe URL\n" {
 		t.Errorf("%v: %s", err, out)
+	}
+}
+
+// TestSubscribePrintsNoToken covers a URL that works, and one that is malformed.
+func TestSubscribePrintsNoToken(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // the test takes a second
+	defer cancel()
+	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.Authorization = "secret" })
+	cmd, lines, stderr := started(t, ctx, "nats://secret@"+broker.Addr().String())
+	lines.Scan()
+	cancel()
+	cmd.Wait() // reports the kill
+	if want := "subscribed to watch.> at nats://" + broker.Addr().String(); lines.Text() != want {
+		t.Errorf("printed %q; want %q; on standard error:\n%s", lines.Text(), want, stderr)
+	}
+	if err := run(t.Context(), "nats://app:secret/x@"+broker.Addr().String()); err == nil || strings.Contains(err.Error(), "secret") {
+		t.Errorf("error = %v; want one without the password", err)
 	}
 }
