@@ -351,7 +351,7 @@ func jsonFields(text []byte) (all []string) {
 // addMetrics adds each metric with its type, and with each of its labels.
 func (s surface) addMetrics(t *testing.T, n node, source string) {
 	// A single node lacks some of the manual's metrics. TestMetricsAreDocumented compares these with a cluster's.
-	for _, page := range []string{"metrics.md", "monitoring.md"} { // before and since 0.4
+	for _, page := range []string{"metrics.md", "monitoring.md"} { // the latter from 0.4 to 0.16
 		manual, _ := os.ReadFile(filepath.Join(source, "docs", page))
 		s.add("documented metrics", groups("`(watchcast_\\w+)`", string(manual))...)
 	}

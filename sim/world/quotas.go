@@ -52,7 +52,7 @@ func compareSizes(who string, n *node.Node, metrics prometheus.Gatherer) error {
 				return errors.New("the keys keep changing")
 			}
 			for e := range list.Entries() {
-				stored += int64(len(e.Key) + len(e.Value) + 200) // "Memory" in docs/monitoring.md
+				stored += int64(len(e.Key) + len(e.Value) + 200) // "Memory" in docs/sizing.md
 			}
 		}
 		if reported[prefix] != stored || stored > quota+quota/10 { // small keys with a short TTL have that margin
