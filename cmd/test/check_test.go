@@ -105,7 +105,8 @@ func TestCheck(t *testing.T) {
 	})
 }
 
-// TestDocumentedSettings checks the config files in the docs, with loopback addresses in place of the hosts'.
+// TestDocumentedSettings checks the config files in the docs, with loopback addresses in place of the hosts'. The one
+// in docs/production.md needs certificates and users, so it is marked yml, and TestProduction in e2e runs it.
 func TestDocumentedSettings(t *testing.T) {
 	t.Parallel()
 	pages, err := filepath.Glob("../../docs/*.md")
@@ -124,8 +125,8 @@ func TestDocumentedSettings(t *testing.T) {
 			clitest.MustRun(t, []string{"WATCHCAST_CLUSTER_SECRET=a secret of the test"}, cli.OK, "--check", "--dev", "--config", settings)
 		}
 	}
-	if found < 2 {
-		t.Errorf("found %d config files in the docs, want at least 2", found)
+	if found == 0 {
+		t.Error("found no config file in the docs")
 	}
 }
 
