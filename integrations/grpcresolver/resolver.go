@@ -88,7 +88,8 @@ func (*builder) Scheme() string { return scheme }
 // Build must not wait for the store, because gRPC calls it from the first call, whose deadline does not apply to it.
 func (b *builder) Build(target resolver.Target, cc resolver.ClientConn, o resolver.BuildOptions) (resolver.Resolver, error) {
 	if u := target.URL; u.Host != "" || u.RawQuery != "" || u.Fragment != "" {
-		return nil, fmt.Errorf("watchcast: the target is %q; write watchcast:///SERVICE, with three slashes and no parameters", u.Redacted())
+		// Do not quote the target, whose user or parameters can hold a token.
+		return nil, errors.New("watchcast: the target contains a host or parameters; write watchcast:///SERVICE, with three slashes")
 	}
 	if err := checkService(target.Endpoint()); err != nil {
 		return nil, err

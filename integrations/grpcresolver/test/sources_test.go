@@ -88,6 +88,11 @@ func TestBadTarget(t *testing.T) {
 	} {
 		dial(t, client, target, grpcresolver.Options{}).wantFailure(want)
 	}
+	for _, target := range []string{"watchcast://secret@127.0.0.1:4222/shop", "watchcast:///shop?token=secret"} {
+		if _, err := dial(t, client, target, grpcresolver.Options{}).call(); err == nil || strings.Contains(err.Error(), "secret") {
+			t.Errorf("a call to %s returned %v; want an error without the token", target, err)
+		}
+	}
 }
 
 // startSecured starts a node with TLS. The user backend may write the prefix shop, reader may read it, and stranger may do
