@@ -134,6 +134,11 @@ func (s *staging) Snapshot() (raft.FSMSnapshot, error) {
 // Staged returns the revision of a state that Raft has loaded, but that the node does not serve yet. Raft's applied index includes
 // that state, and the state machine's revision does not.
 func (p *Participant) Staged() (revision uint64, ok bool) {
+	if p.staging.staged.Load() == nil {
+		return 0, false
+	}
+	p.staging.mu.Lock() // once the state is served, it belongs to the other state machine
+	defer p.staging.mu.Unlock()
 	if next := p.staging.staged.Load(); next != nil {
 		return next.Revision(), true
 	}
@@ -172,10 +177,18 @@ func (p *Participant) serveCommitted() error {
 }
 
 // serveIfWrittenSince is for a start from a restored backup. A leader accepts commands only once that is committed, so one in the log
-// proves the commit.
+// proves the commit. A command of an earlier term is a leftover of a crash before Raft deleted the log.
 func (p *Participant) serveIfWrittenSince() {
-	if next := p.staging.staged.Load(); next != nil {
-		command, _ := p.Store.LastCommand(p.Store.Last) // 0 after an error, which leaves the proof to the next leader
-		p.staging.confirm(next, command)
+	next := p.staging.staged.Load()
+	if next == nil {
+		return
+	}
+	var command raft.Log
+	index, err := p.Store.LastCommand(p.Store.Last)
+	if err != nil || p.Store.Log.GetLog(index, &command) != nil {
+		return // the next leader will tell
+	}
+	if _, term := lastOf(p.Raft, "last_snapshot"); command.Term >= term {
+		p.staging.confirm(next, index)
 	}
 }
