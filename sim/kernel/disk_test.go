@@ -46,8 +46,8 @@ func (d testDisk) store(name, text string) {
 	try(errors.Join(d.write(name, 0, text), d.sync(name), d.sync(".")))
 }
 
-func (d testDisk) read(name string) string {
-	text, err := os.ReadFile(filepath.Join(d.dir, name))
+func (d testDisk) read() string {
+	text, err := os.ReadFile(filepath.Join(d.dir, "f"))
 	if err != nil {
 		return "missing"
 	}
@@ -92,7 +92,7 @@ func TestPowerCutLosesOnlyWhatWasNotSynced(t *testing.T) {
 			d.store("f", "old")
 			c.change(d)
 			d.Cut()
-			found[d.read("f")] = true
+			found[d.read()] = true
 		}
 		if got := slices.Sorted(maps.Keys(found)); !slices.Equal(got, c.want) {
 			t.Errorf("after %s, a cut leaves %q; want %q", name, got, c.want)
@@ -106,7 +106,7 @@ func TestPowerCutTearsAPageIntoSectors(t *testing.T) {
 		d.store("f", strings.Repeat("o", pageSize))
 		try(d.write("f", 0, strings.Repeat("n", pageSize)))
 		d.Cut()
-		kept := strings.Count(d.read("f"), "n")
+		kept := strings.Count(d.read(), "n")
 		if kept%sectorSize != 0 {
 			t.Fatalf("%d new bytes remain; want whole sectors", kept)
 		}
@@ -121,8 +121,8 @@ func TestFullDiskFillsOnlyAllocatedPages(t *testing.T) {
 	d := newTestDisk(t)
 	d.store("f", "old")
 	d.Full = true
-	if err := d.write("f", 0, strings.Repeat("n", 2*pageSize)); err != nil || len(d.read("f")) != pageSize {
-		t.Errorf("a write across the last page left %d bytes, with error %v; want a short write", len(d.read("f")), err)
+	if err := d.write("f", 0, strings.Repeat("n", 2*pageSize)); err != nil || len(d.read()) != pageSize {
+		t.Errorf("a write across the last page left %d bytes, with error %v; want a short write", len(d.read()), err)
 	}
 	if err := d.write("f", pageSize, "more"); err != syscall.ENOSPC || d.Errors != 1 {
 		t.Errorf("a write beyond it returned %v, and counted %d errors; want ENOSPC, and 1", err, d.Errors)
