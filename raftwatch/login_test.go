@@ -8,7 +8,7 @@ import (
 
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/handshake"
+	"github.com/watchcast/watchcast/internal/natslink"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -37,7 +37,7 @@ func TestPublishWaitsForASlowLogin(t *testing.T) {
 func TestSlowLoginDoesNotDelayTheEndOfPublish(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
-	wait.Faster(t, "the end of Publish", handshake.MaxTimeout*3/4, func() time.Duration {
+	wait.Faster(t, "the end of Publish", natslink.MaxLoginTimeout*3/4, func() time.Duration {
 		link := faultnet.NewLink(t, broker.Addr().String())
 		c := newCluster(t, 1, broker.ClientURL())
 		n := c.nodes[0]

@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-
-	"github.com/watchcast/watchcast/internal/handshake"
 )
 
 // logIn starts a handshake as nats.go does, with a server that sends at most its greeting. It returns how long that lasted.
@@ -37,7 +35,7 @@ func logIn(t *testing.T, l *Link, greets bool) time.Duration {
 func TestLoginTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const shutdown = 5 * time.Second // into the third login
-		ctx, cancel := context.WithTimeout(t.Context(), nats.DefaultTimeout+handshake.MaxTimeout+shutdown)
+		ctx, cancel := context.WithTimeout(t.Context(), nats.DefaultTimeout+MaxLoginTimeout+shutdown)
 		defer cancel()
 		l := new(Link)
 		if err := HurryAfter(ctx)(&nats.Options{CustomDialer: l}); err != nil {
@@ -49,7 +47,7 @@ func TestLoginTimeout(t *testing.T) {
 			want   time.Duration
 		}{
 			{"at a frozen server", false, nats.DefaultTimeout},
-			{"at a busy server", true, handshake.MaxTimeout},
+			{"at a busy server", true, MaxLoginTimeout},
 			{"that a shutdown interrupts", true, shutdown},
 			{"during a shutdown", true, nats.DefaultTimeout},
 		} {
@@ -70,8 +68,8 @@ func TestSlowLoginIsLeftOnce(t *testing.T) {
 			if took := logIn(t, l, true); took > 4*time.Second {
 				t.Errorf("the first login was left after %v; want at most 4s", took)
 			}
-			if took := logIn(t, l, true); took != handshake.MaxTimeout {
-				t.Errorf("the second login was left after %v; want %v", took, handshake.MaxTimeout)
+			if took := logIn(t, l, true); took != MaxLoginTimeout {
+				t.Errorf("the second login was left after %v; want %v", took, MaxLoginTimeout)
 			}
 			l.ponged.Store(true)
 		}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/handshake"
+	"github.com/watchcast/watchcast/internal/natslink"
 )
 
 // TLSFirst returns the option that wraps the dialer in TLS, for a load balancer that terminates it.
@@ -114,7 +114,7 @@ func (c *tlsFirstConn) Read(p []byte) (int, error) {
 		if _, err := io.ReadFull(c.Conn, start); err != nil {
 			return 0, err
 		}
-		c.SetReadDeadline(time.Now().Add(handshake.BusyTimeout(c.timeout)))
+		c.SetReadDeadline(time.Now().Add(natslink.BusyLoginTimeout(c.timeout)))
 		if string(start) == greeting { // not over WebSocket, which needs no offer
 			start = append(start, `"tls_available":true,`...)
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/certs"
-	"github.com/watchcast/watchcast/internal/handshake"
+	"github.com/watchcast/watchcast/internal/natslink"
 )
 
 // connectedDialer returns a connection that exists already.
@@ -30,7 +30,7 @@ func TestTLSFirstSkipsAFrozenServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for greeting, want := range map[string]time.Duration{"": nats.DefaultTimeout, "INFO {}\r\n": handshake.MaxTimeout} {
+	for greeting, want := range map[string]time.Duration{"": nats.DefaultTimeout, "INFO {}\r\n": natslink.MaxLoginTimeout} {
 		synctest.Test(t, func(t *testing.T) {
 			client, balancer := net.Pipe()
 			defer client.Close()

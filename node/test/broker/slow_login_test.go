@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/handshake"
+	"github.com/watchcast/watchcast/internal/natslink"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
@@ -48,7 +48,7 @@ func TestSlowLogin(t *testing.T) {
 // of other nodes do not wait for it, and report that NATS is not connected.
 func TestStalledLoginDelaysNoHealthCheck(t *testing.T) {
 	t.Parallel()
-	wait.Faster(t, "responding", handshake.MaxTimeout/2, func() time.Duration {
+	wait.Faster(t, "responding", natslink.MaxLoginTimeout/2, func() time.Duration {
 		config, link := behindLink(t, clustertest.ExternalBroker(t))
 		config.HTTP, config.Raft = "127.0.0.1:0", freeport.Address(t)
 		n := clustertest.StartReady(t, config)
@@ -100,7 +100,7 @@ func TestPingDuringLogin(t *testing.T) {
 // TestSlowLoginDelaysNoShutdown: neither a canceled start nor Close waits for a login to use its extra time.
 func TestSlowLoginDelaysNoShutdown(t *testing.T) {
 	t.Parallel()
-	const limit = handshake.MaxTimeout * 3 / 4
+	const limit = natslink.MaxLoginTimeout * 3 / 4
 	t.Run("start", func(t *testing.T) {
 		t.Parallel()
 		wait.Faster(t, "stopping", limit, func() time.Duration {

@@ -1,11 +1,4 @@
-// Package handshake decides how long a client, a node or raftwatch waits for a NATS server to complete a login.
-//
-// A server gets more time than [nats.Timeout] once it has sent something. When a fleet connects, TLS handshakes and auth
-// callouts queue up for many seconds, and starting over would only lengthen the queue. A frozen server accepts connections
-// too, but it sends nothing.
-//
-// [nats.Timeout]: https://pkg.go.dev/github.com/nats-io/nats.go#Timeout
-package handshake
+package natslink
 
 import (
 	"net"
@@ -13,16 +6,21 @@ import (
 	"time"
 )
 
-// MaxTimeout is less than the time that a node gives its clients.
-const MaxTimeout = 20 * time.Second
+// MaxLoginTimeout is less than the time that a node gives its clients.
+const MaxLoginTimeout = 20 * time.Second
 
-// BusyTimeout returns how long connecting to a busy server may take, given the timeout of nats.go.
-func BusyTimeout(timeout time.Duration) time.Duration {
-	return max(timeout, min(10*timeout, MaxTimeout))
+// BusyLoginTimeout returns how long connecting to a busy server may take, given the timeout of nats.go.
+func BusyLoginTimeout(timeout time.Duration) time.Duration {
+	return max(timeout, min(10*timeout, MaxLoginTimeout))
 }
 
-// Deadline manages the deadline of one connection, which all its methods must be passed. The zero value is ready to use.
-type Deadline struct {
+// LoginDeadline decides how long a client, a node or raftwatch waits for a NATS server to complete a login. It manages the deadline
+// of one connection, which all its methods must be passed. The zero value is ready to use.
+//
+// A server gets more time than the timeout of nats.go once it has sent something. When a fleet connects, TLS handshakes and auth
+// callouts queue up for many seconds, and starting over would only lengthen the queue. A frozen server accepts connections
+// too, but it sends nothing.
+type LoginDeadline struct {
 	mu       sync.Mutex // held while the deadline is changed, because nats.go starts its reader before it clears that
 	usual    time.Time  // as set by nats.go; zero outside the handshake
 	busy     time.Time  // replaces usual once data arrives
@@ -32,18 +30,18 @@ type Deadline struct {
 }
 
 // Set replaces conn.SetDeadline, which nats.go calls only for the handshake.
-func (d *Deadline) Set(conn net.Conn, at time.Time) error {
+func (d *LoginDeadline) Set(conn net.Conn, at time.Time) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.usual, d.extended, d.over = at, false, at.IsZero()
 	if !d.over {
-		d.busy = time.Now().Add(BusyTimeout(time.Until(at)))
+		d.busy = time.Now().Add(BusyLoginTimeout(time.Until(at)))
 	}
 	return conn.SetDeadline(at)
 }
 
 // Received must be called when data arrives. It reports whether the handshake had already ended.
-func (d *Deadline) Received(conn net.Conn) (over bool) {
+func (d *LoginDeadline) Received(conn net.Conn) (over bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.usual.IsZero() && !d.extended && !d.hurried {
@@ -54,14 +52,14 @@ func (d *Deadline) Received(conn net.Conn) (over bool) {
 }
 
 // Extended reports whether a handshake is in progress that has been given more time.
-func (d *Deadline) Extended() bool {
+func (d *LoginDeadline) Extended() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.extended
 }
 
 // Hurry withdraws the extra time permanently. It does not affect a connection whose handshake has ended.
-func (d *Deadline) Hurry(conn net.Conn) {
+func (d *LoginDeadline) Hurry(conn net.Conn) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.extended {
