@@ -231,6 +231,15 @@ func electWithoutNATS(t *testing.T) (leader *node.Node, url string) {
 	old, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP, clustertest.QuickClose, func(c *node.Config) {
 		c.NATS, c.Routes, c.JoinRoutes, c.NATSURL = "", "", nil, url
 	}))
+	written := clustertest.Put(t, old, "k", "v")
+	for _, n := range others { // without either, the next leader would not get as far as recording its term
+		inside := clustertest.Inside(n)
+		wait.Within(t, n.ID()+" serves stale reads", func() struct{} { return <-inside.ServesStale })
+		wait.Eventually(t, n.ID()+" records the published write", func() bool {
+			position, _ := inside.Publishing.Record.Get()
+			return position.Revision >= written
+		})
+	}
 	broker.Shutdown()
 	for _, n := range others {
 		wait.Eventually(t, n.ID()+" notices the outage", func() bool { return clustertest.Inside(n).Broker.Unready() != "" })
