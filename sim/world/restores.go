@@ -59,6 +59,21 @@ func abandon(m *member) {
 	named("slow-disk").lastAt(m, 3*time.Second) // it then needs seconds for the new leader's snapshot, as with a large store
 }
 
+// restartPeer abandons the restore, and leaves the former leader with one peer. That one has restarted, so it knows of no commit.
+func restartPeer(m *member) {
+	heal := named("no-raft").inject(m)
+	time.Sleep(about(4 * time.Second))
+	peers := m.peers()
+	restart, restartLast := named("kill").inject(peers[0]), named("kill").inject(peers[1])
+	if rand.N(2) == 0 {
+		named("power-cut").lastAt(m, 0)
+	}
+	heal()
+	restart()
+	awaitBackup() // which needs a commit
+	restartLast()
+}
+
 // leadAfterRollback abandons the restore of a backup with a much higher revision, and makes that node the leader again.
 func leadAfterRollback(round int) {
 	duringRestore(100_000, func(m *member) {

@@ -61,7 +61,7 @@ func withReplication(t *testing.T, test func(*testing.T, *replication)) {
 		defer far.Close()
 		r.Transport = Transport{
 			NetworkTransport: near, Acks: NewHeartbeats(), notices: newCommitNotices(), filter: new(rpcFilter), store: store,
-			resigned: new(resignation), address: near.LocalAddr, quick: 100 * time.Millisecond,
+			resigned: new(resignation), rejectedLog: new(rejectedLog), address: near.LocalAddr, quick: 100 * time.Millisecond,
 			members: func() []raft.Server { return []raft.Server{{ID: "follower"}} },
 			leads:   func(uint64) bool { return r.leader.State() == raft.Leader },
 		}

@@ -65,7 +65,7 @@ func (s *staging) Restore(snapshot io.ReadCloser) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.staged.Load() != nil {
+	if s.staged.Load() != nil || state.Revision() == 0 { // see [Transport.sendAfterEmptyState]
 		next.minRevision = s.served.Revision()
 	}
 	if !s.serveIfReady(next) {

@@ -2,16 +2,20 @@ package consensus
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
 var stagedCluster = fsm.Cluster{ID: "c", MaxValueBytes: 100}
@@ -115,6 +119,17 @@ func TestOlderSnapshotCatchesUpUnseen(t *testing.T) {
 	s.want(7, fanout.Put, fanout.Put)
 }
 
+// TestEmptyStateNeverReplacesKeys: the leader has sent it to a node that had no backup to discard.
+func TestEmptyStateNeverReplacesKeys(t *testing.T) {
+	s := newStagingTest(t)
+	s.load(stateAt(t, 5, 0))
+	s.load(fsm.New(fsm.Options{}).Backup())
+	s.ApplyBatch(stagingLog(1, 4))
+	s.want(5)
+	s.ApplyBatch(stagingLog(5, 6))
+	s.want(6, fanout.Put)
+}
+
 // TestSnapshotHasTheStagedState: Raft stores it under the staged state's index.
 func TestSnapshotHasTheStagedState(t *testing.T) {
 	snapshot, err := newStagingTest(t).Snapshot()
@@ -128,6 +143,43 @@ func TestSnapshotHasTheStagedState(t *testing.T) {
 	if info, err := fsm.CheckBackup(in); err != nil || info.Revision != 100 {
 		t.Errorf("the snapshot is at revision %d, %v; want 100", info.Revision, err)
 	}
+}
+
+// TestOnlyALaterCommandConfirmsABackupAtAStart: the backup ends at entry 3 of term 2, and the log has a command after that index. If
+// its term is earlier, the node crashed before Raft deleted the log that the backup replaces.
+func TestOnlyALaterCommandConfirmsABackupAtAStart(t *testing.T) {
+	t.Parallel()
+	for term, wantStaged := range map[uint64]bool{1: true, 2: false} {
+		p, err := startedIn(t, func(dir *datadir.Dir) error { return storeBackup(dir, stateAt(t, 1, 2), term) }, amongPeers)
+		must(t, err)
+		if _, staged := p.Staged(); staged != wantStaged {
+			t.Errorf("with a command of term %d, the backup is staged: %v; want %v", term, staged, wantStaged)
+		}
+		must(t, p.Shutdown())
+	}
+}
+
+// storeBackup stores b as a snapshot at entry 3 of term 2, and four commands of another term.
+func storeBackup(dir *datadir.Dir, b *fsm.Backup, term uint64) (err error) {
+	store, err := raftstore.Open(dir, hclog.NewNullLogger(), func(error) {})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, store.Close()) }()
+	logs := stagingLog(1, 4)
+	for _, l := range logs {
+		l.Term = term
+	}
+	if err := store.Log.StoreLogs(logs); err != nil {
+		return err
+	}
+	_, peers := raft.NewInmemTransport("")
+	sink, err := store.Snapshots().Create(raft.SnapshotVersionMax, 3, 2, fourMembers, 1, peers)
+	if err != nil {
+		return err
+	}
+	_, err = b.WriteTo(sink)
+	return errors.Join(err, sink.Close())
 }
 
 // unreadableSnapshots is a disk that stores snapshots, but cannot read them.

@@ -99,6 +99,52 @@ func TestRejoinAfterRestoreWithoutQuorum(t *testing.T) {
 	})
 }
 
+// TestRestartedLeaderReplacesAnAbandonedRestore: the third node is gone, so the next leader can commit nothing until the former one
+// has its snapshot. After a restart, Raft takes no snapshot before the first commit.
+func TestRestartedLeaderReplacesAnAbandonedRestore(t *testing.T) {
+	t.Parallel()
+	var cases longtest.Subtests
+	defer cases.Wait()
+	for name, prepare := range map[string]func(*testing.T, *node.Node){
+		"without a snapshot":                func(*testing.T, *node.Node) {},
+		"with a snapshot and its whole log": clustertest.TakeSnapshot,
+	} {
+		cases.Run(t, name, func(t *testing.T) {
+			w := clustertest.StartNetwork(t, clustertest.NoWaitForRecord, clustertest.QuickClose)
+			old, others := clustertest.Split(t, w.Nodes)
+			first := clustertest.Put(t, old, "k", "v")
+			for _, n := range w.Nodes {
+				if err := clustertest.Inside(n).Await(wait.Bounded(t), first); err != nil {
+					t.Fatal(err)
+				}
+			}
+			watcher := clustertest.Watch(t, old, ">", fanout.FromRevision(first+1))
+			prepare(t, others[0])
+			w.Apart(old).Each((*faultnet.Link).Refuse)
+			clustertest.RestoreAlone(t, old)
+			written := clustertest.PutAtLeader(t, others, "next", "v")
+			for _, n := range others {
+				clustertest.Shutdown(t, n)
+			}
+			next := clustertest.Restart(t, others[0])
+			w.Apart(old).Heal()
+			clustertest.PutAtLeader(t, []*node.Node{old, next}, "after", "v")
+			if e := clustertest.Next(t, watcher); e.Op != fanout.Put || e.Key != "next" || e.Revision > written {
+				t.Errorf("the watcher received %v of %q at revision %d; want the put at %d", e.Op, e.Key, e.Revision, written)
+			}
+
+			clustertest.Shutdown(t, old) // both now start from that snapshot
+			clustertest.Shutdown(t, next)
+			nodes := []*node.Node{clustertest.Restart(t, old), clustertest.Restart(t, next), clustertest.Restart(t, others[1])}
+			clustertest.PutAtLeader(t, nodes, "last", "v")
+			sameState(t, nodes)
+			for _, key := range []string{"k", "next", "after"} {
+				clustertest.WantEntry(t, nodes[0], key, "v")
+			}
+		})
+	}
+}
+
 // told waits until a watcher receives the last value of a key, or a Reset after which the store has
 // that value.
 func told(t *testing.T, n *node.Node, w *fanout.Watcher, key, value string) {
