@@ -22,7 +22,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// lastGoodRules are the rules of docs/cache.md. A scenario may branch on the client only for a difference that the page lists.
+// lastGoodRules are the rules of docs/cache.md. A scenario may branch on the client only for a difference that is listed there, or in
+// docs/rare-cases.md.
 var lastGoodRules = map[string]func(*testing.T, service){
 	"the cluster comes first":                    clusterComesFirst,
 	"starts while the nodes are down":            startsWhileDown,
