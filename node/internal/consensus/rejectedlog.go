@@ -16,18 +16,27 @@ import (
 //
 // A follower also rejects entries that it cannot write to disk. In that case the snapshot is unnecessary.
 type rejectedLog struct {
-	signal     chan struct{} // one slot; the transport signals each rejection
-	noSnapshot atomic.Bool   // the last attempt to replace the first entry has failed
+	signal   chan struct{}          // one slot; the transport signals each rejection
+	failedAt atomic.Pointer[uint64] // the commit index when a snapshot last failed to replace the first entry
 }
 
-// sendSnapshot makes Raft send a snapshot, or else leaves it to [Transport.sendAfterEmptyState].
-func (p *Participant) sendSnapshot() {
+// isStuck reports whether the leader could take no snapshot, and has committed nothing since.
+func (l *rejectedLog) isStuck(r *raft.Raft) bool {
+	at := l.failedAt.Load()
+	return at != nil && *at == r.CommitIndex()
+}
+
+// replaceFirstEntry takes a snapshot, which Raft then sends. If it cannot, [Transport.sendAfterEmptyState] takes over.
+func (p *Participant) replaceFirstEntry() {
 	if !p.hasFirstEntry() {
 		return
 	}
+	committed := p.Raft.CommitIndex()
 	err := p.dropFirst(p.Compaction.trailing())
 	failed := p.hasFirstEntry()
-	p.rejectedLog.noSnapshot.Store(failed)
+	if failed {
+		p.rejectedLog.failedAt.Store(&committed)
+	}
 	switch {
 	case p.Compaction.Over() != nil:
 	case !failed:
@@ -65,6 +74,10 @@ func startsWithEmptyState(args *raft.AppendEntriesRequest) bool {
 
 // sendAfterEmptyState resends a rejected request, with a snapshot of the empty state in place of its first two entries. A restarted
 // leader has nothing else to send: it can take no snapshot before it has committed an entry, and that may need this very follower.
+// Like [Transport.appendEntries], it leaves the stored entries in args.
+//
+// The follower also returns to the initial configuration, in which it may be the sole voter. It cannot elect itself, because it stores
+// no vote while [raftstore.Store.LacksEntries] holds.
 //
 // A snapshot of only the first entry would not do. If the follower became the leader, Raft would send the entry that
 // [raftstore.CoveredLog] synthesizes for it.

@@ -22,9 +22,9 @@ func TestRejectedLogIsReplacedByASnapshot(t *testing.T) {
 		if len(m.rejectedLog.signal) == 0 {
 			t.Fatal("no snapshot was requested")
 		}
-		m.sendSnapshot()
-		if first, _ := m.Store.Log.FirstIndex(); first != 2 || m.rejectedLog.noSnapshot.Load() {
-			t.Errorf("the log starts at %d, and the snapshot has failed: %v; want 2 and false", first, m.rejectedLog.noSnapshot.Load())
+		m.replaceFirstEntry()
+		if first, _ := m.Store.Log.FirstIndex(); first != 2 || m.rejectedLog.isStuck(m.Raft) {
+			t.Errorf("the log starts at %d, and the snapshot has failed: %v; want 2 and false", first, m.rejectedLog.isStuck(m.Raft))
 		}
 	})
 }
@@ -32,17 +32,18 @@ func TestRejectedLogIsReplacedByASnapshot(t *testing.T) {
 // TestEmptyStateIsSentOnlyIfCommitted: the follower rejects the log from its first entry, and accepts it after a snapshot.
 func TestEmptyStateIsSentOnlyIfCommitted(t *testing.T) {
 	for name, c := range map[string]struct {
-		noSnapshot bool
-		third      raft.LogType
-		want       bool
+		failedAt *uint64 // the member has committed nothing
+		third    raft.LogType
+		want     bool
 	}{
-		"a command proves the commit": {true, raft.LogCommand, true},
-		"nothing proves the commit":   {true, raft.LogBarrier, false},
-		"Raft can take a snapshot":    {false, raft.LogCommand, false},
+		"a command proves the commit": {new(uint64(0)), raft.LogCommand, true},
+		"nothing proves the commit":   {new(uint64(0)), raft.LogBarrier, false},
+		"Raft can take a snapshot":    {nil, raft.LogCommand, false},
+		"the failure is outdated":     {new(uint64(7)), raft.LogCommand, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withMember(t, func(t *testing.T, m *member) {
-				m.rejectedLog.noSnapshot.Store(c.noSnapshot)
+				m.rejectedLog.failedAt.Store(c.failedAt)
 				m.script(func(rpc raft.RPC) {
 					switch request, _ := rpc.Command.(*raft.AppendEntriesRequest); {
 					case request == nil:

@@ -65,7 +65,8 @@ func (s *staging) Restore(snapshot io.ReadCloser) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.staged.Load() != nil || state.Revision() == 0 { // see [Transport.sendAfterEmptyState]
+	// The empty state of [Transport.sendAfterEmptyState] must never replace keys. It also looks like a backup, which only delays it.
+	if s.staged.Load() != nil || state.Revision() == 0 {
 		next.minRevision = s.served.Revision()
 	}
 	if !s.serveIfReady(next) {
@@ -186,7 +187,7 @@ func (p *Participant) serveIfWrittenSince() {
 	var command raft.Log
 	index, err := p.Store.LastCommand(p.Store.Last)
 	if err != nil || p.Store.Log.GetLog(index, &command) != nil {
-		return // the next leader will tell
+		return // the next leader confirms or replaces it
 	}
 	if _, term := lastOf(p.Raft, "last_snapshot"); command.Term >= term {
 		p.staging.confirm(next, index)

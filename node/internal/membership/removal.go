@@ -20,6 +20,9 @@ func (m *Members) NoteRemoval() {
 	if m.Joining.Load() || m.removalKnown || m.consensus.State() == raft.Shutdown || len(servers) == 0 {
 		return
 	}
+	if m.consensus.Store.LacksEntries() { // the configuration may predate its join
+		return
+	}
 	_, ok := m.Member(m.options.ID)
 	m.setRemoved(!ok)
 }
