@@ -422,6 +422,22 @@ func TestWriteTooLargeForNextServer(t *testing.T) {
 // not count as an unknown outcome, which [Client.Hold] would retry forever.
 func TestLateRejectionIsFinal(t *testing.T) {
 	t.Parallel()
+	if err := rejectResentWrite(t, "413"); !errors.Is(err, ErrTooLarge) || errors.Is(err, ErrUnknownOutcome) {
+		t.Errorf("the rejected write returned %v, want ErrTooLarge but not ErrUnknownOutcome", err)
+	}
+}
+
+// TestInternalErrorLeavesTheOutcomeOpen: the node may have proposed the other attempt before it failed.
+func TestInternalErrorLeavesTheOutcomeOpen(t *testing.T) {
+	t.Parallel()
+	if err := rejectResentWrite(t, "500"); !errors.Is(err, ErrUnknownOutcome) {
+		t.Errorf("the write returned %v, want ErrUnknownOutcome", err)
+	}
+}
+
+// rejectResentWrite returns the error of a write whose first attempt gets an error reply once the second has arrived.
+func rejectResentWrite(t *testing.T, code string) error {
+	t.Helper()
 	ctx := natstest.Context(t)
 	c, all := forUser(t, []string{">"}, []string{">"})
 	requests := make(chan *nats.Msg, 16)
@@ -432,11 +448,10 @@ func TestLateRejectionIsFinal(t *testing.T) {
 	go func() {
 		first := <-requests
 		<-requests
-		first.RespondMsg(&nats.Msg{Header: nats.Header{micro.ErrorCodeHeader: {"413"}, micro.ErrorHeader: {"the value is too long"}}})
+		first.RespondMsg(&nats.Msg{Header: nats.Header{micro.ErrorCodeHeader: {code}, micro.ErrorHeader: {"rejected"}}})
 	}()
-	if _, err := c.Put(ctx, "k", nil); !errors.Is(err, ErrTooLarge) || errors.Is(err, ErrUnknownOutcome) {
-		t.Errorf("the rejected write returned %v, want ErrTooLarge but not ErrUnknownOutcome", err)
-	}
+	_, err := c.Put(ctx, "k", nil)
+	return err
 }
 
 // TestCanceledWrite checks that a write returns an unknown outcome if its context ends after the

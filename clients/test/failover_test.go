@@ -98,12 +98,13 @@ func TestLastingResponseNotFromNode(t *testing.T) {
 	})
 }
 
-// TestRejectedRetry: a write whose response was lost stays in doubt if the login of its retry is rejected.
+// TestRejectedRetry: a write whose response was lost stays in doubt if the login of its retry is rejected, or the node fails.
 func TestRejectedRetry(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		for _, rejection := range []http.HandlerFunc{
 			respond(403, "from the proxy"),
 			respond(401, `{"code":"unauthorized","error":"the token is wrong"}`),
+			respond(500, `{"code":"internal","error":"corrupt data"}`),
 		} {
 			var applied atomic.Bool
 			d := startDriver(t, l, nil, intercept(t, nodetest.Start(t), func(w http.ResponseWriter, r *http.Request, node http.Handler) {

@@ -54,6 +54,9 @@ func ToHTTP(err error) (Body, int) {
 			return Body{c.code, Text(err)}, c.status
 		}
 	}
+	if isFailure(err) {
+		return Body{"closed", Text(err)}, http.StatusServiceUnavailable
+	}
 	return Body{"internal", Text(err)}, http.StatusInternalServerError
 }
 

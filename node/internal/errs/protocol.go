@@ -31,6 +31,8 @@ func ToProtocol(err error) error {
 
 func protocolCode(err error) protocol.Code {
 	switch {
+	case isFailure(err) && !errors.Is(err, ErrUnknownOutcome): // its reason is not about this request
+		return protocol.CodeUnavailable
 	case errors.Is(err, fsm.ErrBadBatch),
 		errors.Is(err, fsm.ErrBadTTL),
 		errors.Is(err, fsm.ErrBadRequestID),

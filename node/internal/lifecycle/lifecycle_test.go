@@ -73,7 +73,7 @@ func TestFail(t *testing.T) {
 	l.Fail(errs.ErrStorage)
 	l.Fail(errs.ErrBroker)
 	<-l.Failed()
-	if err := l.Err(); err != errs.ErrStorage {
+	if err := l.Err(); !errors.Is(err, errs.ErrStorage) {
 		t.Errorf("Err = %v, want ErrStorage", err)
 	}
 }

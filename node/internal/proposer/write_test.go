@@ -29,7 +29,7 @@ func TestRejectedWriteHoldsNothing(t *testing.T) {
 		},
 		"failed node": {
 			func(l *leader) error { l.o.Life.Fail(diskFailure); return nil },
-			large, diskFailure, protocol.CodeInternal,
+			large, diskFailure, protocol.CodeUnavailable,
 		},
 		"shutdown": {
 			func(l *leader) error { return l.o.Consensus.Shutdown() },
