@@ -6,6 +6,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -27,6 +28,30 @@ func TestUnsyncedEntryIsNeverApplied(t *testing.T) {
 		if err := m.apply(m.LastIndex(), putCommand(1)); !errors.Is(err, errs.ErrUnknownOutcome) || m.State() == raft.Leader {
 			t.Errorf("the result is %v, and the node is a %v; want ErrUnknownOutcome and a follower", err, m.State())
 		}
+	})
+}
+
+// TestSyncedEntryDoesNotWaitForItsBatch: the followers apply an entry once the leader has synced it. If the leader's next sync hangs,
+// its watchers and reads would otherwise wait for that entry, without notice.
+func TestSyncedEntryDoesNotWaitForItsBatch(t *testing.T) {
+	withMemberOnDisk(t, func(t *testing.T, m *member) {
+		const sync = memberTimeout / 10
+		m.lead()
+		m.script(storeNothing, "n0", "n2", "n3") // so Raft applies nothing itself
+		m.Store.SlowDown(sync)
+		first := m.LastIndex() + 1
+		m.put()
+		m.put()
+		applied := inBackground(func() error {
+			m.machine.ApplyBatch(stagingLog(first, first+1))
+			return nil
+		})
+		time.Sleep(sync * 3 / 2)
+		if stored, got := m.Store.Stored(first+1), m.machine.revision(); stored != first || got != first {
+			t.Errorf("the disk is at entry %d, and the state at %d; want %d for both", stored, got, first)
+		}
+		<-applied
+		m.script(agree, "n0", "n2", "n3")
 	})
 }
 
