@@ -208,6 +208,8 @@ func TestUnknownOutcomeAtTheLeader(t *testing.T) {
 		"deposed leader of 0.13":      {func() http.Handler { return responds(421) }, 504},
 		"next leader is unavailable":  {func() http.Handler { return responds(0, 503) }, 504},
 		"next leader is busy":         {func() http.Handler { return responds(0, 429) }, 504},
+		"leader fails at the retry":   {func() http.Handler { return responds(0, 500) }, 504},
+		"504 then 500":                {func() http.Handler { return leader(unknown, &protocol.Error{Code: 500}) }, 504},
 		"next leader knows the write": {func() http.Handler { return responds(0, 429, 412) }, 412},
 	} {
 		t.Run(name, func(t *testing.T) {
