@@ -42,7 +42,7 @@ func (p *Participant) replaceFirstEntry() {
 	case !failed:
 		p.log.Info("took a snapshot for another node, which has restored a backup without a quorum")
 	case err != nil:
-		p.log.Warn("cannot take a snapshot for another node, which has restored a backup without a quorum; sending it the whole log instead", "error", err)
+		p.log.Warn("cannot take a snapshot for another node, which has restored a backup without a quorum and may not follow until then; retrying", "error", err)
 	default:
 		p.log.Info("sending the whole log to another node, which has restored a backup without a quorum")
 	}

@@ -65,7 +65,7 @@ func (s *staging) Restore(snapshot io.ReadCloser) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// The empty state of [Transport.sendAfterEmptyState] must never replace keys. It also looks like a backup, which only delays it.
+	// The empty state of [Transport.sendAfterEmptyState] must never replace keys. Stage takes that state for a backup, which is harmless.
 	if s.staged.Load() != nil || state.Revision() == 0 {
 		next.minRevision = s.served.Revision()
 	}

@@ -20,11 +20,8 @@ func (m *Members) NoteRemoval() {
 	if m.Joining.Load() || m.removalKnown || m.consensus.State() == raft.Shutdown || len(servers) == 0 {
 		return
 	}
-	if m.consensus.Store.LacksEntries() { // the configuration may predate its join
-		return
-	}
 	_, ok := m.Member(m.options.ID)
-	m.setRemoved(!ok)
+	m.setRemoved(!ok && !m.consensus.Store.LacksEntries()) // otherwise the configuration may predate its join
 }
 
 func (m *Members) setRemoved(removed bool) {
