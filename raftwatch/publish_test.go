@@ -709,7 +709,7 @@ func TestPublishRejectsBadOptions(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n, r := c.nodes[0], c.nodes[0].raft.Load().Raft
-	c.leader()
+	c.waitForBeacons() // so the node's own Publish is the first
 	var log bytes.Buffer
 	m, _ := newMachine(t, func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 	good := PublishOptions{Cluster: "services", Node: n.id}
