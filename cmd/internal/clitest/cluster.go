@@ -107,20 +107,33 @@ func (c *Cluster) Restart(i int) {
 	c.Nodes[i].AwaitReady()
 }
 
-// WantAll checks that every node has all acknowledged writes.
+// WantAll checks that every node has all acknowledged writes. A wrong reply fails the test immediately. A 503 or a timeout
+// says nothing about a write, so that read is retried, but every node must serve before long.
 func (c *Cluster) WantAll(acknowledged map[string]uint64) {
 	c.T.Helper()
 	last := slices.Max(slices.Collect(maps.Values(acknowledged)))
 	conn := c.Dial()
-	for key, revision := range acknowledged {
+	read := func(key string, times int) { // any node may reply
+		c.T.Helper()
 		m := natsgo.NewMsg("kv.stale.get." + key)
 		m.Header.Set(protocol.HeaderMinRev, fmt.Sprint(last))
-		for range 2 * len(c.Nodes) { // any node may reply
-			reply, err := conn.RequestMsg(m, wait.Timeout)
-			if err != nil || reply.Header.Get(protocol.HeaderRev) != fmt.Sprint(revision) {
-				c.T.Fatalf("the acknowledged write of %s at %d is lost: %v, %+v", key, revision, err, reply)
+		wait.Eventually(c.T, fmt.Sprintf("%d stale reads of %s in a row are served", times, key), func() bool {
+			for range times {
+				reply, err := conn.RequestMsg(m, attemptTimeout)
+				if err != nil || reply.Header.Get("Nats-Service-Error-Code") == "503" {
+					return false
+				}
+				if reply.Header.Get(protocol.HeaderRev) != fmt.Sprint(acknowledged[key]) {
+					c.T.Fatalf("the acknowledged write of %s at %d is lost: %v", key, acknowledged[key], reply.Header)
+				}
 			}
-		}
+			return true
+		})
+	}
+	keys := slices.Sorted(maps.Keys(acknowledged))
+	read(keys[0], 20*len(c.Nodes)) // too many for a node that never serves to be missed
+	for _, key := range keys[1:] {
+		read(key, 2*len(c.Nodes))
 	}
 }
 
