@@ -220,7 +220,7 @@ func TestNodeHangsUp(t *testing.T) {
 		"remove n1":       "; the change may have been made, or may still be; see node members",
 		"restore " + file: "; the backup may or may not have been restored, so restore it again",
 	} {
-		words := strings.Fields(args)
+		words := clitest.Fields(args)
 		_, said := clitest.MustRun(t, nil, cli.Failed, append(words, "--http", s.URL)...)
 		want = "node " + words[0] + ": the node at " + s.URL + " hung up before it responded; has it exited? see its log" + want + "\n"
 		if said != want {

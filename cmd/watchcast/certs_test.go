@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -20,7 +21,7 @@ func TestCertsForClients(t *testing.T) {
 	typed := func(code int, args string) (out, said string) {
 		t.Helper()
 		var stdout, stderr bytes.Buffer
-		if got := dispatch(t.Context(), strings.Fields(args), &stdout, &stderr); got != code {
+		if got := dispatch(t.Context(), clitest.Fields(args), &stdout, &stderr); got != code {
 			t.Fatalf("%s: exit code %d, want %d: %s", args, got, code, &stderr)
 		}
 		return stdout.String(), stderr.String()

@@ -256,6 +256,9 @@ func TestLeftoverOfNestedJobGetsSIGTERM(t *testing.T) {
 	}
 }
 
+// self is this binary's path for shell scripts. Its real path is in TMPDIR, which may contain a space.
+var self = fmt.Sprintf("/proc/%d/exe", os.Getpid())
+
 // TestJobInheritsOnlyWhatMeansTheSame: a variable that configured a command applies to the commands in its job only if it
 // has the same meaning for them. Scripts can still read it.
 func TestJobInheritsOnlyWhatMeansTheSame(t *testing.T) {
@@ -263,10 +266,6 @@ func TestJobInheritsOnlyWhatMeansTheSame(t *testing.T) {
 	url := startNode(t)
 	set(t, url, "first")
 	c := dial(t, url)
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
 	shell := func(line string) string {
 		t.Helper()
 		cmd := exec.Command("sh", "-c", line)
@@ -327,10 +326,6 @@ func TestLockCoversOtherProcessGroups(t *testing.T) {
 func TestNestedJobIsLeftToItsSupervisor(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
 	server := `exec 2>/dev/null; trap "echo TERM >> out" TERM; echo $$. > job; while :; do sleep 0.05; done`
 	p := startRun(t, url, fmt.Sprintf("exec %s hold svc v --drain 1h --server %s -- sh -c '%s'", self, url, server), nil, "--kill-after", "2s")
 	job := jobOf(t, p.dir)
@@ -404,10 +399,6 @@ func TestJobControlSignalsAreForwarded(t *testing.T) {
 func atShell(t *testing.T, url, dir, line string) (press func(string)) {
 	t.Helper()
 	keyboard, terminal := clitest.OpenTerminal(t)
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
 	shell := exec.Command("bash", "--norc", "--noediting", "-i")
 	shell.Dir, shell.Stdin, shell.Stdout, shell.Stderr = dir, terminal, terminal, terminal
 	shell.Env = append(os.Environ(), "W="+self, "WATCHCAST_SERVER="+url, "XDG_CONFIG_HOME="+dir, "HISTFILE=")

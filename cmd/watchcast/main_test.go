@@ -13,6 +13,7 @@ import (
 	"unicode/utf16"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
@@ -65,7 +66,7 @@ func TestSession(t *testing.T) {
 			var stdout, stderr bytes.Buffer
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			if code := dispatch(ctx, strings.Fields(c.args), &stdout, &stderr); code != c.code {
+			if code := dispatch(ctx, clitest.Fields(c.args), &stdout, &stderr); code != c.code {
 				t.Errorf("exit code %d, want %d", code, c.code)
 			}
 			if !regexp.MustCompile(c.out).MatchString(stdout.String()) || c.out == "" && stdout.Len() > 0 {
@@ -126,7 +127,7 @@ func TestContext(t *testing.T) {
 		{"get k --context nowhere --server " + url, cli.Usage, `are mutually exclusive`},
 	} {
 		var stdout, stderr bytes.Buffer
-		if code := dispatch(t.Context(), strings.Fields(c.args), &stdout, &stderr); code != c.code || !regexp.MustCompile(c.said).MatchString(stderr.String()) {
+		if code := dispatch(t.Context(), clitest.Fields(c.args), &stdout, &stderr); code != c.code || !regexp.MustCompile(c.said).MatchString(stderr.String()) {
 			t.Errorf("%s: exit code %d, stderr %q; want %d, %s", c.args, code, &stderr, c.code, c.said)
 		}
 	}

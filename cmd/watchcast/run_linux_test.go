@@ -173,10 +173,6 @@ func countSignals() {
 func TestRunAtTheTerminal(t *testing.T) {
 	url := startNode(t)
 	keyboard, terminal := clitest.OpenTerminal(t)
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
 	p := startRun(t, url, `read answer; test "$answer" = typed && `+asCounter+`=1 exec `+self, func(cmd *exec.Cmd) {
 		cmd.Stdin, cmd.SysProcAttr = terminal, &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	})

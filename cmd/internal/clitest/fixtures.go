@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/watchcast/watchcast/node"
@@ -59,4 +60,19 @@ func TempFile(t *testing.T, name, text string) string {
 		t.Fatal(err)
 	}
 	return file
+}
+
+// Fields splits a command line at its spaces, except those in the path of the temporary directory.
+func Fields(line string) []string {
+	const placeholder = "\uE000"
+	dir := filepath.Clean(os.TempDir())
+	resolved, _ := filepath.EvalSymlinks(dir)
+	for _, path := range []string{dir, resolved} {
+		line = strings.ReplaceAll(line, path, strings.ReplaceAll(path, " ", placeholder))
+	}
+	words := strings.Fields(line)
+	for i, word := range words {
+		words[i] = strings.ReplaceAll(word, placeholder, " ")
+	}
+	return words
 }

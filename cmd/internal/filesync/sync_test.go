@@ -234,7 +234,7 @@ func TestSyncRejectsBadFlags(t *testing.T) {
 		{"app.> conf/ --", "there is no command after --"},
 	} {
 		var stderr bytes.Buffer
-		code := Sync(t.Context(), append([]string{"-s", "nats://127.0.0.1:1"}, strings.Fields(c.args)...), io.Discard, &stderr)
+		code := Sync(t.Context(), append([]string{"-s", "nats://127.0.0.1:1"}, clitest.Fields(c.args)...), io.Discard, &stderr)
 		if code != cli.Usage || !strings.Contains(stderr.String(), c.want) || strings.Count(stderr.String(), "\n") != 1 {
 			t.Errorf("%s: exit code %d, stderr %q; want %s", c.args, code, &stderr, c.want)
 		}
@@ -270,7 +270,7 @@ func TestSyncEmptiesNothing(t *testing.T) {
 		{"ap.> " + dir + "/new.json", `no key matches "ap.>", so `},
 		{"ap.> " + dir + "/new/", `no key matches "ap.>", so `},
 	} {
-		code, output := syncOnce(t, n, append(strings.Fields(c.args), reload...)...)
+		code, output := syncOnce(t, n, append(clitest.Fields(c.args), reload...)...)
 		if code != cli.Failed || !strings.Contains(output, c.want) || strings.Count(output, "\n") != 1 {
 			t.Errorf("%s: exit code %d, stderr %q; want %s", c.args, code, output, c.want)
 		}

@@ -25,7 +25,7 @@ func TestPutWarnsIfEmptyInputReplacesAValue(t *testing.T) {
 	for _, c := range []struct{ input, args string }{
 		{"", "-"}, {"\n", "-"}, {"", "--ttl=1h -"}, {"", "--file=" + clitest.TempFile(t, "empty", "")},
 	} {
-		said := put(c.input, strings.Fields("a%20b "+c.args)...)
+		said := put(c.input, clitest.Fields("a%20b "+c.args)...)
 		term.want(said, "the input was empty")
 		wantCount(t, n, c.input, 1)
 		term.undo(said)

@@ -425,7 +425,7 @@ func TestReportFlagErrors(t *testing.T) {
 		{watch.Watch, "cfg.>", "put one after --"},
 		{watch.Watch, "cfg.> --new -- true", "omit --new"},
 	} {
-		started := startConsumer(t, n, c.command, strings.Fields(c.args)...)
+		started := startConsumer(t, n, c.command, clitest.Fields(c.args)...)
 		if code := started.Wait(); code != cli.Usage || !strings.Contains(started.Stderr.String(), c.want) {
 			t.Errorf("%s: exit code %d: %s", c.args, code, started.Stderr)
 		}

@@ -35,7 +35,7 @@ func TestExposedSecretFilesWarning(t *testing.T) {
 	c.ClusterSecretFile, c.HTTPTokenFile = save("secrets", 0o666), save("tokens", 0o666)
 	clustertest.Start(t, c)
 	for _, file := range []string{c.ClusterSecretFile, c.HTTPTokenFile} {
-		lines := log.Lines("file=" + file)
+		lines := log.Lines(file)
 		if len(lines) != 1 || !strings.Contains(lines[0], "level=WARN") || !strings.Contains(lines[0], "run chmod 600 ") {
 			t.Errorf("logged %q about %s; want one warning with chmod 600", lines, file)
 		}
