@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestCursorNextMakesRoom: Next grows a full buffer instead of looping forever.
@@ -22,7 +24,7 @@ func TestCursorNextMakesRoom(t *testing.T) {
 	var got []*Event
 	for len(got) < 2 {
 		var err error
-		if got, err = c.Next(t.Context(), got[:len(got):len(got)]); err != nil {
+		if got, err = c.Next(wait.Bounded(t), got[:len(got):len(got)]); err != nil {
 			t.Fatal(err)
 		}
 	}

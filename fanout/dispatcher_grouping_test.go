@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestGroupingModel: in many reads of any size, each event is in one group, with all others of its
@@ -158,7 +160,7 @@ func TestLargeBatchInInboxes(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, w := range watchers {
-		if e, err := w.Next(t.Context()); err != nil || e.Op != Lagged {
+		if e, err := w.Next(wait.Bounded(t)); err != nil || e.Op != Lagged {
 			t.Errorf("Next() = %+v, %v; want a Lagged event", e, err)
 		}
 	}

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // notified reports whether w was notified of every gap. Only then are its events predictable.
@@ -122,7 +124,7 @@ func TestResetOnce(t *testing.T) {
 		h.revision++
 		h.ring.Reset(h.revision)
 		for seen := uint64(0); seen < h.revision; { // one at a time, so that none replaces another
-			e, err := staying[0].Next(t.Context())
+			e, err := staying[0].Next(wait.Bounded(t))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"unsafe"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 func TestRegistryRejectsBadWatches(t *testing.T) {
@@ -236,7 +238,7 @@ func TestContextEndsDuringSnapshotRead(t *testing.T) {
 	defer reader.Wait()
 	defer close(release)
 	reader.Go(func() { watchers[0].TryNext() })
-	<-reading
+	wait.Receive(t, "the watcher reads its snapshot", reading)
 	cancel()
 	late, giveUp := context.WithTimeoutCause(context.Background(), hangTimeout, errors.New("it waits for the reader"))
 	defer giveUp()

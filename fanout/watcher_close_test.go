@@ -54,13 +54,13 @@ func TestFirstErrorWins(t *testing.T) {
 				defer close(done)
 				s.w.TryNext()
 			}()
-			<-begun
+			wait.Receive(t, "the watcher reads its snapshot", begun)
 			end(s)
 			if err := s.w.Err(); err != ErrClosed {
 				t.Errorf("Err() = %v, want ErrClosed", err)
 			}
 			close(release)
-			<-done
+			wait.Receive(t, "TryNext returns", done)
 			if err := s.w.Err(); !errors.Is(err, want) {
 				t.Errorf("Err changed to %v, want %v", err, want)
 			}
@@ -205,7 +205,7 @@ func TestAbandonedWatchers(t *testing.T) {
 			w.Ready()
 			h.put("a")
 			if i%4 < 3 {
-				if e, err := w.Next(t.Context()); err != nil || e.Revision != h.revision {
+				if e, err := w.Next(wait.Bounded(t)); err != nil || e.Revision != h.revision {
 					t.Fatalf("Next() = %+v, %v; want revision %d", e, err, h.revision)
 				}
 			}
@@ -243,14 +243,14 @@ func TestAwaitedWatcherStays(t *testing.T) {
 	for want := uint64(1); want <= 3; want++ {
 		h.awaitCollection(t, 2)
 		h.put("a")
-		if revision := <-got; revision != want {
+		if revision := wait.Receive(t, "the waiting consumer gets the event", got); revision != want {
 			t.Fatalf("received revision %d, want %d", revision, want)
 		}
 		h.watchKey(t, "c")
 	}
 	h.put("b")
-	<-ended
-	<-ended
+	wait.Receive(t, "a consumer returns", ended)
+	wait.Receive(t, "the other consumer returns", ended)
 	h.registry.waitEmpty(t)
 }
 
@@ -293,7 +293,7 @@ func TestIdleDispatcherPinsNothing(t *testing.T) {
 	var gone [slots]weak.Pointer[Event]
 	receive := func(n int) {
 		for range n {
-			if _, err := w.Next(t.Context()); err != nil {
+			if _, err := w.Next(wait.Bounded(t)); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // scripted is a snapshot at revision 1 whose functions do what the test needs.
@@ -201,7 +203,7 @@ func TestNextOutsideSnapshotWaits(t *testing.T) {
 		first = h.watchKey(t, "a", WithInitial())
 		var reader sync.WaitGroup
 		reader.Go(func() { first.TryNext() })
-		<-begun
+		wait.Receive(t, "the watcher reads its snapshot", begun)
 		h.watchKey(t, "a", WithInitial()).Stop()
 		close(release)
 		reader.Wait()
@@ -259,7 +261,7 @@ func TestStopDuringSnapshotRead(t *testing.T) {
 			}
 			got := make(chan []*Event, 1)
 			go func() { got <- consume(s.w, 9) }()
-			<-begun
+			wait.Receive(t, "the watcher reads its snapshot", begun)
 			ctx, cancel := context.WithCancelCause(t.Context())
 			other := make(chan error, 1)
 			go func() {
@@ -308,7 +310,7 @@ func TestChanStopDuringSnapshotRead(t *testing.T) {
 		}
 		var reader sync.WaitGroup
 		reader.Go(func() { s.w.TryNext() })
-		<-reading
+		wait.Receive(t, "the watcher reads its snapshot", reading)
 		s.w.Stop()
 		e, ok := <-ch
 		close(release)

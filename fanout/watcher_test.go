@@ -8,6 +8,8 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 func TestNextWaits(t *testing.T) {
@@ -533,7 +535,7 @@ func TestChanStopHammer(t *testing.T) {
 			w := h.watchKey(t, "a")
 			ch := w.Chan()
 			for range round % 3 {
-				<-ch
+				wait.Receive(t, "Chan delivers an event", ch)
 			}
 			var receiver sync.WaitGroup
 			receiver.Go(func() {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/documented"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestWithoutRing: a state machine without a ring applies and restores.
@@ -321,7 +322,7 @@ func TestAResetComesAfterItsState(t *testing.T) {
 		runtime.Gosched()
 	}
 	m.mu.RUnlock()
-	if err := <-restored; err != nil {
+	if err := wait.Receive(t, "the restore returns", restored); err != nil {
 		t.Fatal(err)
 	}
 	if events := c.Poll(make([]*fanout.Event, 0, 8)); !t.Failed() && (len(events) != 1 || events[0].Op != fanout.Reset) {
@@ -476,7 +477,7 @@ func TestAwaitHammer(t *testing.T) {
 			m.Revision()
 		}
 		m.do(put("a", ""))
-		if err := <-through; err != nil {
+		if err := wait.Receive(t, "the wait returns", through); err != nil {
 			t.Fatalf("Await missed revision %d: %v", m.last, err)
 		}
 	}
@@ -637,7 +638,7 @@ func startRaftOn(t *testing.T, transport raft.Transport, machine raft.FSM, log *
 		t.Fatal(err)
 	}
 	r := joinRaft(t, "n1", transport, machine, log, files)
-	<-r.LeaderCh()
+	wait.Receive(t, "Raft elects a leader", r.LeaderCh())
 	if err := r.Barrier(0).Error(); err != nil {
 		t.Fatal(err)
 	}

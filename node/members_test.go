@@ -39,7 +39,7 @@ func TestWatchMembersSlow(t *testing.T) {
 			}
 		}
 	})
-	<-entered
+	wait.Receive(t, "the callback starts", entered)
 	for i := range 1000 {
 		n.members.Roster.Set(membership.Membership{Leader: fmt.Sprint(i)})
 	}

@@ -219,7 +219,7 @@ func TestKilledLeaders(t *testing.T) {
 			return maps.Equal(h.values, want)
 		})
 		h.watch.Stop()
-		<-h.over
+		wait.Receive(t, "the stopped watch ends", h.over)
 	}
 	t.Logf("%d leaders killed, %d changes acknowledged, %+v at plain subscribers; from kill to next event %v", len(gaps), len(l.changes), received, gaps)
 }

@@ -51,7 +51,7 @@ func startRawWatcher(t *testing.T, name, url string, writer *nats.Client) *rawWa
 	go p.run()
 	t.Cleanup(func() {
 		p.watch.Stop()
-		<-p.over
+		wait.Receive(t, "the stopped watch ends", p.over)
 		p.client.Close()
 	})
 	for ctx := wait.Bounded(t); ; {
@@ -137,7 +137,7 @@ func (t *tally) add(more tally) {
 func (p *rawWatcher) end(l *ledger) tally {
 	p.t.Helper()
 	p.watch.Stop()
-	<-p.over
+	wait.Receive(p.t, "the stopped watch ends", p.over)
 	p.client.Close()
 	p.conn.Close()
 	l.mu.Lock()

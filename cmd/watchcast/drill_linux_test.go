@@ -135,7 +135,7 @@ func TestRecoverDeletedPrefix(t *testing.T) {
 		t.Errorf("keys = %q, want %q", out, settings)
 	}
 	close(stop)
-	last := <-wrote
+	last := wait.Receive(t, "the writer stops", wrote)
 	wait.Eventually(t, "the watch receives all keys", func() bool {
 		order, _ := watched.Get("orders.last")
 		color, _ := watched.Get("app.color")

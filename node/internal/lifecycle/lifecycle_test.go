@@ -8,6 +8,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
@@ -72,7 +73,7 @@ func TestFail(t *testing.T) {
 	}
 	l.Fail(errs.ErrStorage)
 	l.Fail(errs.ErrBroker)
-	<-l.Failed()
+	wait.Receive(t, "Failed signals the failure", l.Failed())
 	if err := l.Err(); !errors.Is(err, errs.ErrStorage) {
 		t.Errorf("Err = %v, want ErrStorage", err)
 	}

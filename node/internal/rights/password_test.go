@@ -91,7 +91,7 @@ func TestGuessesDoNotQueueUp(t *testing.T) {
 	resume()
 	count := make(map[error]int)
 	for range 300 {
-		count[<-results]++
+		count[wait.Receive(t, "a guess gets its result", results)]++
 	}
 	if count[ErrWrongPassword] != maxAhead || count[ErrUnchecked] != 300-maxAhead {
 		t.Errorf("results = %v, want %d wrong and the rest unchecked", count, maxAhead)

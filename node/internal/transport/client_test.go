@@ -31,7 +31,7 @@ func TestCloseCancelsDials(t *testing.T) {
 		}
 		t.Cleanup(func() { conn.Close() })
 		end()
-		<-asked
+		wait.Receive(t, "the request returns", asked)
 		start := time.Now()
 		c.Close()
 		wait.Within(t, "the handshake", func() error {

@@ -140,7 +140,7 @@ func TestMemberReplacesSecondProcess(t *testing.T) {
 	if _, err := conn.Write([]byte("x")); err != nil {
 		t.Fatal(err)
 	}
-	<-begun
+	wait.Receive(t, "the handler starts", begun)
 	if err := connect(t, self, member); err != nil {
 		t.Fatalf("connecting to the member: %v", err)
 	}
@@ -353,7 +353,7 @@ func TestPeerExitIsDetected(t *testing.T) {
 		if _, err := e.here.Write([]byte("x")); err != nil {
 			t.Fatal(err)
 		}
-		e.there = <-accepted
+		e.there = wait.Receive(t, "the listener accepts the connection", accepted)
 		if !self.Auth.Connected(id) {
 			t.Fatalf("%s is not connected", id)
 		}
@@ -432,7 +432,7 @@ func TestCopyIsRefused(t *testing.T) {
 	if _, err := conn.Write([]byte("x")); err != nil {
 		t.Fatal(err)
 	}
-	<-begun
+	wait.Receive(t, "the handler starts", begun)
 
 	found = member
 	for range 2 {

@@ -98,7 +98,7 @@ func TestProfilesInFlightAreLimited(t *testing.T) {
 			first <- code
 		})
 	}
-	if code := <-first; code != http.StatusServiceUnavailable {
+	if code := wait.Receive(t, "one request returns", first); code != http.StatusServiceUnavailable {
 		t.Fatalf("the first of five responses was %d; want 503", code)
 	}
 	disconnect()

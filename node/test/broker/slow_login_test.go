@@ -115,7 +115,7 @@ func TestSlowLoginDelaysNoShutdown(t *testing.T) {
 			}()
 			wait.Eventually(t, "the node is logging in", func() bool { return link.Held(faultnet.ToServer) > 0 })
 			began := time.Now()
-			if cancel(); <-failed == nil {
+			if cancel(); wait.Receive(t, "the canceled Start returns", failed) == nil {
 				t.Error("the node started without a login")
 			}
 			return time.Since(began)

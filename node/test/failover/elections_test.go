@@ -188,7 +188,7 @@ func TestForwardedRequestsSurviveHungLeader(t *testing.T) {
 	transferred := make(chan error, 1)
 	go func() { transferred <- hanging.Transfer(wait.Bounded(t), others[1].ID()) }()
 	for range methods {
-		if status := <-answers; status != http.StatusOK {
+		if status := wait.Receive(t, "a forwarded request returns", answers); status != http.StatusOK {
 			t.Errorf("a request that the old leader never responded to has status %d; want %d", status, http.StatusOK)
 		}
 	}

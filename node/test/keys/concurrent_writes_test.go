@@ -226,7 +226,7 @@ func TestDiskFailureWhileApplying(t *testing.T) {
 		wait.Eventually(t, "the entry is handed to the state machine", func() bool { return r.AppliedIndex() > last })
 	}
 	clustertest.Inside(n).Consensus.Store.FailWrite(syscall.ENOSPC)
-	<-n.Failed()
+	wait.Receive(t, "the node fails", n.Failed())
 	last := r.LastIndex()
 	future := r.Apply(nil, 0) // fails, because the log cannot be written
 	if err := future.Error(); err == nil || r.LastIndex() != last {

@@ -82,7 +82,7 @@ func TestHeldKeys(t *testing.T) {
 	}
 	end()
 	for range services - 1 {
-		if err := <-ended; !errors.Is(err, context.Canceled) {
+		if err := wait.Receive(t, "a canceled Hold returns", ended); !errors.Is(err, context.Canceled) {
 			t.Errorf("Hold returned %v, want context.Canceled", err)
 		}
 	}
@@ -95,7 +95,7 @@ func TestHeldKeys(t *testing.T) {
 	if keys := n.Status().Keys; keys != 1 {
 		t.Errorf("%d keys are left after the client was closed, want 1", keys)
 	}
-	if err := <-ended; !errors.Is(err, nats.ErrClientClosed) {
+	if err := wait.Receive(t, "the closed client's Hold returns", ended); !errors.Is(err, nats.ErrClientClosed) {
 		t.Errorf("Hold returned %v, want ErrClientClosed", err)
 	}
 }

@@ -119,7 +119,7 @@ func TestClientWritesApplyOnce(t *testing.T) {
 		})
 	}
 	for range writers {
-		<-half
+		wait.Receive(t, "a writer gets halfway", half)
 	}
 	clustertest.Stop(t, leader)
 	wg.Wait()

@@ -88,7 +88,7 @@ func TestStaleReads(t *testing.T) {
 	}()
 	<-begun
 	clustertest.Stop(t, follower)
-	if err := <-closing; !errors.Is(err, node.ErrClosed) {
+	if err := wait.Receive(t, "the read at the closed node returns", closing); !errors.Is(err, node.ErrClosed) {
 		t.Errorf("a stale read on a closing node: %v; want ErrClosed", err)
 	}
 	if _, err := follower.Get(ctx, "k", node.Stale(0)); !errors.Is(err, node.ErrClosed) {
@@ -287,7 +287,7 @@ func TestRecoveryWithTruncatedLog(t *testing.T) {
 	wait.Eventually(t, "the writes are in the log", func() bool { return clustertest.Inside(leader).Consensus.Raft.LastIndex() >= last+uncommitted })
 	giveUp()
 	for range uncommitted {
-		if <-results == nil {
+		if wait.Receive(t, "a canceled put returns", results) == nil {
 			t.Fatal("a leader without followers committed a write")
 		}
 	}

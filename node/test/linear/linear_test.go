@@ -31,7 +31,7 @@ func TestLinearizable(t *testing.T) {
 		return h != nil
 	})
 	for _, n := range h.running() {
-		if err := n.WaitReady(t.Context()); err != nil {
+		if err := n.WaitReady(wait.Bounded(t)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -201,7 +201,7 @@ func TestLaggingNonvoterIsNotPromoted(t *testing.T) {
 		}()
 	}
 	for range membership.PromoteLag {
-		if err := <-writers; err != nil {
+		if err := wait.Receive(t, "a put returns", writers); err != nil {
 			t.Fatal(err)
 		}
 	}

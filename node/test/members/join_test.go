@@ -332,7 +332,7 @@ func TestJoinRetriesAfterDeadConnection(t *testing.T) {
 	clustertest.Tuning(&joining).ChangeTimeout = time.Second
 	clustertest.Join(t, joining)
 	clustertest.AwaitMember(t, leader, "n2", true)
-	(<-dead).Close()
+	wait.Receive(t, "the dead connection is accepted", dead).Close()
 }
 
 // TestConcurrentJoins: nodes that join simultaneously all become voters, and none concludes that it was removed while
@@ -370,7 +370,7 @@ func TestJoiningNodeReportsWhyItIsNotReady(t *testing.T) {
 			n.Close()
 		}
 	}()
-	defer func() { cancel(); <-ended }()
+	defer func() { cancel(); wait.Receive(t, "the canceled Start returns", ended) }()
 	wait.Eventually(t, "the node reports that the connection is refused", func() bool {
 		resp, err := http.Get("http://" + c.HTTP + "/readyz")
 		if err != nil {

@@ -319,7 +319,11 @@ func TestEmptyNodesThatJoinEachOther(t *testing.T) {
 	for _, c := range configs {
 		go func() { _, err := node.Start(ctx, c); ended <- err }()
 	}
-	defer func() { cancel(); <-ended; <-ended }()
+	defer func() {
+		cancel()
+		wait.Receive(t, "a canceled Start returns", ended)
+		wait.Receive(t, "a canceled Start returns", ended)
+	}()
 	wait.Eventually(t, "both nodes try repeatedly", func() bool {
 		return len(log.Lines("n1 is itself waiting to join")) >= 2 && len(log.Lines("n2 is itself waiting to join")) >= 2
 	})

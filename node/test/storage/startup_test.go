@@ -121,7 +121,7 @@ func TestStartupReportsProgress(t *testing.T) {
 		t.Error("the log blames the other nodes")
 	}
 	release()
-	n = <-started
+	n = wait.Receive(t, "Start returns", started)
 	if n == nil {
 		return
 	}

@@ -328,12 +328,12 @@ func TestClientWatchBounds(t *testing.T) {
 	for i := range 20 {
 		clustertest.Put(t, n, fmt.Sprint(i), "")
 	}
-	<-few.Stopped
+	wait.Receive(t, "the watch exceeds its limit and stops", few.Stopped)
 	if few.Err != nats.ErrTooManyKeys {
 		t.Errorf("the watch that started with few keys ended with %v, want ErrTooManyKeys", few.Err)
 	}
 	m := clustertest.MirrorOf(t, clustertest.NewClient(t, n.NATSURL()), ">", nats.WatchOptions{MaxKeys: 10})
-	<-m.Stopped
+	wait.Receive(t, "the mirror exceeds its limit and stops", m.Stopped)
 	if m.Err != nats.ErrTooManyKeys {
 		t.Errorf("the watch ended with %v, want ErrTooManyKeys", m.Err)
 	}
