@@ -5,7 +5,6 @@ package child
 import (
 	"encoding/json"
 	"io"
-	"maps"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -89,7 +88,7 @@ func updateWatchdog(starting ...*Job) {
 		return
 	}
 	var all []guarded
-	for _, j := range slices.AppendSeq(starting, maps.Values(jobs)) {
+	for _, j := range slices.Concat(starting, jobs) {
 		all = append(all, guarded{j.tree, j.options.OrphanGrace, j.deadline})
 	}
 	watchdog.SetWriteDeadline(time.Now().Add(killWait)) // the pipe fills up if somebody has paused the watchdog
