@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	natsgo "github.com/nats-io/nats.go"
@@ -29,6 +30,39 @@ func TestAttemptTimeout(t *testing.T) {
 		if got := (&ServerFlags{Server: c.servers, ConnectTimeout: c.limit}).attemptTimeout(); got != c.want {
 			t.Errorf("with %s and %v, the attempt timeout is %v; want %v", c.servers, c.limit, got, c.want)
 		}
+	}
+}
+
+// silentServers accepts every connection, and never sends anything.
+type silentServers struct{}
+
+func (silentServers) Dial(string, string) (net.Conn, error) {
+	conn, server := net.Pipe()
+	go io.Copy(io.Discard, server) // until the client closes its end
+	return conn, nil
+}
+
+// TestSilentServersGetMostOfTheTimeout: the retries neither end early nor outlast --timeout.
+func TestSilentServersGetMostOfTheTimeout(t *testing.T) {
+	for _, c := range []struct {
+		servers              string
+		timeout, least, most time.Duration // in seconds
+	}{
+		{"a", 0, 5, 5}, // for a command that retries in its own way
+		{"a", 1, 1, 1},
+		{"a", 10, 9, 10},
+		{"a", 30, 29, 30},
+		{"a", 120, 119, 120},
+		{"a,b,c", 10, 7, 10},
+		{"a,b,c", 60, 57, 60},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			flags, began := &ServerFlags{Server: c.servers, ConnectTimeout: c.timeout * time.Second}, time.Now()
+			_, err := flags.dial([]natsgo.Option{natsgo.SetCustomDialer(silentServers{}), natsgo.SkipHostLookup()})
+			if took := time.Since(began); err == nil || took < c.least*time.Second || took > c.most*time.Second {
+				t.Errorf("with %s and %v, dial returned %v after %v; want an error after %d to %d s", c.servers, flags.ConnectTimeout, err, took, c.least, c.most)
+			}
+		})
 	}
 }
 

@@ -30,6 +30,8 @@ type Link struct {
 	open     map[net.Conn]struct{}
 	closed   bool
 	recorded bytes.Buffer
+
+	resetNext bool // only accept uses it
 }
 
 // Direction is one of the two directions of a link.
@@ -81,6 +83,9 @@ func NewLossyLink(t testing.TB, to string, lose func(subject string) bool) *Link
 
 // Recording is an option that keeps what is sent to the server, for [Link.Saw] and [Link.Sent].
 func Recording(k *Link) { k.record = true }
+
+// ResetFirst is an option that resets the first connection, as a server that is too busy may.
+func ResetFirst(k *Link) { k.resetNext = true }
 
 // Addr returns the address that clients dial.
 func (k *Link) Addr() string { return k.listener.Addr().String() }
@@ -181,6 +186,12 @@ func (k *Link) accept() {
 		from, err := k.listener.Accept()
 		if err != nil {
 			return
+		}
+		if k.resetNext {
+			k.resetNext = false
+			from.(*net.TCPConn).SetLinger(0)
+			from.Close()
+			continue
 		}
 		to, err := net.Dial("tcp", k.To)
 		if err != nil {
