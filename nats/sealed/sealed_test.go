@@ -119,6 +119,31 @@ func TestReadIdentity(t *testing.T) {
 	}
 }
 
+// TestIdentityAppendedWithoutANewline: a running consumer and its next start either use the new key, or name the broken line.
+func TestIdentityAppendedWithoutANewline(t *testing.T) {
+	added := must(age.GenerateX25519Identity())
+	generated := "# created: 2027-01-01T00:00:00Z\n# public key: " + added.Recipient().String() + "\n" + added.String() + "\n"
+	for name, c := range map[string]struct{ text, want string }{
+		"a file from age-keygen":   {generated, ""},
+		"with a byte order mark":   {"\ufeff" + generated, ""},
+		"a bare key":               {added.String(), "line 1 of "},
+		"half a key on a new line": {"\n" + added.String()[:50], "line 2 of "},
+	} {
+		old, running, path := newIdentity(t)
+		write(t, path, old.String()+c.text)
+		_, openErr := running.Open("k", seal(added, "k\nv"))
+		_, startErr := sealed.ReadIdentity(path)
+		for when, err := range map[string]error{"running": openErr, "starting": startErr} {
+			if (err == nil) != (c.want == "") || err != nil && (!strings.Contains(err.Error(), c.want+path) || strings.Contains(err.Error(), "KEY-1")) {
+				t.Errorf("%s, while %s: the error is %v; want %q, and no key", name, when, err, c.want)
+			}
+		}
+		if _, err := running.Open("k", seal(old, "k\nv")); err != nil {
+			t.Errorf("%s: the old key no longer works: %v", name, err)
+		}
+	}
+}
+
 // TestSettingsNeedOnlyTheValuesOfTheirFields: with or without an identity, a value for another program blocks nothing, and a field
 // never gets ciphertext.
 func TestSettingsNeedOnlyTheValuesOfTheirFields(t *testing.T) {

@@ -56,8 +56,11 @@ func clashAbove(ctx context.Context, c *connect.Session, key string, limit int) 
 	return clash{}, false
 }
 
-// clashBelow looks for a stored key under key. A read that fails counts as no clash.
-func clashBelow(ctx context.Context, c *nats.Client, key string) (clash, bool) {
+// clashBelow looks for a stored key under key, if the user may list those. A read that fails counts as no clash.
+func clashBelow(ctx context.Context, c *connect.Session, key string) (clash, bool) {
+	if !c.MayRead(ctx, key) {
+		return clash{}, false
+	}
 	list, err := c.List(ctx, fanout.SubjectForm(key)+".>")
 	if err != nil {
 		return clash{}, false

@@ -15,6 +15,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/release"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
@@ -35,6 +36,34 @@ func TestServerLogIsLimited(t *testing.T) {
 		b.Errorf(format, syscall.ECONNREFUSED)
 		if !strings.Contains(out.String(), "level=WARN") || !strings.Contains(out.String(), "refused") {
 			t.Errorf("logged %q, want a warning about the refusal", &out)
+		}
+	}
+}
+
+// TestOnlyTheGuardsReadIsNotAnError: put and hold try to read the key that they write. Every other denied request is an error.
+func TestOnlyTheGuardsReadIsNotAnError(t *testing.T) {
+	t.Parallel()
+	s, _ := natstest.Serve(t, &server.Options{
+		Users: []*server.User{{Username: "u", Password: "p", Permissions: &server.Permissions{Publish: &server.SubjectPermission{Deny: []string{">"}}}}},
+	})
+	var out natstest.LogBuffer
+	s.SetLoggerV2(logger{log: slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})), gets: "eu.kv.get."}, false, false, false)
+	for _, c := range []struct{ command, subject, level string }{
+		{"put", "eu.kv.get.a", "DEBUG"},
+		{"hold", "eu.kv.get.b", "DEBUG"},
+		{"get", "eu.kv.get.c", "ERROR"},
+		{"put", "eu.kv.put.d", "ERROR"},
+		{"put", "eu.kv.put.eu.kv.get.e", "ERROR"},
+	} {
+		conn := natstest.Dial(t, s.ClientURL(), natsgo.UserInfo("u", "p"), natsgo.Name(release.ClientName("watchcast "+c.command)))
+		if err := conn.Publish(c.subject, nil); err != nil {
+			t.Fatal(err)
+		}
+		wait.Eventually(t, "the log contains "+c.subject, func() bool { return strings.Contains(out.String(), c.subject) })
+		for line := range strings.Lines(out.String()) {
+			if strings.Contains(line, c.subject) && !strings.Contains(line, " level="+c.level+" ") {
+				t.Errorf("logged %q, want the level %s", line, c.level)
+			}
 		}
 	}
 }
