@@ -3,6 +3,8 @@
 package clients_test
 
 import (
+	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"sync"
@@ -10,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node"
@@ -80,6 +83,60 @@ func TestLockInSlowCluster(t *testing.T) {
 		urls := fiveNodes(t, nodetest.Start(t), func(r *http.Request) bool { return timing.Sleep(r.Context(), time.Second) })
 		d := startDriver(t, l, nil, urls...)
 		d.do("lock", "job", 6, wait.Timeout.Seconds())
+	})
+}
+
+// TestLockInVerySlowCluster: a lock is acquired as long as two responses fit into its lease, also while one node is down. The
+// limit on patience in an outage must not apply here.
+func TestLockInVerySlowCluster(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		slow := fiveNodes(t, nodetest.Start(t), func(r *http.Request) bool { return timing.Sleep(r.Context(), 2700*time.Millisecond) })
+		down := "http://" + freeport.Address(t)
+		var drivers []*driver
+		for i, urls := range [][]string{slow[:3], {down, slow[0], slow[1]}, {slow[0], down, slow[1]}, {slow[0], slow[1], down}} {
+			d := startDriver(t, l, nil, urls...)
+			d.send("lock", fmt.Sprint("job", i), 10, 3*wait.Timeout.Seconds())
+			drivers = append(drivers, d)
+		}
+		for _, d := range drivers {
+			d.succeeded()
+		}
+	})
+}
+
+// TestOutageDoesNotTeachAHoldToWaitForADeadHost: otherwise that host would use up a whole TTL once the other nodes are back, and
+// the key would expire.
+func TestOutageDoesNotTeachAHoldToWaitForADeadHost(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		const ttl = 4 * time.Second
+		n := nodetest.Start(t)
+		var outage atomic.Bool
+		var renewals sync.Map                  // that have reached the dead host, by request ID
+		waited := make(chan time.Duration, 64) // there, by the first attempt of each
+		dead := intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if !outage.Load() {
+				node.ServeHTTP(w, r)
+				return
+			}
+			began := time.Now()
+			io.Copy(io.Discard, r.Body) // so that the server notices when the client leaves
+			<-r.Context().Done()
+			if _, seen := renewals.LoadOrStore(r.Header.Get("Idempotency-Key"), true); !seen {
+				waited <- time.Since(began)
+			}
+		})
+		down := func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if outage.Load() {
+				panic(http.ErrAbortHandler)
+			}
+			node.ServeHTTP(w, r)
+		}
+		startDriver(t, l, nil, dead, intercept(t, n, down), intercept(t, n, down)).do("hold", "svc", "up", ttl.Seconds())
+		outage.Store(true)
+		next := func() time.Duration { return wait.Within(t, "a renewal", func() time.Duration { return <-waited }) }
+		next() // each of these two would double the patience
+		next()
+		wait.Faster(t, "leaving the dead host", ttl*3/4, next)
 	})
 }
 

@@ -3,6 +3,7 @@
 import asyncio
 import ctypes
 import gc
+import operator
 import os
 import pathlib
 import signal
@@ -14,6 +15,7 @@ import time
 import tracemalloc
 import unittest
 from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
 from unittest import mock
@@ -286,6 +288,46 @@ class RequestsInFlight(unittest.TestCase):
         resumed.set()
         eventually(threads_have_ended)
         self.assertLessEqual(len(asyncio.run(shared.list("flight.>"))), 32)
+
+
+class Bursts(unittest.IsolatedAsyncioTestCase):
+    """The tests block the event loop while they wait for the pool's threads."""
+
+    def setUp(self) -> None:
+        self.client, self.sent, self.reply = AsyncClient(node), list[str](), threading.Event()
+
+        def put(key: str, *_: object, **__: object) -> None:
+            self.sent.append(key)
+            self.reply.wait()
+
+        patch = mock.patch.object(Client, "put", side_effect=put)
+        patch.start()
+        self.addCleanup(patch.stop)
+        self.addCleanup(eventually, threads_have_ended)
+        self.addCleanup(self.reply.set)
+
+    async def test_first_turn_starts_32_requests_and_the_next_all_others(self) -> None:
+        self.reply.set()
+        puts = asyncio.gather(*(self.client.put(f"k.{i}", "") for i in range(300)))
+        for want in 32, 300:  # more would slow down the first turn, and fewer would make the burst wait for a busy loop
+            await asyncio.sleep(0)
+            eventually(threads_have_ended)
+            self.assertCountEqual(self.sent, [f"k.{i}" for i in range(want)])
+        await puts
+
+    async def test_cancelling_does_not_search_the_queue(self) -> None:
+        puts = [asyncio.create_task(self.client.put("k", "")) for _ in range(300)]
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        eventually(lambda: len(self.sent) == 32)
+        with mock.patch.object(Future, "__eq__", side_effect=operator.is_, autospec=True) as compared:
+            for put in reversed(puts):
+                put.cancel()
+            await asyncio.wait(puts)
+        self.assertLess(compared.call_count, len(puts))
+        self.reply.set()
+        eventually(threads_have_ended)
+        self.assertEqual(len(self.sent), 32)
 
 
 class Cancellation(unittest.IsolatedAsyncioTestCase):
