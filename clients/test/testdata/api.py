@@ -3,7 +3,6 @@
 import asyncio
 import ctypes
 import gc
-import operator
 import os
 import pathlib
 import signal
@@ -320,11 +319,18 @@ class Bursts(unittest.IsolatedAsyncioTestCase):
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         eventually(lambda: len(self.sent) == 32)
-        with mock.patch.object(Future, "__eq__", side_effect=operator.is_, autospec=True) as compared:
+        compared = 0
+
+        def equals(future: object, other: object) -> bool:
+            nonlocal compared
+            compared += 1
+            return future is other
+
+        with mock.patch.object(Future, "__eq__", equals):
             for put in reversed(puts):
                 put.cancel()
             await asyncio.wait(puts)
-        self.assertLess(compared.call_count, len(puts))
+        self.assertLess(compared, len(puts))
         self.reply.set()
         eventually(threads_have_ended)
         self.assertEqual(len(self.sent), 32)
