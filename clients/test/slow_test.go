@@ -86,14 +86,14 @@ func TestLockInSlowCluster(t *testing.T) {
 	})
 }
 
-// TestLockInVerySlowCluster: a lock is acquired as long as two responses fit into its lease, also while one node is down. The
+// TestLockInVerySlowCluster: a lock is acquired as long as two responses fit into its lease, also while other URLs fail. The
 // limit on patience in an outage must not apply here.
 func TestLockInVerySlowCluster(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		slow := fiveNodes(t, nodetest.Start(t), func(r *http.Request) bool { return timing.Sleep(r.Context(), 2700*time.Millisecond) })
-		down := "http://" + freeport.Address(t)
+		down, gone := "http://"+freeport.Address(t), "http://"+freeport.Address(t)
 		var drivers []*driver
-		for i, urls := range [][]string{slow[:3], {down, slow[0], slow[1]}, {slow[0], down, slow[1]}, {slow[0], slow[1], down}} {
+		for i, urls := range [][]string{slow[:3], {down, slow[0], slow[1]}, {slow[0], down, slow[1]}, {slow[0], slow[1], down}, {slow[0], down, gone}} {
 			d := startDriver(t, l, nil, urls...)
 			d.send("lock", fmt.Sprint("job", i), 10, 3*wait.Timeout.Seconds())
 			drivers = append(drivers, d)

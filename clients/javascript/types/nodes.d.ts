@@ -29,6 +29,7 @@ export type OwnOptions = {
 export type Options = OwnOptions & RequestInit;
 export type Patience = {
     silence: number;
+    entering?: boolean;
 };
 export type Limits = {
     timeout: number;
