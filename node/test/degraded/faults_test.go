@@ -290,43 +290,55 @@ func TestLaggingFollowerRejectsVerifications(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := startCluster(t)
-			applied := c.write()
-			if _, err := c.follower.Get(wait.Bounded(t), key, node.Stale(applied)); err != nil {
-				t.Fatal(err)
-			}
-			defer inject(c)()
-			missing, conn := c.write(), clustertest.Connect(t, c.follower.NATSURL())
-			resigned := func() bool { return name == "link" && c.follower.Leader() == "" }
-			paths := func() string { // any node may get the request
-				return fmt.Sprint(conn.Stats().Reconnects, clustertest.Inside(c.follower).Publishing.Routes())
-			}
-			rejection := func(subject string, minRevision any) string {
-				m := &natsgo.Msg{Subject: subject, Data: []byte(key), Header: natsgo.Header{protocol.HeaderMinRev: {fmt.Sprint(minRevision)}}}
-				var reply *natsgo.Msg
-				wait.Retry(t, func() (err error) { // a busy host can break a route, and NATS does not resend what was on it
-					before := paths()
-					reply, err = conn.RequestMsgWithContext(wait.Bounded(t), m)
-					if err != nil && paths() == before && !resigned() {
-						t.Fatalf("%s for revision %v: %v", subject, minRevision, err)
-					}
-					return err
-				})
-				return reply.Header.Get(micro.ErrorHeader)
-			}
-			for _, revision := range []any{missing, protocol.Current} {
-				wait.Eventually(t, fmt.Sprint("the follower rejects a verification of revision ", revision), func() bool {
-					return strings.Contains(rejection("kv.stale.since", revision), "use another node") || resigned()
-				})
-			}
-			if got := rejection("kv.stale.since", applied); got != "" && !resigned() {
-				t.Errorf("a verification of an applied revision was rejected: %s", got)
-			}
-			wait.Eventually(t, "a list waits for its revision", func() bool {
-				return strings.Contains(rejection("kv.stale.list", missing), "has not reached") || resigned()
-			})
+			wait.Retry(t, func() error { return checkLaggingFollower(t, name, inject) })
 		})
 	}
+}
+
+// checkLaggingFollower returns an error if the leader has changed.
+func checkLaggingFollower(t *testing.T, name string, inject func(*cluster) func()) error {
+	c := startCluster(t)
+	leader := clustertest.Inside(c.leader).Consensus.Raft
+	term := leader.CurrentTerm()
+	deposed := func() bool { return c.leader.Leader() != c.leader.ID() || leader.CurrentTerm() != term }
+	applied := c.write()
+	for _, n := range c.Nodes { // any of them may get the verification of that revision
+		wait.Eventually(t, n.ID()+" applies the write", func() bool { return n.Revision() >= applied })
+	}
+	defer inject(c)()
+	missing, conn := c.write(), clustertest.Connect(t, c.follower.NATSURL())
+	resigned := func() bool { return deposed() || name == "link" && c.follower.Leader() == "" }
+	paths := func() string { // any node may get the request
+		return fmt.Sprint(conn.Stats().Reconnects, clustertest.Inside(c.follower).Publishing.Routes())
+	}
+	rejection := func(subject string, minRevision any) string {
+		m := &natsgo.Msg{Subject: subject, Data: []byte(key), Header: natsgo.Header{protocol.HeaderMinRev: {fmt.Sprint(minRevision)}}}
+		var reply *natsgo.Msg
+		wait.Retry(t, func() (err error) { // a busy host can break a route, and NATS does not resend what was on it
+			before := paths()
+			reply, err = conn.RequestMsgWithContext(wait.Bounded(t), m)
+			if err != nil && paths() == before && !resigned() {
+				t.Fatalf("%s for revision %v: %v", subject, minRevision, err)
+			}
+			return err
+		})
+		return reply.Header.Get(micro.ErrorHeader)
+	}
+	for _, revision := range []any{missing, protocol.Current} {
+		wait.Eventually(t, fmt.Sprint("the follower rejects a verification of revision ", revision), func() bool {
+			return strings.Contains(rejection("kv.stale.since", revision), "use another node") || resigned()
+		})
+	}
+	if got := rejection("kv.stale.since", applied); got != "" && !resigned() {
+		t.Errorf("a verification of an applied revision was rejected: %s", got)
+	}
+	wait.Eventually(t, "a list waits for its revision", func() bool {
+		return strings.Contains(rejection("kv.stale.list", missing), "has not reached") || resigned()
+	})
+	if deposed() {
+		return errors.New("a busy host has caused an election, in which a hung follower loses the leader")
+	}
+	return nil
 }
 
 // TestNodeWithoutNATSDoesNotLead: a follower cannot reach external NATS. A transfer to it is rejected, a leader that stops
