@@ -268,7 +268,7 @@ func TestProxiesReportAnAbandonedPut(t *testing.T) {
 			if _, err := transport.RoundTrip(put); !errors.Is(err, context.Canceled) {
 				t.Fatalf("the put ended with %v before the client left", err)
 			}
-			if !<-noticed {
+			if !wait.Receive(t, "the node reports whether it noticed", noticed) {
 				t.Errorf("HTTP/2 = %v: the proxy kept the request open after its client had left", http2)
 			}
 		}

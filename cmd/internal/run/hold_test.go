@@ -16,6 +16,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -83,13 +84,13 @@ func TestHoldToleratesFailedChecks(t *testing.T) {
 	t.Cleanup(s.Close)
 	c := clitest.StartReading(t, Hold, nil, n.NATSURL(), "svc.web", "here", "--ttl", "1h",
 		"--check", s.URL, "--check-interval", "1ms", "--check-timeout", "1h", "--check-failures", "3")
-	<-started
+	wait.Receive(t, "the first check starts", started)
 	statuses <- http.StatusOK
-	<-started
+	wait.Receive(t, "the second check starts", started)
 	c.Await("the key exists", func() bool { return registered(t, n) })
 	for i, status := range []int{500, 500, 200, 500, 500} {
 		statuses <- status
-		<-started
+		wait.Receive(t, "the next check starts", started)
 		if !registered(t, n) {
 			t.Fatalf("the key is gone after check %d", i)
 		}
