@@ -122,6 +122,23 @@ func TestInitialStateWithHungDisk(t *testing.T) {
 	}
 }
 
+// TestInitialStateAfterLeave: a node that had caught up before its removal does not make watchers wait until it is stale.
+func TestInitialStateAfterLeave(t *testing.T) {
+	t.Parallel()
+	c := startTrio(t)
+	follower := clustertest.Inside(c.follower)
+	wait.Eventually(t, "the follower is current", func() bool { return !follower.Verdict().Stale && follower.Starting() == nil })
+	if err := c.follower.Leave(wait.Bounded(t)); err != nil {
+		t.Fatal(err)
+	}
+	if err := follower.Starting(); err != nil {
+		t.Errorf("watchers must wait for their initial state: %v", err)
+	}
+	if value, _ := initialFlag(t, c.follower); value != oldFlag {
+		t.Errorf("the watcher starts with %q; want %q", value, oldFlag)
+	}
+}
+
 // TestUncommittedBackupIsNoCatchUp: a restarted follower receives a restored backup in place of the writes that it missed. Raft counts
 // those as applied, but the node serves its old state until the backup is committed.
 func TestUncommittedBackupIsNoCatchUp(t *testing.T) {
