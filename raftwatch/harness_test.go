@@ -267,6 +267,12 @@ func (n *node) publish() {
 	}(n.machine, n.raft.Load().Raft, n.published)
 }
 
+// awaitPublish returns the result of Publish.
+func (n *node) awaitPublish() error {
+	n.cluster.t.Helper()
+	return wait.Within(n.cluster.t, "Publish", func() error { return <-n.published })
+}
+
 func (n *node) startRaft() {
 	t := n.cluster.t
 	t.Helper()
@@ -331,7 +337,7 @@ func (n *node) stop() {
 	close(r.down)
 	if n.cancel != nil {
 		n.cancel()
-		<-n.published
+		n.awaitPublish()
 	}
 	n.machine.Close()
 	n.transport.Close()

@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestIndexModel: a list is the state of the machine. The state at a revision, with the changes since then, is the
@@ -216,8 +217,9 @@ func TestInitialDuringApply(t *testing.T) {
 func followTo(t *testing.T, w *fanout.Watcher, last uint64, inner *services) {
 	defer w.Stop()
 	state, at := make(map[string]string), uint64(0)
+	ctx := wait.Bounded(t)
 	for at < last {
-		e, err := w.Next(t.Context())
+		e, err := w.Next(ctx)
 		if err != nil || e.Op == fanout.Lagged {
 			t.Errorf("watch from %d, after revision %d: %v, %v", w.Start(), at, e, err)
 			return

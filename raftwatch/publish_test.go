@@ -470,7 +470,7 @@ func TestRollingRestart(t *testing.T) {
 		next := c.nodes[(i+1)%3]
 		next.takeOver(n)
 		n.cancel()
-		n.published <- <-n.published
+		n.published <- n.awaitPublish()
 		n.stop()
 		n.changed = next.changed // it takes over only when it has received a beacon
 		n.start()
