@@ -100,7 +100,8 @@ func (c contents) Persist(sink raft.SnapshotSink) error {
 
 func (contents) Release() {}
 
-// Restore loads a snapshot, unless the database already includes it.
+// Restore loads a snapshot, unless the database already includes it. An application that calls [raft.Raft.Restore] must
+// load every snapshot, because a backup is older than the database too.
 func (s store) Restore(r io.ReadCloser) error {
 	var c contents
 	if err := json.NewDecoder(r).Decode(&c); err != nil {
