@@ -193,3 +193,12 @@ func (b *Broker) CertificateExpiry() (first time.Time) {
 	}
 	return first
 }
+
+// RejectsCertificate reports whether the TLS files for NATS have changed, and cannot be used. It may read them.
+func (b *Broker) RejectsCertificate() bool {
+	if c := b.options.Embedded.File; c != nil {
+		// Reading a block parses every user, so that is left to handshakes, scrapes and pollCAs.
+		return c.reloaded[clientsBlock].StillRejected() || c.reloaded[websocketBlock].StillRejected()
+	}
+	return b.externalTLS.Rejected()
+}

@@ -75,6 +75,9 @@ func (s *Server) CertificateExpiry() time.Time {
 	return certs.CAs(nil).Expiry(s.tls.Get().Certificates...)
 }
 
+// RejectsCertificate reports whether the TLS files have changed, and cannot be used. It may read them. s may be nil.
+func (s *Server) RejectsCertificate() bool { return s != nil && s.tls.Rejected() }
+
 // withTLS wraps l in TLS. On error it returns l, for the caller to close.
 func (s *Server) withTLS(l net.Listener) (net.Listener, error) {
 	first, err := s.options.TLS.read()

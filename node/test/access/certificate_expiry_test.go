@@ -71,11 +71,17 @@ func (u certificateUse) start(t *testing.T, f node.RaftTLS) (*node.Node, *cluste
 // reportedExpiry returns the value of the expiry metric.
 func reportedExpiry(t *testing.T, n *node.Node) float64 {
 	t.Helper()
+	return gauge(t, n, "watchcast_certificate_expiry_timestamp_seconds")
+}
+
+// gauge scrapes a node without HTTP, and returns the value of a gauge.
+func gauge(t *testing.T, n *node.Node, name string) float64 {
+	t.Helper()
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(n.Collector())
 	families, err := registry.Gather()
 	for _, f := range families {
-		if f.GetName() == "watchcast_certificate_expiry_timestamp_seconds" {
+		if f.GetName() == name {
 			return f.Metric[0].Gauge.GetValue()
 		}
 	}

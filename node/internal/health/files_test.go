@@ -1,0 +1,40 @@
+package health
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// TestRenewalIsNoProblem: a certificate and its key do not match for a few seconds during every renewal. Only a rejection that
+// lasts is a problem, and only until it is fixed.
+func TestRenewalIsNoProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		var check fileCheck
+		var file atomic.Value
+		file.Store("")
+		go check.run(ctx, func() string { return file.Load().(string) })
+		after := func(rejected string, d time.Duration) string {
+			file.Store(rejected)
+			time.Sleep(d)
+			synctest.Wait()
+			return check.problem()
+		}
+		for range 3 {
+			if problem := after("TLS files", 4*time.Second) + after("", 2*time.Second); problem != "" {
+				t.Fatalf("a renewal shows the problem %q", problem)
+			}
+		}
+		if problem := after("users file", 7*time.Second); !strings.Contains(problem, "users file") {
+			t.Errorf("after 7 s, the problem is %q; want one that names the users file", problem)
+		}
+		if problem := after("", 2*time.Second); problem != "" {
+			t.Errorf("after the fix, the problem is still %q", problem)
+		}
+	})
+}
