@@ -1,6 +1,7 @@
 package browser
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"testing"
@@ -41,7 +42,58 @@ func TestPageOfRestrictedUser(t *testing.T) {
 	ask[any](t, ctx, `location.hash = "#changes/>"`)
 	await(t, ctx, "the page names the permission for changes", `document.querySelector("#told").innerText.includes("no permission")`)
 	ask[any](t, ctx, `location.hash = "#cluster"`)
-	await(t, ctx, "the page names the permission for the state", `document.querySelector("#members").innerText.includes("kv.node.status")`)
-	do(t, ctx, chromedp.Click("#measure-clients"))
-	awaitText(t, ctx, "#clients-list", "kv.node.clients")
+	await(t, ctx, "the page names the permission for the state", `document.body.innerText.includes("kv.node.status")`)
+}
+
+// TestPageOfTeamUser: for a user of docs/production.md, every tab opens on something that the user may see.
+func TestPageOfTeamUser(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "users.conf")
+	if err := os.WriteFile(file, []byte(`authorization { users = [
+		{user: shop-ci, password: secret, keys: {write: ["shop", "locks.shop"], read: "status.shop"}} ] }`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n := nodetest.Start(t, func(c *node.Config) {
+		c.HTTP, c.NATSConfig, c.HTTPUsersOnly = "127.0.0.1:0", file, true
+		c.MaxPrefixBytes = map[string]int64{"shop": 16 << 20, "status.shop": 1 << 20, "search": 64 << 20}
+	})
+	// wantTabs opens a new page, and waits on each tab for an expression to become true.
+	wantTabs := func(tabs [][2]string) context.Context {
+		ctx := browse(t, "http://shop-ci:secret@"+n.HTTPURL()[len("http://"):])
+		awaitText(t, ctx, "header", "Logged in as shop-ci")
+		for _, tab := range tabs {
+			visit(t, ctx, tab[0])
+			await(t, ctx, tab[0]+" shows that "+tab[1], "document.body.dataset.view === "+quote(tab[0][1:])+" && "+tab[1])
+			if shown := ask[[]string](t, ctx, `[...document.querySelectorAll("[data-state=bad], .refused")].filter(e => e.checkVisibility()).map(e => e.innerText)`); len(shown) > 0 {
+				t.Errorf("%s opens on the errors %q", tab[0], shown)
+			}
+		}
+		return ctx
+	}
+	shows := func(text string) string { return "document.body.innerText.includes(" + quote(text) + ")" }
+	wantTabs([][2]string{
+		{"#keys", shows("No keys yet")},
+		{"#changes", shows("you may read only under locks.shop, shop and status.shop")},
+		{"#history", shows("you may read only under locks.shop, shop and status.shop")},
+		{"#rollout", shows("Enter the prefix")},
+		{"#cluster", shows("There are no keys")},
+	})
+
+	const report = `{"name":"web1","state":"pending"}`
+	for key, value := range map[string]string{
+		"shop.port": "8000", "locks.shop.deploy": "held", "status.shop.web1": report, "search.port": "9000", "status.search.web1": report,
+	} {
+		if _, err := n.Put(t.Context(), key, []byte(value)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx := wantTabs([][2]string{
+		{"#keys", shows("3 keys")},
+		{"#changes", `document.querySelector("#match").value === "shop.>" && ` + shows("8000")},
+		{"#history", `document.querySelector("#timeline-match").value === "shop.>" && !` + shows("Loading")},
+		{"#rollout", `document.querySelector("#rollout-prefix").value === "status.shop" && ` + shows("0 of 1 are current")},
+		{"#cluster", shows("16.0 MiB") + " && " + shows("1.0 MiB") + " && !" + shows("search") + " && !" + shows("Slow watchers")},
+	})
+	visit(t, ctx, "#rollout/status.search")
+	awaitText(t, ctx, "#rollout-note", "you may read only under")
 }

@@ -1,7 +1,8 @@
-// The tables of watchcast clients and watchcast top. Each costs the nodes a scan, so they load only on a click.
+// The tables of watchcast clients and watchcast top. Each costs the nodes a scan, so they load only on demand.
 
 import { $, count, json, make, size } from "./ask.js";
 import { parents, plain } from "./names.js";
+import { permittedBranches } from "./rights.js";
 
 const bytes = n => size(Math.round(n));
 const note = (text, state) => make("p", { class: "note", role: "status", "data-state": state }, text);
@@ -11,19 +12,19 @@ function table(columns, items) {
   const cells = item => Object.entries(columns).map(([heading, cell]) => make("td", { "data-label": heading }, cell(item)));
   return make("div", { class: "across" }, make("table", {},
     make("thead", {}, make("tr", {}, ...Object.keys(columns).map(heading => make("th", { scope: "col" }, heading)))),
-    make("tbody", {}, ...items.map(item => make("tr", {}, ...cells(item))))));
+    make("tbody", {}, ...items.map(item => make("tr", { class: item.label && "total" }, ...cells(item))))));
 }
 
 const requests = new Map(); // the AbortController of the last request, by the ID of its element
 
-// load fills an element with a rendered response. A later call for the same element cancels it.
-async function load(id, path, render) {
+// load fills an element with what render returns, given a signal. A later call for the same element cancels it.
+async function load(id, render) {
   requests.get(id)?.abort();
   const request = new AbortController();
   requests.set(id, request);
   $(id).replaceChildren(note("Measuring…"));
   const signal = AbortSignal.any([request.signal, AbortSignal.timeout(60000)]);
-  const content = await json(path, { signal }).then(render).catch(e => [note(e.message, "bad")]);
+  const content = await render(signal).catch(e => [note(e.message, "bad")]);
   if (!request.signal.aborted) $(id).replaceChildren(...content);
 }
 
@@ -55,33 +56,70 @@ const renderClients = ({ clients, omitted, missing = [], undercounted = [] }) =>
   omitted ? note(`And ${count(omitted)} more; watchcast clients --json lists all.`) : "",
 ];
 
+/** @type {(id: string, query: string) => Promise<void>} */
+const showClients = (id, query) => load(id, signal => json("v1/clients?" + query, { signal }).then(renderClients));
+
 // showWatchers opens the dialog with the watchers of a key, which is in subject form.
 export function showWatchers(key) {
   $("watching-key").textContent = plain(key);
   $("watching").showModal();
-  load("watching-list", "v1/clients?" + new URLSearchParams({ group: true, match: key }), renderClients);
+  showClients("watching-list", String(new URLSearchParams({ group: true, match: key })));
 }
 
 const opener = (match, text) => Object.assign(make("button", { type: "button", class: "quiet" }, text), { onclick: () => showUsage(match) });
 
-function renderUsage({ branches, total, omitted, seconds }) {
-  const totalLabel = `Total of ${total.match}` + (omitted ? `, with ${count(omitted)} more` : "");
-  const columns = {
-    Prefix: b => b === total ? totalLabel : b.match.endsWith(">") ? opener(b.match, b.match) : b.match,
-    Keys: b => count(b.keys),
-    Size: b => size(b.bytes),
-    "Changes/s": b => b.changes_per_second.toFixed(2),
-    "Written/s": b => bytes(b.bytes_written_per_second),
-  };
+const usageColumns = {
+  Prefix: b => b.label ?? (b.match.endsWith(">") ? opener(b.match, b.match) : b.match),
+  Keys: b => count(b.keys),
+  Size: b => size(b.bytes),
+  "Changes/s": b => b.changes_per_second.toFixed(2),
+  "Written/s": b => bytes(b.bytes_written_per_second),
+};
+
+const quotaColumns = {
+  "Quota of": q => q.prefix,
+  Used: q => size(q.bytes),
+  Limit: q => size(q.limit),
+  Full: q => Math.floor(100 * q.bytes / q.limit) + "%",
+};
+
+/** @type {(rows: object[], quotas: object[], seconds: number) => (Element | string)[]} */
+const usageTables = (rows, quotas, seconds) => [
+  table(usageColumns, rows),
+  note(`Rates are averages over the last ${seconds.toFixed(1)} s.`),
+  quotas.length ? table(quotaColumns, quotas) : "",
+];
+
+function renderUsage({ branches, total, omitted, seconds, quotas = [] }) {
+  const label = `Total of ${total.match}` + (omitted ? `, with ${count(omitted)} more` : "");
   return [
     total.match === ">" ? "" : opener(parents(total.match).at(-1) ?? ">", "Up one level"),
-    table(columns, [...branches, total]),
-    note(`Rates are averages over the last ${seconds.toFixed(1)} s.`),
+    ...usageTables([...branches, { ...total, label }], quotas, seconds),
   ];
 }
 
-const showUsage = match => load("usage-list", "v1/usage?" + new URLSearchParams({ match }), renderUsage);
+/** @type {(match: string, signal: AbortSignal) => Promise<object>} */
+const usageOf = (match, signal) => json("v1/usage?" + new URLSearchParams({ match }), { signal });
 
-$("measure-clients").onclick = () => load("clients-list", "v1/clients?group", renderClients);
+/**
+ * renderPermitted lists the user's own prefixes under a pattern that the user may not measure as a whole.
+ * @param {string} match
+ * @param {AbortSignal} signal
+ * @returns {Promise<(Element | string)[]>}
+ */
+async function renderPermitted(match, signal) {
+  const all = [];
+  for await (const branch of permittedBranches(match)) all.push(await usageOf(branch, signal));
+  if (!all.length) return [note("There are no keys that you may list.")];
+  return usageTables(all.map(usage => usage.total), all.flatMap(usage => usage.quotas ?? []), all[0].seconds);
+}
+
+/** @type {(match: string) => Promise<void>} */
+export const showUsage = match => load("usage-list", signal => usageOf(match, signal).then(renderUsage, e => {
+  if (e.status !== 403) throw e;
+  return renderPermitted(match, signal);
+}));
+
+$("measure-clients").onclick = () => showClients("clients-list", "group");
 $("measure-usage").onclick = () => showUsage(">");
 $("watching-close").onclick = () => $("watching").close();

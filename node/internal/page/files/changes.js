@@ -152,7 +152,9 @@ export async function watch(wanted, narrow) {
       await follow(await ask("v1/watch?match=" + encodeURIComponent(pattern), { signal, headers: { "Last-Event-ID": position.at } }), position);
     } catch (e) {
       const branch = e.status === 403 && narrow && await firstBranch(wanted);
-      if (branch && !mine.signal.aborted) return watch(branch, true);
+      if (mine.signal.aborted) return;
+      if (branch) return watch(branch, true);
+      if (e.status === 403 && narrow) { tell(`Enter a pattern: ${e.message}.`); return; }
       if (e.status === 400 || e.status === 403) { tell(e.message, true); return; }
     } finally {
       document.removeEventListener("visibilitychange", hide);

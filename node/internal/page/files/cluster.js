@@ -1,6 +1,7 @@
 // The state of the node and its cluster, updated every second: rates, members, slow watchers.
 
 import { $, count, json, make, pause, seen, size, span } from "./ask.js";
+import { showUsage } from "./census.js";
 
 const points = 60; // seconds in a sparkline
 const silent = 3000; // milliseconds without a response after which a member counts as down
@@ -8,6 +9,7 @@ const silent = 3000; // milliseconds without a response after which a member cou
 const lines = { writes: [], deliveries: [], losses: [] };
 let before = null;
 let down = [];
+let measured = false; // the prefixes were loaded since this view was opened
 
 // rate adds a point to a sparkline, which spans the full width even in the first minute.
 function rate(name, value) {
@@ -69,6 +71,9 @@ function members(m) {
   )));
 }
 
+/** @type {(e: Error) => void} */
+const refuseMembers = e => $("members").replaceChildren(make("tr", {}, make("td", { colspan: 5, class: "refused" }, e.message)));
+
 function health(s) {
   if (!s.leader) return ["bad", "no leader"];
   const role = s.leader === s.id ? "this node is the leader" : "leader is " + s.leader;
@@ -85,25 +90,35 @@ function slow(s) {
   ];
   $("slow-watchers").replaceChildren(...rows);
   $("slow-none").hidden = rows.length > 0;
+  permit("watchers", true);
 }
 
-// refused shows in a table why the user may not see its content.
-function refused(table, e) {
-  $(table).replaceChildren(make("tr", {}, make("td", { colspan: 5, class: "refused" }, e.message)));
-  if (table === "slow-watchers") $("slow-none").hidden = true;
+/**
+ * permit shows or hides the parts of the view that need a permission.
+ * @param {"status" | "watchers"} permission
+ * @param {boolean} granted
+ */
+function permit(permission, granted) {
+  for (const part of document.querySelectorAll(`[data-needs=${permission}]`)) part.hidden = !granted;
+  if (permission === "status") $("restricted").hidden = granted;
 }
 
 export async function lookForSlow() {
   for (;;) {
     await seen();
-    await json("v1/watchers").then(slow).catch(e => { if (e.status === 403) refused("slow-watchers", e); }); // look reports a lost connection
+    await json("v1/watchers").then(slow).catch(e => { if (e.status === 403) permit("watchers", false); }); // look reports a lost connection
     await pause(5000);
   }
 }
 
-// withoutStatus is for a user who may not see the node's status, but may still see keys.
+// withoutStatus is for a user who may not see the node's status, but may still see keys, and how much room they take.
 async function withoutStatus(e, reached) {
-  refused("members", e);
+  permit("status", false);
+  const user = /^the user "(.+)" has no permission/.exec(e.message)?.[1]; // no other response names the user
+  $("user").textContent = user ? "Logged in as " + user : "";
+  const open = document.body.dataset.view === "cluster";
+  if (open && !measured) showUsage(">");
+  measured = open;
   try {
     reached((await json("v1/tree?stale=true&limit=1")).revision);
   } catch { /* the tree says why */ }
@@ -117,9 +132,10 @@ export async function look(reached) {
     let state = ["bad", "connection lost, reconnecting"];
     try {
       const s = await json("v1/status", { signal: AbortSignal.timeout(5000) });
+      permit("status", true);
       figures(s);
       await json("v1/members?leader", { signal: AbortSignal.timeout(5000) }).catch(() => json("v1/members")).then(members)
-        .catch(e => { if (e.status !== 403) throw e; refused("members", e); });
+        .catch(e => { if (e.status !== 403) throw e; refuseMembers(e); });
       state = health(s);
       reached(s.revision);
     } catch (e) {

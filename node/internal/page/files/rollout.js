@@ -6,6 +6,7 @@
 
 import { $, ask, count, make, pause, seen } from "./ask.js";
 import { address } from "./names.js";
+import { firstBranch } from "./rights.js";
 
 const maxRows = 200;
 const maxReportBytes = 4096, maxName = 63, maxReason = 300, maxShownKey = 80;
@@ -325,11 +326,13 @@ function show(all, note, state = "") {
   $("rollout-note").dataset.state = state;
 }
 
-// showRollout keeps the view up to date for a prefix, until it is called again. null only stops it.
+// showRollout keeps the view up to date for a prefix, until it is called again. null only stops it. Without a prefix,
+// a user who may not read all of the default one gets the first permitted branch of it.
 export async function showRollout(prefix) {
   stop?.abort();
   if (prefix === null) return;
   const { signal } = stop = new AbortController();
+  const narrow = !prefix;
   $("rollout-prefix").value = prefix ||= $("rollout-prefix").value || "status";
   if (/[*>]/.test(prefix)) return show([], "Enter a prefix without wildcards, such as status.web.", "bad");
   show([], "Loading…");
@@ -343,8 +346,12 @@ export async function showRollout(prefix) {
       const none = `There are no reports under ${prefix}. Start sync, run, watch or hold with --report ${prefix}.`;
       show(verdictsOf(fleet, prefix), fleet.consumers.size ? "" : none);
     } catch (error) {
+      const guessedWrong = narrow && error.status === 403;
+      const branch = guessedWrong && await firstBranch(prefix + ".>");
       if (signal.aborted) return;
-      show([], error.message, "bad"); // an old "current" would be a claim that we cannot back
+      if (branch) return showRollout(branch.slice(0, -2));
+      if (guessedWrong) show([], `There are no reports under ${prefix} that you may read. Enter the prefix that your consumers pass to --report.`);
+      else show([], error.message, "bad"); // an old "current" would be a claim that we cannot back
     }
     await pause(Math.max(1000, 2 * (performance.now() - began))); // large lists must not keep the node busy
   }
