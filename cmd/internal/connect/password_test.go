@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/filesync"
+	"github.com/watchcast/watchcast/cmd/internal/keys"
 	"github.com/watchcast/watchcast/cmd/internal/run"
 	"github.com/watchcast/watchcast/cmd/internal/watch"
 	"github.com/watchcast/watchcast/node"
@@ -142,6 +143,26 @@ func TestPasswordFlagOverridesVariable(t *testing.T) {
 	for _, c := range []struct{ password, file, want string }{{"flag", "/variable", "flag"}, {"variable", "/flag", "/flag"}} {
 		if err := connect.ChoosePassword(&c.password, &c.file, "PASSWORD"); err != nil || c.password+c.file != c.want {
 			t.Errorf("ChoosePassword left %q and %q (%v), want only %q", c.password, c.file, err, c.want)
+		}
+	}
+}
+
+// TestPasswordFileKeepsTheAuthor: the history shows the user, however the password was passed.
+func TestPasswordFileKeepsTheAuthor(t *testing.T) {
+	t.Parallel()
+	n, _ := nodeWithPassword(t)
+	for key, password := range map[string][]string{
+		"app.flag": {"--password", "old"},
+		"app.file": {"--password-file", clitest.TempFile(t, "password", "old\n")},
+	} {
+		login := append([]string{"--user", "app"}, password...)
+		put := clitest.StartReading(t, keys.Put, nil, n.NATSURL(), append(login, key, "v")...)
+		if code := put.Wait(); code != cli.OK {
+			t.Fatalf("put: exit code %d: %s", code, put.Stderr)
+		}
+		history := clitest.Start(t, keys.History, n.NATSURL(), append(login, key, "--json")...)
+		if history.Wait(); !strings.Contains(history.Stdout.String(), `"author":"app"`) {
+			t.Errorf("with %s, the history is %s%s; want the author app", password[0], history.Stdout, history.Stderr)
 		}
 	}
 }
