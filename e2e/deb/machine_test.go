@@ -27,7 +27,7 @@ func boot(t *testing.T) machine {
 	// systemd creates control groups, and the service has its own mount namespace, which a
 	// container may not do by default. The name is fixed so that a run can remove the container of
 	// a killed one.
-	m := machine{t: t, id: "watchcast-package-test"}
+	m := machine{t: t, id: "watchcast-package-" + t.Name()}
 	m.docker("rm", "--force", m.id)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -38,13 +38,28 @@ func boot(t *testing.T) machine {
 	})
 	out, err := m.docker("run", "--detach", "--name", m.id, "--network=none", "--cgroupns=private",
 		"--cap-add=SYS_ADMIN", "--security-opt=seccomp=unconfined", "--security-opt=apparmor=unconfined",
-		"--tmpfs=/run", "--tmpfs=/tmp", "watchcast-debian",
+		"--tmpfs=/run", "--tmpfs=/tmp", "--stop-signal=SIGRTMIN+3", "watchcast-debian",
 		"sh", "-c", "mount -o remount,rw /sys/fs/cgroup && exec /sbin/init")
 	if err != nil {
 		t.Fatalf("start the container: %v: %s", err, out)
 	}
-	m.eventually("systemd has started", "systemctl is-system-running --wait | grep -E 'running|degraded'")
+	m.awaitBoot()
 	return m
+}
+
+// awaitBoot waits until systemd has no start left to complete.
+func (m machine) awaitBoot() {
+	m.t.Helper()
+	m.eventually("systemd has started", "systemctl is-system-running | grep -E 'running|degraded'")
+}
+
+// reboot shuts systemd down, and starts it again with an empty /run.
+func (m machine) reboot() {
+	m.t.Helper()
+	if out, err := m.docker("restart", "-t", "40", m.id); err != nil {
+		m.t.Fatalf("restart the container: %v: %s", err, out)
+	}
+	m.awaitBoot()
 }
 
 func (m machine) docker(args ...string) (string, error) {
@@ -91,6 +106,14 @@ func (m machine) eventually(what, command string) {
 		out, err = m.try(command)
 		return err == nil
 	})
+}
+
+// write creates a file on the machine.
+func (m machine) write(path, text string) {
+	m.t.Helper()
+	if out, err := m.docker("exec", m.id, "sh", "-c", `mkdir -p "${1%/*}" && printf %s "$2" >"$1"`, "sh", path, text); err != nil {
+		m.t.Fatalf("write %s: %v: %s", path, err, out)
+	}
 }
 
 // copy copies a file to the machine, where commands find it under this name.

@@ -1,8 +1,8 @@
 //go:build deb
 
 // Package deb tests the Debian package as an operator uses it, in a container with Debian and systemd.
-// The environment variables BEFORE and AFTER have the paths of two versions of the package; see make
-// package-test.
+// The environment variables BEFORE and AFTER have the paths of two versions of the package, and RELEASED the path of the newest
+// release's package; see make package-test.
 package deb
 
 import (
@@ -27,11 +27,8 @@ var restart = regexp.MustCompile("\\$ (watchcast restart .*)\n(.*)\n")
 // TestPackage installs, starts, upgrades and removes the package. The steps build on each other.
 // The first ones are those of docs/install.md.
 func TestPackage(t *testing.T) {
-	page, err := os.ReadFile("../../docs/install.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	typed := session.FindStringSubmatch(string(page))
+	t.Parallel()
+	typed := session.FindStringSubmatch(readPage(t, "install.md"))
 	if typed == nil {
 		t.Fatal("the page does not show any more how to install the package, start the node and check it")
 	}
@@ -84,10 +81,7 @@ func TestPackage(t *testing.T) {
 	m.must("grep -q '^log-level: debug' /etc/watchcast/watchcast.yaml")
 
 	// An operator restarts the node in the same way.
-	if page, err = os.ReadFile("../../docs/upgrading.md"); err != nil {
-		t.Fatal(err)
-	}
-	if typed = restart.FindStringSubmatch(string(page)); typed == nil {
+	if typed = restart.FindStringSubmatch(readPage(t, "upgrading.md")); typed == nil {
 		t.Fatal("the page does not show any more how to restart a node")
 	}
 	m.says(typed[1], typed[2])
@@ -116,4 +110,21 @@ func TestPackage(t *testing.T) {
 	}
 	m.must("test ! -e /etc/watchcast && test -d /var/lib/watchcast/raft")
 	m.says("systemctl list-unit-files --no-legend watchcast.service", "")
+
+	// Upgrades and downgrades ask nothing, and respect a config file that is a link or was deleted.
+	const config = "/etc/watchcast/watchcast.yaml"
+	m.copy(os.Getenv("RELEASED"), "released.deb")
+	m.must("mkdir /etc/watchcast && ln -s /srv/unmounted.yaml " + config + " && dpkg -i " + file + " && test -L " + config)
+	m.must("rm " + config + " && dpkg -i released.deb")
+	m.must("rm " + config + " && dpkg -i " + file + " && test ! -e " + config)
+	m.must("dpkg --force-confmiss -i " + file + " && test -f " + config)
+}
+
+func readPage(t *testing.T, name string) string {
+	t.Helper()
+	page, err := os.ReadFile("../../docs/" + name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(page)
 }
