@@ -109,8 +109,10 @@ const usageOf = (match, signal) => json("v1/usage?" + new URLSearchParams({ matc
  */
 async function renderPermitted(match, signal) {
   const all = [];
-  for await (const branch of permittedBranches(match)) all.push(await usageOf(branch, signal));
-  if (!all.length) return [note("There are no keys that you may list.")];
+  for await (const branch of permittedBranches(match)) {
+    await usageOf(branch, signal).then(usage => all.push(usage), e => { if (e.status !== 403) throw e; }); // it also needs since
+  }
+  if (!all.length) return [note("There are no keys that you may measure.")];
   return usageTables(all.map(usage => usage.total), all.flatMap(usage => usage.quotas ?? []), all[0].seconds);
 }
 

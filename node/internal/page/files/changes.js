@@ -154,8 +154,12 @@ export async function watch(wanted, narrow) {
       const branch = e.status === 403 && narrow && await firstBranch(wanted);
       if (mine.signal.aborted) return;
       if (branch) return watch(branch, true);
-      if (e.status === 403 && narrow) { tell(`Enter a pattern: ${e.message}.`); return; }
-      if (e.status === 400 || e.status === 403) { tell(e.message, true); return; }
+      if (e.status === 400 || e.status === 403) {
+        $("changes-none").dataset.has = "rejection"; // no change will appear
+        if (e.status === 403 && narrow) tell(`Enter a pattern: ${e.message}.`);
+        else tell(e.message, true);
+        return;
+      }
     } finally {
       document.removeEventListener("visibilitychange", hide);
     }
