@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/watchcast/watchcast/internal/reload"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 
@@ -18,8 +19,19 @@ type fileCheck struct {
 	rejected atomic.Pointer[string] // describes the file; nil if there is no problem
 }
 
-// run calls rejectedFile once per [reload.Period], until ctx ends.
+// run calls rejectedFile once per [reload.Period], until ctx ends. It then waits only briefly for a call in progress, so that the
+// node can still close while the file system with its certificates or tokens hangs.
 func (f *fileCheck) run(ctx context.Context, rejectedFile func() string) {
+	polling, stopped := context.WithCancel(context.Background())
+	go func() {
+		defer stopped()
+		f.poll(ctx, rejectedFile)
+	}()
+	<-ctx.Done()
+	timing.Sleep(polling, reload.Period)
+}
+
+func (f *fileCheck) poll(ctx context.Context, rejectedFile func() string) {
 	for failures := 0; lifecycle.Tick(ctx, reload.Period); {
 		file := rejectedFile()
 		failures++

@@ -38,3 +38,24 @@ func TestRenewalIsNoProblem(t *testing.T) {
 		}
 	})
 }
+
+// TestHungFileDoesNotBlockClose: certificates and tokens may be on a network file system, where a read can block forever.
+func TestHungFileDoesNotBlockClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		var reading, returned atomic.Bool
+		go func() {
+			new(fileCheck).run(ctx, func() string {
+				reading.Store(true)
+				<-t.Context().Done()
+				return ""
+			})
+			returned.Store(true)
+		}()
+		time.Sleep(10 * time.Second)
+		if !reading.Load() || !returned.Load() {
+			t.Errorf("a read has begun = %v, the check has ended = %v; want both", reading.Load(), returned.Load())
+		}
+	})
+}
