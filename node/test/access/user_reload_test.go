@@ -52,6 +52,8 @@ func TestUserReload(t *testing.T) {
 	config.Routes, other.Routes, other.ID = freeport.Address(t), freeport.Address(t), "n2"
 	config.ClusterSecret, other.ClusterSecret = "long enough", "long enough"
 	other.JoinRoutes, other.Subjects = []string{config.Routes}, nats.Subjects{Watch: "others", KV: "theirs"}
+	// Otherwise a client whose handshake times out would try the other node, which does not know these users.
+	config.NoAdvertise, other.NoAdvertise = true, true
 	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(
 		`{user: stays, password: secret}`, `{user: goes, password: secret}`, `{user: changes, password: secret}`, `{user: shrinks, password: secret}`))
 	n := clustertest.StartReady(t, config)
@@ -88,7 +90,7 @@ func TestUserReload(t *testing.T) {
 		users = [ {user: stays, password: secret, permissions: {}}
 			{user: changes, password: other}, {user: shrinks, password: secret}, {user: new, password: secret} ] }`)
 	wait.Eventually(t, "the new user is accepted", func() bool { return admits(n, natsgo.UserInfo("new", "secret")) })
-	gone := map[string]bool{<-lost: true, <-lost: true}
+	gone := wait.Within(t, "the wait for two disconnects", func() map[string]bool { return map[string]bool{<-lost: true, <-lost: true} })
 	if !maps.Equal(gone, map[string]bool{"goes": true, "changes": true}) {
 		t.Errorf("disconnected users = %v, want only the removed and the changed one", gone)
 	}
@@ -162,7 +164,7 @@ func TestReloadAddsFirstUsers(t *testing.T) {
 	t.Cleanup(program.Close)
 	before, _ := program.GetClientID()
 	replace(t, config.NATSConfig, clustertest.OneUser)
-	<-closed
+	wait.Within(t, "the wait for the anonymous client's disconnect", func() struct{} { return <-closed })
 	if admits(n) || !admits(n, natsgo.UserInfo("app", "secret")) {
 		t.Error("want anonymous clients rejected and the user app accepted")
 	}
