@@ -1,6 +1,7 @@
 package access_test
 
 import (
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -38,7 +39,10 @@ func TestRejectedFileIsAProblem(t *testing.T) {
 		clustertest.NATSServers(t)(clustertest.NATSConfigFile(t, `listen: "`+addr+`"`), addr)
 		c.NATS, c.NATSURL, c.HTTP, c.HTTPUsersFile = "", "nats://"+addr, "127.0.0.1:0", file
 	})
-	add("HTTPTokenFile", "a-token-of-this-test", "token file", func(c *node.Config, file string) { c.HTTP, c.HTTPTokenFile = "127.0.0.1:0", file })
+	var tokenLog clustertest.Log
+	add("HTTPTokenFile", "a-token-of-this-test", "token file", func(c *node.Config, file string) {
+		c.HTTP, c.HTTPTokenFile, c.Logger = "127.0.0.1:0", file, slog.New(slog.NewTextHandler(&tokenLog, nil))
+	})
 	add("ClusterSecretFile", "a secret of this test", "secret file", func(c *node.Config, file string) { c.ClusterSecretFile = file })
 
 	for _, r := range rejections {
@@ -59,6 +63,9 @@ func TestRejectedFileIsAProblem(t *testing.T) {
 			t.Errorf("%s: the metric is %v, want 1", name, value)
 		}
 	}
+	wait.Eventually(t, "the log gives the reason, although no request has needed a token", func() bool {
+		return len(tokenLog.Lines("cannot use the new HTTP tokens")) > 0
+	})
 	for _, r := range rejections {
 		rename(t, r.file+".good", r.file)
 	}
