@@ -1,7 +1,6 @@
 package main
 
 import (
-	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -17,10 +16,6 @@ import (
 // run has opened none, as on a host that passes --identity to all its services, the report still gives the check's reason.
 func TestNestedCheckReportsNoOpenedValue(t *testing.T) {
 	t.Parallel()
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
 	v := newVault(t)
 	v.seal("sealed.password", secret)
 	clitest.Put(t, v.node, "plain.password", "control-value")
@@ -52,4 +47,22 @@ func TestNestedCheckReportsNoOpenedValue(t *testing.T) {
 			outer.Wait()
 		}
 	}
+}
+
+// TestCommandInACheckReportsNoOpenedValue: the check of run gets the same variables as its program.
+func TestCommandInACheckReportsNoOpenedValue(t *testing.T) {
+	t.Parallel()
+	v := newVault(t)
+	v.seal("sealed.password", secret)
+	check := self + ` hold svc up --report status.inner --check 'echo "cannot log in with $PASSWORD"; false'`
+	outer := startSelf(t, v.dir, func(c *exec.Cmd) { c.Env = append(c.Environ(), "NATS_URL="+v.node.NATSURL()) },
+		"run", "sealed.>", "--identity", v.identity, "--report", "status.outer", "--check", check, "--check-timeout", "1h", "--", "sleep", "1000")
+	var text string
+	wait.Eventually(t, "the inner report has the exit code of its check", func() bool {
+		text = v.run(cli.OK, "list", "status.inner.>", "--json")
+		return strings.Contains(text, "exit")
+	})
+	v.expect(text, "exit", secret)
+	outer.Process.Signal(syscall.SIGTERM)
+	outer.Wait()
 }
