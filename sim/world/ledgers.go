@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -81,11 +82,15 @@ func (l *ledger) read(who string, get func() (value []byte, revision uint64, err
 
 func (l *ledger) readInProcess(n *node.Node) {
 	for ; !kernel.Self().Exited(); rest(300 * time.Millisecond) {
-		l.read(n.ID()+"'s read", func() ([]byte, uint64, error) {
-			e, err := n.Get(ctx, l.Head)
-			return e.Value, e.Revision, err
-		})
+		l.readAt(ctx, n)
 	}
+}
+
+func (l *ledger) readAt(ctx context.Context, n *node.Node) *history.State {
+	return l.read(n.ID()+"'s read", func() ([]byte, uint64, error) {
+		e, err := n.Get(ctx, l.Head)
+		return e.Value, e.Revision, err
+	})
 }
 
 func (l *ledger) write(a *app) {

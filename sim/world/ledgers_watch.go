@@ -63,8 +63,7 @@ func (l *ledger) checkMirror(who, pattern string, m *fanout.Mirror, lag *limit) 
 // checkStates checks each state of a mirror, until ctx ends or the mirror closes.
 func (l *ledger) checkStates(ctx context.Context, who, pattern string, m *fanout.Mirror) {
 	states := l.Sequence()
-	for range m.Changes(ctx) {
-		state := m.State()
+	for state := range statesOf(ctx, who, m) {
 		observe(who, state.Revision(), state.Len())
 		if !strings.Contains(pattern, "*") { // such a mirror can show a state that never existed
 			check(who, states.Show(state.Revision(), state.All()))
