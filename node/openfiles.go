@@ -36,6 +36,9 @@ type fileShares struct {
 // streams returns how many HTTP connections may serve a watch. The rest are reserved for other requests.
 func (s fileShares) streams() int { return httpapi.Requests(s.http) * 3 / 4 }
 
+// fewFiles reports whether a higher open-file limit would allow more HTTP watches.
+func (s fileShares) fewFiles() bool { return s.http < maxAnonymous+maxHTTPWatches }
+
 // share divides the open-file limit. The error wraps [ErrOpenFiles].
 func (c *Config) share(files int) (fileShares, error) {
 	segments := 0

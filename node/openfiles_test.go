@@ -41,3 +41,16 @@ func TestOpenFileShares(t *testing.T) {
 		t.Errorf("share with an unbounded log = %v, want ErrOpenFiles", err)
 	}
 }
+
+// TestAdviceAboutOpenFiles: a node advises raising the open-file limit only if that allows more HTTP watches.
+func TestAdviceAboutOpenFiles(t *testing.T) {
+	for _, c := range []Config{{}, {MaxClients: 60_000}} {
+		c.defaults()
+		most, _ := c.share(1 << 30)
+		for files := 128; files < 1<<21; files += 1 + files/100 {
+			if s, _ := c.share(files); s.fewFiles() != (s.http < most.http) {
+				t.Fatalf("with %d open files, fewFiles() = %v, but they allow %d of %d connections", files, s.fewFiles(), s.http, most.http)
+			}
+		}
+	}
+}

@@ -47,6 +47,25 @@ func TestWriter(t *testing.T) {
 	})
 }
 
+// TestWriterInQuickSuccession: a write that follows closely on others gets almost the whole limit.
+func TestWriterInQuickSuccession(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, peer := net.Pipe()
+		w := NewWriter(response{conn}, limit)
+		for i := range 100 {
+			takes := limit / 100
+			if i%7 == 6 {
+				takes = limit - limit/30 - 1
+			}
+			time.AfterFunc(takes, func() { peer.Read(make([]byte, 1)) })
+			if _, err := w.Write(make([]byte, 1)); err != nil {
+				peer.Close()
+				t.Fatalf("write %d, which takes %v, returned %v; want nil", i, takes, err)
+			}
+		}
+	})
+}
+
 // response is an unbuffered [http.ResponseWriter].
 type response struct{ net.Conn }
 

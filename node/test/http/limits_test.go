@@ -219,3 +219,18 @@ func TestClientsOfFollowersDoNotFillTheRaftPort(t *testing.T) {
 		t.Errorf("the nodes logged %q", lines)
 	}
 }
+
+// TestWatchLimitWithFewFiles: if the open-file limit caps the HTTP watches, the error advises raising it.
+func TestWatchLimitWithFewFiles(t *testing.T) {
+	t.Parallel()
+	c := clustertest.SingleWithHTTP(t)
+	clustertest.Tuning(&c).OpenFiles = 128
+	url := clustertest.StartReady(t, c).HTTPURL() + "/v1/watch?match=a"
+	for range 9 {
+		clustertest.WatchHTTP(t, url, "")
+	}
+	const want = "its limit of 9 HTTP watches; use another node, or raise the open-file limit"
+	if resp, body := clustertest.Fetch(t, "GET", url); resp.StatusCode != http.StatusServiceUnavailable || !strings.Contains(body, want) {
+		t.Errorf("response = %s %s; want 503 with %q", resp.Status, body, want)
+	}
+}
