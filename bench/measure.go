@@ -10,7 +10,7 @@ import (
 )
 
 // measures lists all measures in the order in which they run.
-var measures = []*measure{
+var measures = append([]*measure{
 	notifyAwake,
 	notifyScale,
 	inprocLatency,
@@ -45,7 +45,7 @@ var measures = []*measure{
 	grpcFaults,
 	region,
 	crowdPuts,
-}
+}, fanoutMeasures...)
 
 // measure determines one or several figures.
 type measure struct {
@@ -136,6 +136,7 @@ type env struct {
 	dir     string   // directory for files; empty for the system's default
 	figures []string // the wanted figures of the measure
 	stores  []string // the names of the stores to compare Watchcast with; empty for all
+	stderr  io.Writer
 }
 
 func (e env) includes(s *store) bool {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/prometheus/procfs"
@@ -24,7 +25,8 @@ type processes struct {
 type member struct {
 	id      string
 	url     string // for clients
-	health  string // URL that answers with 200 when the server is ready
+	health  string // URL that answers with 200 when the server is ready; empty if it has none
+	forks   bool   // it must stop its workers, so it gets SIGTERM instead of SIGKILL
 	command func() *exec.Cmd
 	running *exec.Cmd     // nil before the start and after wait
 	said    *tail         // end of its standard error
@@ -134,7 +136,9 @@ func (m *member) start() error {
 
 // kill ends the process like a crash. The process may still run until wait returns.
 func (m *member) kill() {
-	if m.running != nil {
+	if m.running != nil && m.forks {
+		m.running.Process.Signal(syscall.SIGTERM)
+	} else if m.running != nil {
 		m.running.Process.Kill()
 	}
 }
@@ -181,6 +185,9 @@ var healthChecks = &http.Client{Transport: &http.Transport{TLSClientConfig: clie
 // ready waits until the server reports that it is ready. It returns an error if the process ends
 // first.
 func (m *member) ready(ctx context.Context) error {
+	if m.health == "" {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, memberReady)
 	defer cancel()
 	poll := time.NewTicker(memberPoll)
