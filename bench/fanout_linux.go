@@ -168,6 +168,9 @@ func (r *fanoutRun) phase(ctx context.Context, offered int, d time.Duration) []f
 	}
 	took, sent, latencies := time.Since(began), int(r.sent-sentBefore), r.takeLatencies()
 	cpu, _, err := r.server.usage()
+	if behind() < 0 {
+		err = fmt.Errorf("%d changes arrived twice", -behind())
+	}
 	if err := cmp.Or(context.Cause(ctx), errBefore, err); err != nil {
 		r.fail(err)
 		return nil
