@@ -13,7 +13,6 @@ import (
 
 // TestAdvice: when users type what other tools expect, the error says what to type instead.
 func TestAdvice(t *testing.T) {
-	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", startNode(t))
 	typed := func(args ...string) (code int, out, said string) {
 		var stdout, stderr bytes.Buffer

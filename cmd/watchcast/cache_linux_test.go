@@ -61,7 +61,7 @@ func (h *cachingHost) put(color string) {
 // start starts a command for app.>.
 func (h *cachingHost) start(command string, args ...string) *clitest.Process {
 	args = slices.Concat([]string{command, "--server", h.NATS[0], "app.>"}, args)
-	return clitest.StartProcess(h.t, []string{"XDG_CONFIG_HOME=" + h.t.TempDir()}, args...)
+	return clitest.StartProcess(h.t, nil, args...)
 }
 
 // run runs a shell script with the cache file, and reports under status. Unless the flags set another probation, it is so short

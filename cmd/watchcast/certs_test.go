@@ -16,7 +16,6 @@ import (
 // TestCertsForClients: a NATS server can use the certificates of watchcast certs, and the commands can
 // log in with them.
 func TestCertsForClients(t *testing.T) {
-	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	dir := filepath.Join(t.TempDir(), "certs")
 	typed := func(code int, args string) (out, said string) {
 		t.Helper()

@@ -28,7 +28,7 @@ func startScript(t *testing.T, dir, url, script string, env ...string) *clitest.
 	}
 	cmd := exec.Command("sh", "-ec", script)
 	cmd.Dir = dir
-	return clitest.StartCommand(t, cmd, append(env, "PATH="+bin+":"+os.Getenv("PATH"), "NATS_URL="+url, "XDG_CONFIG_HOME="+bin))
+	return clitest.StartCommand(t, cmd, append(env, "PATH="+bin+":"+os.Getenv("PATH"), "NATS_URL="+url))
 }
 
 func mustRunScript(t *testing.T, dir, url, script string, env ...string) (stdout string) {

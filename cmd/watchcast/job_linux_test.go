@@ -269,7 +269,7 @@ func TestJobInheritsOnlyWhatMeansTheSame(t *testing.T) {
 	shell := func(line string) string {
 		t.Helper()
 		cmd := exec.Command("sh", "-c", line)
-		p := clitest.StartCommand(t, cmd, []string{"W=" + self, "WATCHCAST_SERVER=" + url, "XDG_CONFIG_HOME=" + t.TempDir()})
+		p := clitest.StartCommand(t, cmd, []string{"W=" + self, "WATCHCAST_SERVER=" + url})
 		if code := p.Wait(); code != 0 {
 			t.Fatalf("%s: exit code %d: %s", line, code, p.Stderr)
 		}
@@ -401,7 +401,7 @@ func atShell(t *testing.T, url, dir, line string) (press func(string)) {
 	keyboard, terminal := clitest.OpenTerminal(t)
 	shell := exec.Command("bash", "--norc", "--noediting", "-i")
 	shell.Dir, shell.Stdin, shell.Stdout, shell.Stderr = dir, terminal, terminal, terminal
-	shell.Env = append(os.Environ(), "W="+self, "WATCHCAST_SERVER="+url, "XDG_CONFIG_HOME="+dir, "HISTFILE=")
+	shell.Env = append(os.Environ(), "W="+self, "WATCHCAST_SERVER="+url, "HISTFILE=")
 	shell.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	clitest.Spawn(t, shell)
 	t.Cleanup(func() {

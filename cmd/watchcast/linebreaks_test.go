@@ -16,7 +16,6 @@ func runCommand(t *testing.T, line string) (code int, stdout, stderr string) {
 
 // TestJSONOutputHasNoUnicodeLineBreaks: --json escapes what some libraries split lines at.
 func TestJSONOutputHasNoUnicodeLineBreaks(t *testing.T) {
-	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", startNode(t))
 	const breaks = "\u0085\u2028\u2029"
 	for _, value := range []string{"old", "new"} {

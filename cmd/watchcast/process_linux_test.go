@@ -24,7 +24,6 @@ func startSelf(t *testing.T, dir string, how func(*exec.Cmd), args ...string) *c
 	t.Helper()
 	cmd := exec.Command("/proc/self/exe", args...)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "XDG_CONFIG_HOME="+dir)
 	if how != nil {
 		how(cmd)
 	}

@@ -194,7 +194,6 @@ func TestNoOutputContainsASecret(t *testing.T) {
 // The newline is not trimmed, because it can be part of the password.
 func TestRejectedPasswordWithANewlineGetsAHint(t *testing.T) {
 	n := startWithUsers(t, &clitest.Buffer{})
-	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	command := func(args ...string) func(user, password string) string {
 		return func(user, password string) string {
 			var out clitest.Buffer

@@ -13,7 +13,6 @@ import (
 
 // TestTrailingSlashGetsHint: users of etcd and Consul learn why their directory matches nothing, unless it is a key.
 func TestTrailingSlashGetsHint(t *testing.T) {
-	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	t.Setenv("NATS_URL", startNode(t))
 	const hint = "only dots separate tokens"
 	runCommand(t, "put /services/shop/a 1")

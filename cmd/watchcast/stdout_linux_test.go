@@ -29,7 +29,7 @@ func TestWatchEndsWithItsReader(t *testing.T) {
 			}
 			var stderr bytes.Buffer
 			cmd := exec.CommandContext(t.Context(), os.Args[0], append(args, "--server", url)...)
-			cmd.Env = append(os.Environ(), clitest.AsProgram, "XDG_CONFIG_HOME="+t.TempDir())
+			cmd.Env = append(os.Environ(), clitest.AsProgram)
 			cmd.Stdout, cmd.Stderr = w, &stderr
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
