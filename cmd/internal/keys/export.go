@@ -63,6 +63,9 @@ func Export(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		if err := f.write(stdout, connect.NewReporter(name, stderr), format, entries); err != nil {
 			return err
 		}
+		if f.Stale {
+			fmt.Fprintf(stderr, "%s: --stale omits TTLs, so locks and held keys would never expire after an import\n", name)
+		}
 		if f.To != "" {
 			fmt.Fprintf(stderr, "%s: wrote %s of revision %d to %s\n", name, count(len(entries), "key"), revision, f.To)
 		}
