@@ -1,14 +1,16 @@
-// The examples need a node at 127.0.0.1:4222, so go test compiles them, but does not run them. A node in this process
-// would have Go compile package node a second time, for this package alone.
+// The examples need a node at 127.0.0.1:4222, and one in this process would make every importer of the client depend on Raft.
+// They therefore have no Output comment. TestSnippets in internal/repotest runs each against a new node, and checks what it prints.
 package nats_test
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/lock"
 )
 
 func ExampleDial() {
@@ -26,9 +28,12 @@ func ExampleDial() {
 		panic(err)
 	}
 	_, err = client.CompareAndSet(ctx, "app.color", blue, []byte("green"))
-	fmt.Println(errors.Is(err, nats.ErrConflict)) // true: the color is no longer blue
+	fmt.Println(errors.Is(err, nats.ErrConflict)) // the color is no longer blue
 	_, err = client.Get(ctx, "app.size")
-	fmt.Println(errors.Is(err, nats.ErrNotFound)) // true
+	fmt.Println(errors.Is(err, nats.ErrNotFound))
+	// Prints:
+	// true
+	// true
 }
 
 func ExampleOpenSettings() {
@@ -51,6 +56,8 @@ func ExampleOpenSettings() {
 	}
 	defer settings.Close()
 	fmt.Println(settings.Get().Workers) // the last good value
+	// Prints:
+	// 4
 }
 
 func ExampleOpenMirror() {
@@ -72,6 +79,8 @@ func ExampleOpenMirror() {
 		panic(err)
 	}
 	defer m.Close()
+	// Prints:
+	// serving 0 routes
 }
 
 func ExampleClient_Watch() {
@@ -92,7 +101,7 @@ func ExampleClient_Watch() {
 	for u := range w.Updates() {
 		switch u.Kind {
 		case nats.Changed:
-			fmt.Printf("%s %s=%s\n", u.Event.Op, u.Event.Key, u.Event.Value) // put app.color=blue, later delete app.color=
+			fmt.Printf("%s %s=%s\n", u.Event.Op, u.Event.Key, u.Event.Value)
 			if u.Event.Op == fanout.Delete {
 				return
 			}
@@ -102,4 +111,104 @@ func ExampleClient_Watch() {
 			}
 		}
 	}
+	// Prints:
+	// put app.color=blue
+	// delete app.color=
+}
+
+// A consumer that saves its position gets every later change, even those that were made while it was not running.
+func ExampleClient_WatchFrom() {
+	ctx := context.Background()
+	client, err := nats.Dial(ctx, "nats://127.0.0.1:4222")
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+	list, err := client.List(ctx, "jobs.>")
+	if err != nil {
+		panic(err)
+	}
+	for c, err := range list.All() {
+		if err != nil {
+			panic(err)
+		}
+		fmt.Println("found", c.Key)
+	}
+	position := list.Position() // save it with your data
+
+	for _, state := range []string{"queued", "running", "done"} {
+		if _, err := client.Put(ctx, "jobs.1", []byte(state)); err != nil {
+			panic(err)
+		}
+	}
+
+	w, err := client.WatchFrom(ctx, "jobs.>", position, nats.WatchOptions{})
+	if err != nil {
+		panic(err)
+	}
+	defer w.Stop()
+	for u := range w.Updates() {
+		switch u.Kind {
+		case nats.Changed:
+			fmt.Printf("%s=%s\n", u.Event.Key, u.Event.Value)
+		case nats.Synced: // the watch has caught up
+			return
+		}
+	}
+	panic(w.Err()) // after ErrGone, start over with a list
+	// Prints:
+	// jobs.1=queued
+	// jobs.1=running
+	// jobs.1=done
+}
+
+// A held key exists for as long as its process runs. If the process dies, the key expires after its TTL.
+func ExampleClient_Register() {
+	ctx := context.Background()
+	client, err := nats.Dial(ctx, "nats://127.0.0.1:4222")
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+	unregister, err := client.Register(ctx, "services.shop.web-1", []byte("10.0.0.7:8080"), 15*time.Second)
+	if err != nil {
+		panic(err)
+	}
+	entry, err := client.Get(ctx, "services.shop.web-1")
+	if err != nil {
+		panic(err)
+	}
+	fmt.Println(string(entry.Value))
+
+	unregister()
+	_, err = client.Get(ctx, "services.shop.web-1")
+	fmt.Println(errors.Is(err, nats.ErrNotFound))
+	// Prints:
+	// 10.0.0.7:8080
+	// true
+}
+
+// Package lock provides locks and leader election on top of a client.
+func Example_lock() {
+	ctx := context.Background()
+	client, err := nats.Dial(ctx, "nats://127.0.0.1:4222")
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+	l, err := lock.Acquire(ctx, client, "nightly", 15*time.Second)
+	if err != nil {
+		panic(err)
+	}
+	defer l.Release()
+
+	_, err = lock.TryAcquire(ctx, client, "nightly", nil, 15*time.Second)
+	fmt.Println(errors.Is(err, lock.ErrHeld))
+
+	// The lock's context ends if the lock is lost, so pass it to the work that the lock protects.
+	if _, err := client.Put(l.Context(), "reports.nightly", []byte("done")); err != nil {
+		panic(err)
+	}
+	// Prints:
+	// true
 }

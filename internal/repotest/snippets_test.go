@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -17,7 +18,8 @@ import (
 	_ "github.com/watchcast/watchcast/raftwatch"
 )
 
-// TestSnippets runs each Go program in the documentation against a new node, and compares what it prints with the page.
+// TestSnippets runs each Go program in the documentation, and each example of package nats, against a new node. It compares
+// what they print with the documented output.
 func TestSnippets(t *testing.T) {
 	t.Chdir(root)
 	var programs []*snippets.Program
@@ -29,7 +31,17 @@ func TestSnippets(t *testing.T) {
 	if len(programs) < 5 {
 		t.Fatalf("found only %d Go blocks; has their markup changed?", len(programs))
 	}
-	snippets.Build(t, strings.TrimSuffix(module, "/"), programs)
+	examples := snippets.Examples(t, "nats/example_test.go")
+	if len(examples) == 0 {
+		t.Fatal("found no examples of package nats; have they moved?")
+	}
+	snippets.Build(t, strings.TrimSuffix(module, "/"), slices.Concat(programs, examples))
+	for _, p := range examples {
+		t.Run(p.Page, func(t *testing.T) {
+			t.Parallel()
+			p.Run(t, nodetest.Start(t).NATSURL())
+		})
+	}
 	for _, p := range programs {
 		t.Run(filepath.Base(p.Page), func(t *testing.T) {
 			t.Parallel()

@@ -5,6 +5,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"go/doc"
+	"go/format"
+	"go/parser"
+	"go/token"
 	"io"
 	"os"
 	"os/exec"
@@ -23,7 +27,7 @@ var goBlock = regexp.MustCompile("(?ms)^ *```go\n(.*?)^ *```\n(?:\n```text\n(.*?
 
 // Program is a Go program in the documentation.
 type Program struct {
-	Page         string
+	Page         string // or the name of an example
 	code, output string
 	command      []string // set by Build
 }
@@ -40,6 +44,33 @@ func Find(t *testing.T, page string) (programs []*Program) {
 			t.Fatalf("%s: a Go block must be a complete program, followed by a text block with its output:\n%s", page, block[1])
 		}
 		programs = append(programs, &Program{Page: page, code: block[1], output: block[2]})
+	}
+	return programs
+}
+
+// Examples returns the examples in a Go test file as programs. Each ends with a comment that lists its output after the line "Prints:".
+func Examples(t *testing.T, path string) (programs []*Program) {
+	t.Helper()
+	positions := token.NewFileSet()
+	file, err := parser.ParseFile(positions, path, nil, parser.ParseComments)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, example := range doc.Examples(file) {
+		var code strings.Builder
+		if err := format.Node(&code, positions, example.Play); err != nil {
+			t.Fatal(err)
+		}
+		p := &Program{Page: "Example" + example.Name, code: code.String()}
+		for _, comment := range example.Play.Comments {
+			if output, ok := strings.CutPrefix(comment.Text(), "Prints:\n"); ok {
+				p.output = output
+			}
+		}
+		if p.output == "" {
+			t.Fatalf("%s: %s does not say what it prints", path, p.Page)
+		}
+		programs = append(programs, p)
 	}
 	return programs
 }
@@ -75,6 +106,15 @@ func (p *Program) Start(t *testing.T, url string) {
 	})
 	if got, err := io.ReadAll(io.LimitReader(stdout, int64(len(p.output)))); err != nil || string(got) != p.output {
 		t.Errorf("the program prints %q (%v); the page shows %q", got, err, p.output)
+	}
+}
+
+// Run runs the program against the node at url, and checks that it succeeds and prints exactly the documented output.
+func (p *Program) Run(t *testing.T, url string) {
+	t.Helper()
+	process := proctest.Start(t, p.Command(t.Context(), t.TempDir(), url))
+	if code := process.Wait(); code != 0 || process.Stdout.String() != p.output {
+		t.Errorf("the program prints %q and exits with %d; want %q and 0", process.Stdout, code, p.output)
 	}
 }
 
