@@ -8,6 +8,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // keyComment returns the comment line that records the key and TTL of the next entry, or "" if the entry has no TTL and
@@ -37,7 +38,7 @@ func parseKeyComment(comment string) (key string, ttl time.Duration) {
 	}
 	if len(fields) == 5 {
 		var ok bool
-		if ttl, ok = parseTTL(fields[4]); !ok || fields[3] != "ttl:" {
+		if ttl, ok = protocol.ParseTTL(fields[4]); !ok || fields[3] != "ttl:" {
 			return "", 0
 		}
 	}

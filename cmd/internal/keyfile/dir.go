@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/internal/jsonerr"
 	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // MaxBytes limits the size of a file to import or export, and the total size of a directory.
@@ -192,7 +193,7 @@ func (m fileMetadata) entry(name string) (e Entry, err error) {
 		e.Key, err = KeyOfFile(name)
 	}
 	if ok := true; err == nil && m.TTL != "" {
-		if e.TTL, ok = parseTTL(m.TTL); !ok {
+		if e.TTL, ok = protocol.ParseTTL(m.TTL); !ok {
 			err = fmt.Errorf("its TTL in %s is %q; use a duration such as 30s", metadataFile, m.TTL)
 		}
 	}

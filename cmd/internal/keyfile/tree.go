@@ -4,14 +4,13 @@ import (
 	"encoding/base64"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // The names in a wrapper, which is a map that stands for one value that is binary or has a TTL.
@@ -80,7 +79,7 @@ func (d *decoder) isWrapper(n document.Node) bool {
 	if !d.Typed {
 		return true
 	}
-	if _, ok := parseTTL(n.Member(ttlName).Text); ok && len(n.Children) == 2 {
+	if _, ok := protocol.ParseTTL(n.Member(ttlName).Text); ok && len(n.Children) == 2 {
 		return n.Children[0].Name == valueName || n.Children[1].Name == valueName || n.Member(base64Name).Kind == document.String
 	}
 	raw, err := base64.StdEncoding.DecodeString(n.Member(base64Name).Text)
@@ -104,7 +103,7 @@ func (d *decoder) wrapper(key string, n document.Node) error {
 			e.Value, err = base64.StdEncoding.DecodeString(m.Text)
 			ok, values = ok && err == nil, values+1
 		case ttlName:
-			e.TTL, ok = parseTTL(m.Text)
+			e.TTL, ok = protocol.ParseTTL(m.Text)
 		default:
 			return document.Errorf(m.Line, "%q is next to %s, %s or %s, which describe a single value; remove it, or pass --typed", m.Name, valueName, base64Name, ttlName)
 		}
@@ -135,13 +134,4 @@ func wrap(e Entry, value document.Node) document.Node {
 
 func stringNode(name, text string) document.Node {
 	return document.Node{Name: name, Kind: document.String, Text: text}
-}
-
-// parseTTL parses a duration, or a number of seconds.
-func parseTTL(text string) (time.Duration, bool) {
-	if _, err := strconv.ParseUint(text, 10, 32); err == nil {
-		text += "s"
-	}
-	ttl, err := time.ParseDuration(text)
-	return ttl, err == nil && ttl > 0
 }
