@@ -44,6 +44,7 @@ type OptionError struct {
 	Reason string // what is wrong, and which values are allowed
 }
 
+// Error returns the option and the reason.
 func (e *OptionError) Error() string { return ErrBadOption.Error() + ": " + e.Option + " " + e.Reason }
 
 // Unwrap returns [ErrBadOption].
@@ -59,6 +60,7 @@ type PanicError struct {
 	Stack []byte // the result of [debug.Stack]
 }
 
+// Error returns the value of the panic, without the stack.
 func (e *PanicError) Error() string { return fmt.Sprintf("panic: %v", e.Value) }
 
 // CompactedError is returned for [FromRevision] if the ring has evicted events that the watch needs. Read the
@@ -68,6 +70,7 @@ type CompactedError struct {
 	Oldest   uint64 // the lowest revision that a watch can start from
 }
 
+// Error returns the requested revision and the oldest available one.
 func (e *CompactedError) Error() string {
 	return fmt.Sprintf("fanout: revision %d is compacted; the oldest revision to start from is %d", e.Revision, e.Oldest)
 }

@@ -48,6 +48,7 @@ type ConflictError struct {
 	Revision uint64
 }
 
+// Error returns the key and its current revision.
 func (e *ConflictError) Error() string {
 	if e.Revision == 0 {
 		return fmt.Sprintf("%v: key %q does not exist", ErrConflict, e.Key)
@@ -61,6 +62,7 @@ func (e *ConflictError) Unwrap() error { return ErrConflict }
 // NotFoundError is the [ErrNotFound] of a key.
 type NotFoundError struct{ Key string }
 
+// Error returns a message with the key.
 func (e *NotFoundError) Error() string {
 	return fmt.Sprintf("%v: there is no key %q", ErrNotFound, e.Key)
 }

@@ -41,6 +41,7 @@ type Error struct {
 	Description string // one line that says what is wrong and what to do
 }
 
+// Error returns the code and the description.
 func (e *Error) Error() string { return strconv.Itoa(int(e.Code)) + ": " + e.Description }
 
 // Is implements the matching for [errors.Is].
@@ -99,6 +100,7 @@ type GoneError struct {
 	Restored    time.Time // of the last restore, or zero: [HeaderRestored]
 }
 
+// Error returns the code and the description.
 func (e *GoneError) Error() string { return e.Unwrap().Error() }
 
 // Unwrap returns the error as an [Error].
@@ -112,6 +114,7 @@ type ConflictError struct {
 	Revision uint64
 }
 
+// Error returns the code and the description.
 func (e *ConflictError) Error() string { return e.Unwrap().Error() }
 
 // Unwrap returns the error as an [Error].
