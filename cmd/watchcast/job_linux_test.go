@@ -137,7 +137,7 @@ var detachedWorkers = map[string]string{
 }
 
 func withWorker(cmd *exec.Cmd) {
-	cmd.Env = append(cmd.Env, `WORKER=trap "echo TERM >> out" TERM; echo $PPID. > job; while :; do sleep 0.05; done`)
+	cmd.Env = append(cmd.Environ(), `WORKER=trap "echo TERM >> out" TERM; echo $PPID. > job; while :; do sleep 0.05; done`)
 }
 
 // TestJobIncludesOtherProcessGroups: timeout(1) moves into a process group of its own. Its worker still gets SIGTERM and

@@ -32,7 +32,7 @@ func startOwner(t *testing.T, dir, url string, args ...string) *runner {
 	t.Helper()
 	last := len(args) - 1
 	args = slices.Concat(args[:last], []string{"--server", url, "--", "sh", "-c"}, args[last:])
-	return &runner{startSelf(t, dir, saying(t, func(cmd *exec.Cmd) { cmd.Env = append(cmd.Env, "WATCHCAST_TTL=1h") }), args...), t, dir}
+	return &runner{startSelf(t, dir, saying(t, func(cmd *exec.Cmd) { cmd.Env = append(cmd.Environ(), "WATCHCAST_TTL=1h") }), args...), t, dir}
 }
 
 func dial(t *testing.T, url string) *nats.Client {
