@@ -118,7 +118,8 @@ func TestRestoreOnlyStaysWithALocalNodeThatRejectsIt(t *testing.T) {
 		{"not a node", unrelated.URL, "using the cluster at", "old"},
 	} {
 		clitest.Put(t, production, "app.a", "new")
-		f, out := &restoreFlags{}, new(strings.Builder)
+		t.Setenv("WATCHCAST_CONFIG", os.DevNull)
+		f, out := &withDefaultConfig{}, new(strings.Builder)
 		if _, _, done := cli.Parse(f, "restore", "", []string{b.File, "--only", "app.>", "--user", "admin", "--password", "secret"}, out, out); done {
 			t.Fatal(out)
 		}
@@ -129,6 +130,12 @@ func TestRestoreOnlyStaysWithALocalNodeThatRejectsIt(t *testing.T) {
 		}
 	}
 }
+
+// withDefaultConfig parses as if WATCHCAST_CONFIG, which asks for HTTP, were not set, but never reads the host's config file.
+type withDefaultConfig struct{ restoreFlags }
+
+// BeforeApply runs after kong has read the file that the variable names.
+func (*withDefaultConfig) BeforeApply() error { return os.Unsetenv("WATCHCAST_CONFIG") }
 
 // TestRestoreOnlySkipsChangedKeys: a key that another client changes during the restore keeps its new value.
 func TestRestoreOnlySkipsChangedKeys(t *testing.T) {
