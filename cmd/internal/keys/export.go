@@ -30,7 +30,7 @@ Exit codes: 0 done; 1 failed; 2 usage error; 3 no key matches.`
 type exportFlags struct {
 	Format  string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name, or json)."`
 	Force   bool   `env:"-" help:"Overwrite an existing file, or the key files in a directory."`
-	Stale   bool   `help:"Read from any node, even while there is no leader."`
+	Stale   bool   `help:"Read from any node, even while there is no leader. This omits TTLs."`
 	Pattern string `arg:"" help:"Keys to export; * and > are NATS wildcards."`
 	To      string `arg:"" name:"file" optional:"" help:"File, or directory with a trailing slash (default: standard output)."`
 	keyfile.OutputFlags
