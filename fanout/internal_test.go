@@ -1,0 +1,32 @@
+package fanout
+
+import (
+	"runtime"
+	"testing"
+	"weak"
+
+	"github.com/watchcast/watchcast/internal/private"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+)
+
+// TestStoppedWatcherReleasesItsCallback: the callback refers to the Watcher, and Go never collects a cycle with a finalizer.
+func TestStoppedWatcherReleasesItsCallback(t *testing.T) {
+	h := newHarness(t, 64, RegistryOptions{}).run(t)
+	var ready <-chan struct{}
+	stopped := func() weak.Pointer[watcher] {
+		w, err := h.registry.Watch(t.Context(), "a")
+		if err != nil {
+			t.Fatal(err)
+		}
+		ready = Internal(private.Key{}).OnReady(w, func() { runtime.KeepAlive(w) })
+		w.Stop()
+		return weak.Make(w.inner)
+	}()
+	wait.Eventually(t, "the watcher is collected", func() bool {
+		runtime.GC()
+		return stopped.Value() == nil
+	})
+	if len(ready) == 0 {
+		t.Error("Stop did not signal the channel")
+	}
+}
