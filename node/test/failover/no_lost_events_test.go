@@ -226,7 +226,10 @@ func newRoutedCluster(t *testing.T) *routedCluster {
 	r.far, r.near = others[0], others[1]
 	var streams []*clustertest.Subscriber
 	for _, n := range []*node.Node{r.far, r.near} {
-		r.subscribers[n] = clustertest.Subscribe(t, clustertest.Connect(t, n.NATSURL(), natsgo.IgnoreDiscoveredServers()), ">")
+		// A node without routes disconnects its clients during a slow election. They must be back before the next leader publishes.
+		conn := clustertest.Connect(t, n.NATSURL(), natsgo.IgnoreDiscoveredServers(), natsgo.MaxReconnects(-1),
+			natsgo.ReconnectWait(10*time.Millisecond), natsgo.ReconnectJitter(0, 0))
+		r.subscribers[n] = clustertest.Subscribe(t, conn, ">")
 		streams = append(streams, r.subscribers[n])
 	}
 	clustertest.AwaitSubscriptions(t, r.nodes, streams, nil)
