@@ -20,6 +20,7 @@ import (
 // TestSession runs the commands on the README's first screen, and invalid ones. Each error has its exit code,
 // and one line that says what is wrong.
 func TestSession(t *testing.T) {
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir()) // a directory without contexts
 	t.Setenv("NATS_URL", startNode(t))
 	value := filepath.Join(t.TempDir(), "value")
 	if err := os.WriteFile(value, []byte("a\x00b\n"), 0o600); err != nil {
