@@ -46,16 +46,26 @@ func TestSlowDisksElectALeader(t *testing.T) {
 				store.SlowDown(c.write)
 				defer store.SlowDown(0)
 			}
+			term := clustertest.Inside(others[0]).Consensus.Raft.CurrentTerm
+			first := term()
 			c.end(t, leader)
-			wait.Eventually(t, "a leader accepts a write", func() bool {
-				return slices.ContainsFunc(others, func(n *node.Node) bool {
-					if !clustertest.Inside(n).Leads() {
-						return false
-					}
-					_, err := n.Put(wait.Bounded(t), "k", nil)
-					return err == nil
+			// A split vote costs ten seconds here, so the deadline applies to each term, and their number is limited.
+			for written := false; !written; {
+				current := term()
+				if current > first+8 {
+					t.Fatalf("no leader has accepted a write in %d terms; the nodes logged %q", current-first, log.Lines("WARN"))
+				}
+				wait.Eventually(t, "a leader accepts a write, or another term starts", func() bool {
+					written = slices.ContainsFunc(others, func(n *node.Node) bool {
+						if !clustertest.Inside(n).Leads() {
+							return false
+						}
+						_, err := n.Put(wait.Bounded(t), "k", nil)
+						return err == nil
+					})
+					return written || term() > current
 				})
-			})
+			}
 			if len(log.Lines("slow to store votes")) == 0 {
 				t.Errorf("no node blamed the disk; they logged %q", log.Lines("unhealthy"))
 			}
