@@ -20,6 +20,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
@@ -316,7 +317,16 @@ func checkLaggingFollower(t *testing.T, name string, inject func(*cluster) func(
 		var reply *natsgo.Msg
 		wait.Retry(t, func() (err error) { // a busy host can break a route, and NATS does not resend what was on it
 			before := paths()
-			reply, err = conn.RequestMsgWithContext(wait.Bounded(t), m)
+			ctx, cancel := context.WithCancel(wait.Bounded(t))
+			var watcher sync.WaitGroup
+			watcher.Go(func() { // waiting for a lost reply would use up the caller's deadline
+				for timing.Sleep(ctx, 50*time.Millisecond) && paths() == before {
+				}
+				cancel()
+			})
+			reply, err = conn.RequestMsgWithContext(ctx, m)
+			cancel()
+			watcher.Wait()
 			if err != nil && paths() == before && !resigned() {
 				t.Fatalf("%s for revision %v: %v", subject, minRevision, err)
 			}
