@@ -315,7 +315,8 @@ func checkLaggingFollower(t *testing.T, name string, inject func(*cluster) func(
 	rejection := func(subject string, minRevision any) string {
 		m := &natsgo.Msg{Subject: subject, Data: []byte(key), Header: natsgo.Header{protocol.HeaderMinRev: {fmt.Sprint(minRevision)}}}
 		var reply *natsgo.Msg
-		wait.Retry(t, func() (err error) { // a busy host can break a route, and NATS does not resend what was on it
+		wait.Eventually(t, "a request keeps its route", func() bool { // a busy host can break it, and NATS does not resend what was on it
+			var err error
 			before := paths()
 			ctx, cancel := context.WithCancel(wait.Bounded(t))
 			var watcher sync.WaitGroup
@@ -330,7 +331,7 @@ func checkLaggingFollower(t *testing.T, name string, inject func(*cluster) func(
 			if err != nil && paths() == before && !resigned() {
 				t.Fatalf("%s for revision %v: %v", subject, minRevision, err)
 			}
-			return err
+			return err == nil
 		})
 		return reply.Header.Get(micro.ErrorHeader)
 	}
