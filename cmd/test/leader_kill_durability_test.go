@@ -161,7 +161,7 @@ func TestKilledLeaders(t *testing.T) {
 	hello := newClient()
 	followers := make([]*rawWatcher, len(c.Nodes))
 	for i := range c.Nodes {
-		followers[i] = startRawWatcher(t, fmt.Sprintf("p%d", i+1), urls[i], hello)
+		followers[i] = startRawWatcher(t, fmt.Sprintf("n%d", i+1), urls[i], hello)
 	}
 	stop := make(chan struct{})
 	var writers sync.WaitGroup
@@ -184,7 +184,7 @@ func TestKilledLeaders(t *testing.T) {
 		gaps = append(gaps, survivor.until(first).Sub(killed))
 		received.add(followers[before].end(l))
 		c.Restart(before)
-		followers[before] = startRawWatcher(t, fmt.Sprintf("p%d", before+1), urls[before], hello)
+		followers[before] = startRawWatcher(t, fmt.Sprintf("n%d", before+1), urls[before], hello)
 		if t.Failed() {
 			break
 		}
@@ -197,7 +197,7 @@ func TestKilledLeaders(t *testing.T) {
 	}
 	l.add(last, map[string]string{"last": "x"})
 	for _, p := range followers {
-		p.untilLast(last, hello)
+		p.until(last)
 		received.add(p.end(l))
 	}
 	store, want := make(map[string]nats.Change), make(map[string]string)

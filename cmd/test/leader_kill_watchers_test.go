@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/protocol"
 )
 
 // rawWatcher is a raw watch through one NATS server.
@@ -36,9 +37,31 @@ type rawWatcher struct {
 	when   time.Time // time of the last event
 }
 
-// startRawWatcher subscribes on a NATS server, and returns once events arrive.
+// awaitAllEvents waits until a node acknowledges that its NATS server receives every event. At that moment, it
+// disconnects the subscribers that came earlier.
+func awaitAllEvents(t *testing.T, node, url string) {
+	t.Helper()
+	conn := clitest.ConnectSoon(t, url, natsgo.IgnoreDiscoveredServers())
+	defer conn.Close()
+	acks, err := conn.SubscribeSync(protocol.Subjects{}.Ack())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for ctx := wait.Bounded(t); ; {
+		m, err := acks.NextMsgWithContext(ctx)
+		if err != nil {
+			t.Fatalf("%s did not acknowledge a beacon: %v", node, err)
+		}
+		if ack, err := protocol.DecodeAck(m); err == nil && ack.Node == node && ack.Proven {
+			return
+		}
+	}
+}
+
+// startRawWatcher subscribes on the NATS server of the node with this name, and returns once events arrive.
 func startRawWatcher(t *testing.T, name, url string, writer *nats.Client) *rawWatcher {
 	t.Helper()
+	awaitAllEvents(t, name, url)
 	conn := clitest.ConnectSoon(t, url, natsgo.IgnoreDiscoveredServers(), natsgo.MaxReconnects(-1), natsgo.ReconnectWait(10*time.Millisecond), natsgo.ReconnectJitter(0, 0))
 	client, err := nats.NewClient(nats.ClientOptions{Conn: conn})
 	if err != nil {
@@ -103,23 +126,6 @@ func (p *rawWatcher) until(revision uint64) (when time.Time) {
 		return p.last >= revision
 	})
 	return when
-}
-
-// untilLast waits for the last write. A restarted node disconnects its early subscribers, which can cost them that event.
-// Only a watch that has reported such an interruption gets further writes, to show that it receives events again.
-func (p *rawWatcher) untilLast(revision uint64, writer *nats.Client) {
-	p.t.Helper()
-	wait.Eventually(p.t, fmt.Sprintf("%s receives revision %d", p.name, revision), func() bool {
-		p.mu.Lock()
-		received, interrupted := p.last >= revision, p.missed == math.MaxUint64
-		p.mu.Unlock()
-		if !received && interrupted {
-			if _, err := writer.Put(wait.Bounded(p.t), "hello."+p.name, []byte("x")); err != nil {
-				p.t.Fatal(err)
-			}
-		}
-		return received
-	})
 }
 
 // tally counts what plain subscribers have received.
