@@ -159,6 +159,9 @@ func TestKilledLeaders(t *testing.T) {
 	l := &ledger{changes: make(map[change]string), unknown: make(map[string][]string)}
 	healed := []*healingWatcher{startHealingWatcher(t, "h1", all), startHealingWatcher(t, "h2", urls[1]+","+all), startHealingWatcher(t, "h3", urls[2]+","+all)}
 	hello := newClient()
+	if _, err := hello.Put(wait.Bounded(t), "first", []byte("x")); err != nil { // for awaitAllEvents
+		t.Fatal(err)
+	}
 	followers := make([]*rawWatcher, len(c.Nodes))
 	for i := range c.Nodes {
 		followers[i] = startRawWatcher(t, fmt.Sprintf("n%d", i+1), urls[i], hello)

@@ -38,7 +38,7 @@ type rawWatcher struct {
 }
 
 // awaitAllEvents waits until a node acknowledges that its NATS server receives every event. At that moment, it
-// disconnects the subscribers that came earlier.
+// disconnects the subscribers that came earlier. There must have been an event, or no acknowledgement shows it.
 func awaitAllEvents(t *testing.T, node, url string) {
 	t.Helper()
 	conn := clitest.ConnectSoon(t, url, natsgo.IgnoreDiscoveredServers())
@@ -50,9 +50,9 @@ func awaitAllEvents(t *testing.T, node, url string) {
 	for ctx := wait.Bounded(t); ; {
 		m, err := acks.NextMsgWithContext(ctx)
 		if err != nil {
-			t.Fatalf("%s did not acknowledge a beacon: %v", node, err)
+			t.Fatalf("%s did not acknowledge any event: %v", node, err)
 		}
-		if ack, err := protocol.DecodeAck(m); err == nil && ack.Node == node && ack.Proven {
+		if ack, err := protocol.DecodeAck(m); err == nil && ack.Node == node && ack.Received > 0 {
 			return
 		}
 	}
