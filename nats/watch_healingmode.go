@@ -130,6 +130,8 @@ func (h *healingMode) suspect(s suspicion) {
 	}
 }
 
+func (h *healingMode) beaconHeard() {}
+
 func (h *healingMode) resubscribed() {}
 
 func (h *healingMode) restart() {
@@ -140,7 +142,7 @@ func (h *healingMode) restart() {
 func (h *healingMode) planVerification(published uint64, heard bool) (until uint64, needed bool) {
 	w := h.w
 	skippable := heard && w.resync.urgency == routine
-	if skippable && w.resync.kind == fetchChanges && w.resync.failure == nil && published > w.keys.Floor && w.quiet.covers(w.keys.Floor, published) {
+	if heard && w.resync.isRoutine() && published > w.keys.Floor && w.quiet.covers(w.keys.Floor, published) {
 		w.keys.Settle(published) // as an empty reply would; otherwise the store might forget the deletions since the floor
 	}
 	switch {

@@ -105,6 +105,8 @@ func (r *rawMode) suspect(s suspicion) {
 	w.scheduleResync(s.reason)
 }
 
+func (r *rawMode) beaconHeard() {}
+
 func (r *rawMode) resubscribed() {}
 
 func (r *rawMode) restart() {

@@ -45,6 +45,11 @@ const (
 // pending reports whether there is a reason to resync that no reply has satisfied yet.
 func (s *schedule) pending() bool { return s.wanted != s.done }
 
+// isRoutine reports whether the next verification needs only the recent changes, and follows no failure.
+func (s *schedule) isRoutine() bool {
+	return s.urgency == routine && s.kind == fetchChanges && s.failure == nil
+}
+
 // request records a reason to resync.
 func (s *schedule) request(reason resyncReason) {
 	s.wanted, s.reason = s.wanted+1, reason

@@ -36,3 +36,30 @@ func TestVerificationCoversEventsAheadOfTheBeacon(t *testing.T) {
 		}
 	}
 }
+
+// TestMirrorVerifiesOnlyWhatLinksLeaveOpen: it requests nothing while linked events arrive, and then only what may follow them.
+func TestMirrorVerifiesOnlyWhatLinksLeaveOpen(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		pattern, links string
+		postponed      bool
+		floor          uint64
+	}{
+		{"a.>", "10 10", true, 11},
+		{"a.>", "", false, 10},
+		{"*.b", "10 10", false, 10},
+	} {
+		w := linkedWatch(t, c.pattern, newMirrorMode)
+		w.deliver(fanout.Event{Key: "a.b", Revision: 11}, c.links)
+		verify := func() (resyncTask, bool) {
+			w.resync.verifyNext(time.Now())
+			return w.beginResync(20, true)
+		}
+		if _, due := verify(); due == c.postponed {
+			t.Errorf("after an event with the links %q, the mirror of %s verifies: %v", c.links, c.pattern, due)
+		}
+		if task, due := verify(); !due || task.floor != c.floor {
+			t.Errorf("without further events, the mirror of %s verifies: %v, from %d; want true and %d", c.pattern, due, task.floor, c.floor)
+		}
+	}
+}
