@@ -9,7 +9,7 @@ import (
 )
 
 func TestHeader(t *testing.T) {
-	links := []Link{{41, 3}, {40, 2}, {0, 1}}
+	links := []Link{{After: 41, Events: 3}, {After: 40, Events: 2}, {Events: 1}}
 	var header []byte
 	for _, l := range links {
 		header = l.Append(header, 3)

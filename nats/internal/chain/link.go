@@ -17,6 +17,8 @@ type Link struct {
 	After uint64
 	// Events is how many events of the revision are under the prefix.
 	Events uint32
+	// MaybeRestored is set if a restore may lie between the key's previous revision and the event's.
+	MaybeRestored bool
 }
 
 // Known reports whether the event came with a link.
@@ -52,5 +54,5 @@ func Parse(header string, tokens int, revision uint64, size uint32) Link {
 	if err != nil || after >= revision || events == 0 || events > uint64(size) {
 		return Link{}
 	}
-	return Link{after, uint32(events)}
+	return Link{After: after, Events: uint32(events)}
 }
