@@ -20,6 +20,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/proctest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -61,12 +62,18 @@ func urls(scheme string, addresses []string, first int) string {
 	return scheme + strings.Join(slices.Concat(addresses[first:], addresses[:first]), ","+scheme)
 }
 
-func natsWriter(c *degradedCluster, at int) putFunc {
+// dial returns a Go client that connects to the given node first.
+func (c *degradedCluster) dial(at int) *nats.Client {
 	client, err := nats.Dial(c.t.Context(), urls("nats://", c.NATS, at), natsgo.DontRandomize(), natsgo.Timeout(waitTimeout))
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	c.t.Cleanup(client.Close)
+	return client
+}
+
+func natsWriter(c *degradedCluster, at int) putFunc {
+	client := c.dial(at)
 	return func() error {
 		_, err := client.Put(c.t.Context(), "other.k", nil)
 		return err
@@ -161,6 +168,17 @@ func syncCommand(c *degradedCluster, at int) stateFunc {
 	}
 }
 
+func goMirror(c *degradedCluster, at int) stateFunc {
+	mirror, err := c.dial(at).Mirror(wait.Bounded(c.t), "app.>")
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return func() (string, bool) {
+		value, _ := mirror.Get(watchedKey)
+		return string(value), mirror.Stale() != nil
+	}
+}
+
 // sharedState is the state of a consumer that runs in this process.
 type sharedState struct {
 	mu    sync.Mutex
@@ -223,7 +241,9 @@ func readStream(ctx context.Context, url string, state *sharedState) {
 	defer response.Body.Close()
 	var change struct{ Value string }
 	stale := false
-	for lines := bufio.NewScanner(response.Body); lines.Scan(); {
+	lines := bufio.NewScanner(response.Body)
+	lines.Buffer(nil, 2<<20) // for the largest value
+	for lines.Scan() {
 		switch field, text, _ := strings.Cut(lines.Text(), ": "); {
 		case field == "event" && (text == "stale" || text == "fresh"):
 			stale = text == "stale"

@@ -3,6 +3,7 @@
 //
 // All processes share the loopback interface of one private network namespace. Each [Host] is a group ID, by which
 // the packet filter recognizes its sockets, so servers keep their usual addresses and clients can reach all of them.
+// Only a [Network], which limits the rate of links, gives each server its own namespace.
 package hostfault
 
 import (
