@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -25,6 +26,7 @@ var measures = append([]*measure{
 	everyday,
 	distance(2),
 	distance(40),
+	fullLink(),
 	fleetStart,
 	fleetScale,
 	fleetLogins,
@@ -46,6 +48,9 @@ var measures = append([]*measure{
 	region,
 	crowdPuts,
 }, fanoutMeasures...)
+
+// errSkipped is wrapped by the error of a measure that this host cannot take. The other measures still succeed.
+var errSkipped = errors.New("skipped")
 
 // measure determines one or several figures.
 type measure struct {
