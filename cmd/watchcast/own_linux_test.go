@@ -2,6 +2,8 @@ package main
 
 import (
 	"errors"
+	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +14,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
@@ -142,16 +145,20 @@ func TestLockReportsWaiting(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	said := filepath.Join(t.TempDir(), "said")
-	file, err := os.Create(said)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { file.Close() })
-	p := &runner{startSelf(t, t.TempDir(), func(cmd *exec.Cmd) { cmd.Stderr = file }, "lock", "jobs", "--server", url, "--", "true"), t, t.TempDir()}
-	wait.Eventually(t, "lock logs that it is waiting", func() bool {
-		text, err := os.ReadFile(said)
-		return err == nil && string(text) == "watchcast lock: waiting for the lock jobs\n"
+	const want = "watchcast lock: waiting for the lock jobs\n"
+	var p *runner
+	// If the node takes 2 s to reply, lock logs that first.
+	wait.InTime(t, "the message", 2*time.Second, func() (time.Duration, error) {
+		began, said := time.Now(), new(clitest.Buffer)
+		p = &runner{startSelf(t, t.TempDir(), func(cmd *exec.Cmd) { cmd.Stderr = io.MultiWriter(said, t.Output()) }, "lock", "jobs", "--server", url, "--", "true"), t, t.TempDir()}
+		wait.Eventually(t, "lock logs that it is waiting", func() bool { return strings.Contains(said.String(), want) })
+		text, took := said.String(), time.Since(began)
+		if text == want {
+			return took, nil
+		}
+		p.send(syscall.SIGHUP)
+		p.exits(cli.Failed)
+		return took, fmt.Errorf("lock logged %q, want only %q", text, want)
 	})
 	impatient := &runner{startSelf(t, t.TempDir(), saying(t, nil), "lock", "jobs", "--wait", "100ms", "--server", url, "--", "true"), t, t.TempDir()}
 	impatient.exits(cli.Failed)
@@ -163,6 +170,25 @@ func TestLockReportsWaiting(t *testing.T) {
 		t.Fatal(err)
 	}
 	next.Release()
+}
+
+// TestLockReportsWaitingAfterAnOutage: the last message does not blame a node that has replied since.
+func TestLockReportsWaitingAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	url := startNode(t)
+	held, err := lock.Acquire(natstest.Context(t), dial(t, url), "jobs", time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer held.Release()
+	link := faultnet.NewLink(t, strings.TrimPrefix(url, "nats://"))
+	link.Refuse()
+	c := clitest.Start(t, commandOf("lock"), link.URL(), "jobs", "--", "true")
+	c.AwaitStderr("waiting for a node")
+	link.Heal()
+	c.AwaitStderr("waiting for the lock jobs")
+	c.Cancel()
+	c.Wait()
 }
 
 // TestHoldReportsRejection: the program keeps running, so the command must report immediately that its key is

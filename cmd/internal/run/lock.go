@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
 	"github.com/watchcast/watchcast/nats/protocol"
@@ -77,8 +78,8 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 			acquiring, stop = context.WithTimeout(acquiring, timeout)
 		}
 		waiting := time.AfterFunc(time.Second, func() {
-			if why := whyWaiting(acquiring, c, key, f.Name); acquiring.Err() == nil && !try {
-				reporter.Printf("%s", why)
+			if !try {
+				reportWaiting(acquiring, reporter, s, key, f.Name)
 			}
 		})
 		l, err := acquire(acquiring, c, key, ttl, try)
@@ -166,14 +167,23 @@ func holder(ctx context.Context, c *nats.Client, key string) string {
 	return cmp.Or(connect.FormatValue(first.Value), "another process")
 }
 
-// whyWaiting describes what a contender is waiting for: a node, or the current holder.
-func whyWaiting(ctx context.Context, c *nats.Client, key, name string) string {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+// reportWaiting logs what a contender is waiting for: a node until one replies, and then the current holder. It logs
+// nothing once ctx has ended.
+func reportWaiting(ctx context.Context, reporter *connect.Reporter, s *connect.Session, key, name string) {
+	first, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	list, err := c.List(ctx, lock.Pattern(key))
-	if err != nil {
-		return fmt.Sprintf("waiting for a node to reply, to acquire the lock %s: %v", name, connect.ErrorText(err))
+	list, err := s.List(first, lock.Pattern(key))
+	if err != nil && ctx.Err() == nil {
+		reporter.Printf("waiting for a node to reply, to acquire the lock %s: %v", name, connect.ErrorText(err))
+	}
+	for err != nil {
+		if !timing.Sleep(ctx, time.Second) {
+			return
+		}
+		list, err = s.List(ctx, lock.Pattern(key))
 	}
 	list.Close()
-	return "waiting for the lock " + name
+	if ctx.Err() == nil {
+		reporter.Printf("waiting for the lock %s", name)
+	}
 }
