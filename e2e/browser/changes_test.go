@@ -4,12 +4,15 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/chromedp/cdproto/cdp"
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/cdproto/page"
+	"github.com/chromedp/cdproto/performance"
 	"github.com/chromedp/chromedp"
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -95,18 +98,11 @@ func TestBusyPage(t *testing.T) {
 	await(t, ctx, "it says that there are more than it shows", `document.querySelector("#told").textContent.includes("more not shown")`)
 	before := n.Status().Events.Delivered
 	begun := time.Now()
-	slowest := ask[float64](t, ctx, `new Promise(done => {
-		let slowest = 0, last = performance.now(), frames = 0;
-		requestAnimationFrame(function frame(now) {
-			slowest = Math.max(slowest, now - last);
-			last = now;
-			if (++frames < 180) requestAnimationFrame(frame); else done(slowest);
-		});
-	})`)
+	slowest := longestBlock(t, ctx)
 	rate := float64(n.Status().Events.Delivered-before) / time.Since(begun).Seconds()
-	t.Logf("the page received %.0f changes a second, and was blocked for at most %.0f ms", rate, slowest)
-	if slowest > 1000 {
-		t.Errorf("the page was blocked for %.0f ms", slowest)
+	t.Logf("the page received %.0f changes a second, and was blocked for at most %v", rate, slowest)
+	if slowest > time.Second {
+		t.Errorf("the page was blocked for %v", slowest)
 	}
 	if _, err := n.Put(ctx, "now", nil); err != nil {
 		t.Fatal(err)
@@ -122,6 +118,36 @@ func TestBusyPage(t *testing.T) {
 	if rows := ask[int](t, ctx, `document.querySelector("#changes").rows.length`); rows == 0 || rows > 200 {
 		t.Errorf("the list has %d rows", rows)
 	}
+}
+
+// longestBlock observes 180 frames, and returns the most CPU time that the page's main thread needed for three of them. The
+// elapsed time would include pauses of the host.
+func longestBlock(t *testing.T, ctx context.Context) (longest time.Duration) {
+	t.Helper()
+	if _, err := chromedp.Call(ctx, performance.Enable, performance.EnableParams{}); err != nil {
+		t.Fatal(err)
+	}
+	last := threadTime(t, ctx)
+	for range 60 {
+		ask[float64](t, ctx, `new Promise(done => requestAnimationFrame(() => requestAnimationFrame(() => requestAnimationFrame(done))))`)
+		now := threadTime(t, ctx)
+		longest, last = max(longest, now-last), now
+	}
+	return longest
+}
+
+// threadTime returns the CPU time of the page's main thread.
+func threadTime(t *testing.T, ctx context.Context) time.Duration {
+	t.Helper()
+	result, err := chromedp.Call(ctx, performance.GetMetrics, cdp.Empty{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	i := slices.IndexFunc(result.Metrics, func(m *performance.Metric) bool { return m.Name == "ThreadTime" })
+	if i < 0 {
+		t.Fatal("Chromium does not report the metric ThreadTime")
+	}
+	return time.Duration(result.Metrics[i].Value * float64(time.Second))
 }
 
 // TestHiddenTabDisconnects: a hidden tab holds no connection. When it becomes visible again, it shows what
