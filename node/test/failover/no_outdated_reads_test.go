@@ -1,6 +1,7 @@
 package failover_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
@@ -185,10 +186,7 @@ func TestReadDuringVoterRemoval(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()
-	for name, change := range map[string]func(n *node.Node, other string) error{
-		"removed": func(n *node.Node, other string) error { return n.Remove(wait.Bounded(t), other) },
-		"demoted": func(n *node.Node, other string) error { return n.Demote(wait.Bounded(t), other) },
-	} {
+	for name, change := range map[string]voterChange{"removed": (*node.Node).Remove, "demoted": (*node.Node).Demote} {
 		cases.Run(t, name, func(t *testing.T) {
 			peers, routedCluster := make(map[string]string), make(map[string]*faultnet.Link)
 			var nodes []*node.Node
@@ -205,36 +203,8 @@ func TestReadDuringVoterRemoval(t *testing.T) {
 				c.Peers = peers
 				nodes = append(nodes, clustertest.Start(t, c))
 			}
-			leader := clustertest.AwaitLeader(t, nodes)
-			clustertest.Put(t, leader, "k", "v")
-			other := nodes[0]
-			if other == leader {
-				other = nodes[1]
-			}
-			wait.Eventually(t, "nothing is in flight", func() bool { return clustertest.Inside(leader).Consensus.Inflight.Count() == 0 })
-			routedCluster[other.ID()].Hold(true, true)
-			// Raft may accept the response to an earlier heartbeat for this read.
-			acks := clustertest.Inside(leader).Consensus.Heartbeats
-			begun := func() uint64 {
-				acks.Mu.Lock()
-				defer acks.Mu.Unlock()
-				return acks.Begun
-			}
-			before := begun()
-			wait.Eventually(t, "another heartbeat is sent", func() bool { return begun() > before })
-			read := make(chan error)
-			go func() {
-				_, err := leader.Get(wait.Bounded(t), "k")
-				read <- err
-			}()
-			wait.Eventually(t, "the read is in flight", func() bool { return clustertest.Inside(leader).Consensus.Inflight.Count() > 0 })
-			if err := change(leader, other.ID()); !errors.Is(err, node.ErrNotLeader) {
-				t.Errorf("the change: %v; want %v", err, node.ErrNotLeader)
-			}
-			if err := wait.Within(t, "the read", func() error { return <-read }); !errors.Is(err, node.ErrNotLeader) {
-				t.Errorf("the read: %v; want %v", err, node.ErrNotLeader)
-			}
-			routedCluster[other.ID()].Heal()
+			wait.Retry(t, func() error { return changeDuringRead(t, nodes, routedCluster, change) })
+			var leader *node.Node
 			wait.Eventually(t, "a read succeeds", func() bool {
 				leader = clustertest.AwaitLeader(t, nodes)
 				_, err := leader.Get(wait.Bounded(t), "k")
@@ -243,4 +213,66 @@ func TestReadDuringVoterRemoval(t *testing.T) {
 			clustertest.Stop(t, leader)
 		})
 	}
+}
+
+// voterChange removes or demotes a voter.
+type voterChange func(leader *node.Node, ctx context.Context, id string) error
+
+// changeDuringRead disconnects the follower, starts a read and then the change, and checks that both fail. It returns an error
+// if the leader lost its lease before both were waiting, as it does in a pause of the host.
+func changeDuringRead(t *testing.T, nodes []*node.Node, links map[string]*faultnet.Link, change voterChange) error {
+	t.Helper()
+	clustertest.PutAtLeader(t, nodes, "k", "v")
+	leader, others := clustertest.Split(t, nodes)
+	p, other := clustertest.Inside(leader).Consensus, others[0].ID()
+	term := p.CurrentTerm()
+	whileLeader := func(what string, condition func() bool) (holds bool) {
+		t.Helper()
+		wait.Eventually(t, what, func() bool {
+			holds = condition()
+			return holds || !p.LeadsIn(term)
+		})
+		return holds
+	}
+	begun := func() uint64 {
+		p.Heartbeats.Mu.Lock()
+		defer p.Heartbeats.Mu.Unlock()
+		return p.Heartbeats.Begun
+	}
+	whileLeader("nothing is in flight", func() bool { return p.Inflight.Count() == 0 })
+	links[other].Hold(true, true)
+	defer links[other].Heal()
+	// Raft may accept the response to an earlier heartbeat for this read.
+	before := begun()
+	whileLeader("another heartbeat is sent", func() bool { return begun() > before })
+
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	read, changed := make(chan error, 1), make(chan error, 1)
+	go func() {
+		_, err := leader.Get(ctx, "k")
+		read <- err
+	}()
+	abandon := func(what string, result <-chan error) error {
+		t.Helper()
+		cancel()
+		if wait.Receive(t, what+" returns", result) == nil {
+			t.Fatalf("%s succeeded while the other voter was disconnected", what)
+		}
+		return fmt.Errorf("the lease expired before %s was in flight", what)
+	}
+	if !whileLeader("the read is in flight", func() bool { return p.Inflight.Count() > 0 }) {
+		return abandon("the read", read)
+	}
+	go func() { changed <- change(leader, ctx, other) }()
+	if !whileLeader("the change is in flight", func() bool { return p.Inflight.Count() > 1 || len(changed) > 0 }) {
+		return abandon("the change", changed)
+	}
+	if err := wait.Receive(t, "the change returns", changed); !errors.Is(err, node.ErrNotLeader) {
+		t.Errorf("the change: %v; want %v", err, node.ErrNotLeader)
+	}
+	if err := wait.Receive(t, "the read returns", read); !errors.Is(err, node.ErrNotLeader) {
+		t.Errorf("the read: %v; want %v", err, node.ErrNotLeader)
+	}
+	return nil
 }
