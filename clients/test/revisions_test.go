@@ -4,17 +4,26 @@ package clients_test
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"testing"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // TestRevisionsCross32Bits: conditional writes, mirrors and locks keep working in an old cluster.
 func TestRevisionsCross32Bits(t *testing.T) {
 	t.Parallel()
+	wait.Retry(t, func() error { return cross32Bits(t) })
+}
+
+// cross32Bits increments a counter while a new cluster's revision passes 2^32. A client's retry uses up a revision, so there may
+// be gaps. It returns an error only if the counter never had the revision 2^32, whose lower 32 bits mean that a key does not exist.
+func cross32Bits(t *testing.T) error {
 	const boundary = 1 << 32
 	must := func(err error) {
 		t.Helper()
@@ -45,15 +54,24 @@ func TestRevisionsCross32Bits(t *testing.T) {
 	for i := range increments {
 		writer := drivers[i%len(drivers)]
 		writer.increment("app.n")
-		revisions = append(revisions, result[entry](writer, "get", "app.n").Revision)
+		var stored struct{ Revision uint64 }
+		wait.Eventually(t, "the node lists the counter", func() bool { return c[0].get("/v1/kv?match=app.n", &stored) })
+		if got := result[entry](writer, "get", "app.n").Revision; got != stored.Revision {
+			t.Fatalf("%s reads the revision %d, want %d", writer.language, got, stored.Revision)
+		}
+		if i > 0 && stored.Revision <= revisions[i-1] {
+			t.Fatalf("the revision %d follows %v, want a higher one", stored.Revision, revisions)
+		}
+		revisions = append(revisions, stored.Revision)
 		for _, d := range drivers {
 			d.awaitState(values{"app.n": strconv.Itoa(i + 1)})
 		}
 	}
-	if first, last := revisions[0], revisions[increments-1]; first >= boundary || last <= boundary || last-first != increments-1 {
-		t.Errorf("the revisions are %v, want consecutive ones around 2^32", revisions)
-	}
 	for _, d := range drivers {
 		d.do("lock", d.key("job"), longTTL)
 	}
+	if i := slices.Index(revisions, boundary); i <= 0 || i == increments-1 {
+		return fmt.Errorf("the revisions are %v, want 2^32 and some on each side", revisions)
+	}
+	return nil
 }
