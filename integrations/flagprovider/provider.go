@@ -18,6 +18,7 @@ package flagprovider
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -57,6 +58,9 @@ var _ interface {
 // [fanout.Bus] in a test. The provider does not close it. Nothing is loaded until the SDK initializes the provider.
 func New(source fanout.Source, prefix string, o nats.MirrorOptions) *Provider {
 	prefix = strings.TrimSuffix(strings.TrimSuffix(prefix, ".>"), ".") + "."
+	if cache, err := filepath.Abs(o.Cache); o.Cache != "" && err == nil { // the application may change its directory before Init
+		o.Cache = cache
+	}
 	return &Provider{source: source, prefix: prefix, options: o, events: make(chan openfeature.Event)}
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -159,5 +160,20 @@ func TestSealedValueYieldsTheDefault(t *testing.T) {
 	}
 	if d := p.ObjectEvaluation(t.Context(), "db", nil, nil); d.Value != nil || d.Error() == nil {
 		t.Errorf("the object is %v, with the error %v", d.Value, d.Error())
+	}
+}
+
+// TestCacheOutlastsChdir: a relative path refers to the working directory at New.
+func TestCacheOutlastsChdir(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	p := flagprovider.New(newBus(t), "flags", nats.MirrorOptions{Cache: "keys"})
+	t.Chdir(t.TempDir())
+	if err := p.Init(openfeature.EvaluationContext{}); err != nil {
+		t.Fatal(err)
+	}
+	p.Shutdown()
+	if _, err := os.Stat(filepath.Join(dir, "keys")); err != nil {
+		t.Error(err)
 	}
 }

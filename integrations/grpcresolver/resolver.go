@@ -75,6 +75,9 @@ type Options struct {
 // keys. Close the channels before source.
 func NewBuilder(source fanout.Source, o Options) resolver.Builder {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
+	if dir, err := filepath.Abs(o.CacheDir); o.CacheDir != "" && err == nil { // the application may change its directory
+		o.CacheDir = dir
+	}
 	return &builder{source, o}
 }
 

@@ -248,3 +248,15 @@ func TestAChangeDecryptsOnlyItsOwnKey(t *testing.T) {
 		t.Errorf("there are %d passwords, including %q and %q", len(got), got["0"], got["7"])
 	}
 }
+
+// TestIdentityOutlastsChdir: a relative path keeps its meaning, so a key that is added later is still found.
+func TestIdentityOutlastsChdir(t *testing.T) {
+	_, _, path := newIdentity(t)
+	t.Chdir(filepath.Dir(path))
+	id, next := must(sealed.ReadIdentity(filepath.Base(path))), must(age.GenerateX25519Identity())
+	t.Chdir(t.TempDir())
+	write(t, path, next.String())
+	if got, err := id.Open("k", seal(next, "k\n"+password)); string(got) != password {
+		t.Errorf("Open = %q, %v; want %q", got, err, password)
+	}
+}

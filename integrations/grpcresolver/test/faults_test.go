@@ -394,3 +394,17 @@ func TestServiceNameIsNoPath(t *testing.T) {
 		}
 	}
 }
+
+// TestCacheDirOutlastsChdir: a relative path refers to the working directory at NewBuilder, although gRPC builds a resolver later.
+func TestCacheDirOutlastsChdir(t *testing.T) {
+	client, dir := dialStore(t, nodetest.Start(t).NATSURL()), t.TempDir()
+	only := register(t, client)
+	t.Chdir(dir)
+	c := dial(t, client, shop, grpcresolver.Options{CacheDir: "."})
+	t.Chdir(t.TempDir())
+	c.awaitBackends(only)
+	wait.Eventually(t, "the file is in the first directory", func() bool {
+		_, err := os.Stat(filepath.Join(dir, "shop.keys"))
+		return err == nil
+	})
+}
