@@ -2,6 +2,7 @@ package server
 
 import (
 	"fmt"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -47,5 +49,16 @@ func TestDemoRenewsRequestID(t *testing.T) {
 		if want := name == "forgotten"; (first != second) != want || warned != want {
 			t.Errorf("%s: request IDs %s and %s, stderr %q; want a new ID and a warning only if the request was forgotten", name, first, second, &said)
 		}
+	}
+}
+
+// TestDemoGivesUpAtAWrongPort: an HTTP server waits for a request, and so never sends the greeting of a NATS server.
+func TestDemoGivesUpAtAWrongPort(t *testing.T) {
+	t.Parallel()
+	web := httptest.NewServer(nil)
+	defer web.Close()
+	_, said := clitest.MustRun(t, nil, cli.Failed, "demo", "--server", "nats://"+web.Listener.Addr().String())
+	if !strings.Contains(said, "cannot connect to") {
+		t.Errorf("stderr %q; want the reason", said)
 	}
 }
