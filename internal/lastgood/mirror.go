@@ -31,6 +31,9 @@ const (
 	firstStay     = 2 * time.Second // on a server with the wrong keys; see [clusterid.Search]
 )
 
+// Waiting is logged if no node responds at the start, and there are no saved keys.
+const Waiting = "waiting for a node to respond"
+
 var (
 	// ErrNoNode is the reason to use the saved keys during an outage.
 	ErrNoNode = errors.New("no node responds")
@@ -223,7 +226,7 @@ func (m *Mirror) start(ctx context.Context, stop context.CancelCauseFunc, w *fan
 			stop(expired)
 		case logged == m.why.Error():
 		case m.why == ErrNoNode:
-			m.source.Log(slog.LevelWarn, "waiting for a node to respond")
+			m.source.Log(slog.LevelWarn, Waiting)
 		default:
 			m.source.Log(slog.LevelWarn, m.why.Error())
 		}

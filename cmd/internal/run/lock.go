@@ -174,7 +174,7 @@ func reportWaiting(ctx context.Context, reporter *connect.Reporter, s *connect.S
 	defer cancel()
 	list, err := s.List(first, lock.Pattern(key))
 	if err != nil && ctx.Err() == nil {
-		reporter.Printf("waiting for a node to reply, to acquire the lock %s: %v", name, connect.ErrorText(err))
+		reporter.Printf("waiting for a node at %s to reply, to acquire the lock %s: %v", s.Server(), name, connect.ErrorText(err))
 	}
 	for err != nil {
 		if !timing.Sleep(ctx, time.Second) {

@@ -2,13 +2,17 @@ package run
 
 import (
 	"bytes"
+	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/watchcast/watchcast/cmd/internal/child"
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
 // TestRunRejectsBadInput: each mistake causes a one-line error, and the program does not start.
@@ -75,6 +79,74 @@ func TestRunWarnsAboutPath(t *testing.T) {
 	code := Run(t.Context(), []string{"-s", n.NATSURL(), "app.>", "--", "sh", "-c", "echo $PATH $DB_PATH"}, nil, &stdout, &stderr)
 	if code != cli.OK || stdout.String() != "/none /data\n" || !strings.Contains(stderr.String(), "the key app.path replaces PATH") || strings.Count(stderr.String(), "\n") != 1 {
 		t.Errorf("exit code %d, printed %q, stderr %q", code, &stdout, &stderr)
+	}
+}
+
+// TestRunWarnsAboutNATSURL: a key that redirects a nested command causes a warning, unless that command names its server.
+func TestRunWarnsAboutNATSURL(t *testing.T) {
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "app.nats.url", "nats://app.example")
+	for _, c := range []struct {
+		nested, variable string
+		warns            bool
+	}{
+		{nested: "watchcast hold k v", warns: true},
+		{nested: "env A=1 /usr/bin/watchcast run k -- server -s", warns: true},
+		{nested: "sh -c 'cd /srv && watchcast put k v'", warns: true},
+		{nested: "watchcast run k -s host -- watchcast hold k v", warns: true},
+		{nested: "watchcast hold k v --server host"},
+		{nested: "watchcast hold k v", variable: "WATCHCAST_SERVER"},
+		{nested: "watchcast hold k v", variable: "NATS_URL"}, // the key changes nothing
+		{nested: "server --config /etc/watchcast/app.yaml --user watchcast"},
+	} {
+		t.Run(c.nested, func(t *testing.T) {
+			if c.variable != "" {
+				t.Setenv(c.variable, "nats://app.example")
+			}
+			r := clitest.StartReading(t, Run, nil, n.NATSURL(), strings.Fields("app.> --once -- true "+c.nested)...)
+			code := r.Wait()
+			if warns := strings.Contains(r.Stderr.String(), "the key app.nats.url sets NATS_URL"); code != cli.OK || warns != c.warns {
+				t.Errorf("exit code %d, stderr %q; want a warning: %v", code, r.Stderr, c.warns)
+			}
+		})
+	}
+}
+
+// TestWaitingNamesTheServer: otherwise, nothing would reveal that a command has reached a NATS server without nodes.
+func TestWaitingNamesTheServer(t *testing.T) {
+	t.Parallel()
+	other, _ := natstest.Serve(t, &server.Options{Username: "ann", Password: "secret"})
+	url := strings.Replace(other.ClientURL(), "//", "//ann:secret@", 1)
+	for _, c := range []*clitest.Command{
+		clitest.StartReading(t, Run, nil, url, "app.>", "--", "true"),
+		clitest.StartReading(t, Hold, nil, url, "k", "v"),
+		clitest.StartReading(t, Lock, nil, url, "job", "--", "true"),
+	} {
+		c.AwaitStderr("waiting for a node")
+		c.AwaitStderr(" at " + other.ClientURL())
+	}
+}
+
+// TestRunAllowsEmpty: with --allow-empty, the last key's variable disappears, and the cache file does not bring it back.
+func TestRunAllowsEmpty(t *testing.T) {
+	t.Parallel()
+	n, cache := clitest.StartNode(t), filepath.Join(t.TempDir(), "keys")
+	start := func(more ...string) *clitest.Command {
+		return clitest.StartReading(t, Run, nil, n.NATSURL(), append([]string{"app.>", "--allow-empty"}, more...)...)
+	}
+	clitest.Put(t, n, "app.debug", "on")
+	if c := start("--cache", cache, "--once"); c.Wait() != cli.OK || !strings.Contains(clitest.ReadFile(cache), "app.debug") {
+		t.Fatalf("the key was not saved; stderr %q", c.Stderr)
+	}
+	c := start("--", "sh", "-c", `echo "${DEBUG-unset}"; test -z "$DEBUG" || exec sleep 600`)
+	c.Await("the program starts", func() bool { return c.Stdout.String() != "" })
+	clitest.Delete(t, n, "app.debug")
+	if code := c.Wait(); code != cli.OK || c.Stdout.String() != "on\nunset\n" {
+		t.Errorf("exit code %d, printed %q; want a restart without the variable", code, c.Stdout)
+	}
+	c = start("--cache", cache, "--once", "--", "sh", "-c", `echo "${DEBUG-unset}"`)
+	if code := c.Wait(); code != cli.OK || c.Stdout.String() != "unset\n" || strings.Contains(clitest.ReadFile(cache), "app.debug") {
+		t.Errorf("exit code %d, printed %q, saved %q; want neither to have the key", code, c.Stdout, clitest.ReadFile(cache))
 	}
 }
 
