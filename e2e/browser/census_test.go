@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/chromedp/chromedp"
-
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -24,7 +22,7 @@ func awaitTexts(t *testing.T, ctx context.Context, selector string, texts ...str
 func wantCensusFits(t *testing.T, ctx context.Context, selector string) {
 	t.Helper()
 	for _, width := range []int64{375, 1280} {
-		do(t, ctx, chromedp.EmulateViewport(width, 800))
+		do(t, ctx, resize(width, 800))
 		await(t, ctx, fmt.Sprintf("%s fits in %d px", selector, width), fmt.Sprintf(`innerWidth === %d &&
 			[...document.querySelectorAll(%s)].every(e => e.getBoundingClientRect().right <= innerWidth)`, width, quote(selector+" *")))
 	}
@@ -61,25 +59,25 @@ func TestPageListsClientsAndPrefixes(t *testing.T) {
 	opens(t, ctx, "app.db.host", "db1")
 	fill(t, ctx, "#value", "edited") // adds a button
 	wantCensusFits(t, ctx, ".tools")
-	do(t, ctx, chromedp.Click("#reset"), chromedp.Click("#show-watchers"))
+	do(t, ctx, click("#reset"), click("#show-watchers"))
 	awaitTexts(t, ctx, "#watching", "api on * (0.15.0)", "25 hosts", "app.> (25)", markup, "app.*.host")
 	if text := ask[string](t, ctx, `document.querySelector("#watching").textContent`); strings.Contains(text, long) {
 		t.Errorf("the dialog lists the watcher of another key: %s", text)
 	}
 	wantCensusFits(t, ctx, "#watching")
-	do(t, ctx, chromedp.Click("#watching-close"))
+	do(t, ctx, click("#watching-close"))
 
 	visit(t, ctx, "#cluster")
-	do(t, ctx, chromedp.Click("#measure-usage"), chromedp.Click("#measure-clients"))
+	do(t, ctx, click("#measure-usage"), click("#measure-clients"))
 	awaitTexts(t, ctx, "#clients-list", "25 hosts", markup, long+".>", "browser")
 	awaitTexts(t, ctx, "#usage-list", long+".>", "Total of >")
 	wantCensusFits(t, ctx, ".cards .census")
 	if ask[bool](t, ctx, `document.querySelector(".census img") !== null`) {
 		t.Error("a name or pattern became HTML")
 	}
-	do(t, ctx, chromedp.Click("#usage-list tr:nth-child(2) button"))
+	do(t, ctx, click("#usage-list tr:nth-child(2) button"))
 	awaitTexts(t, ctx, "#usage-list", "app.db.>", "Total of app.>")
-	do(t, ctx, chromedp.Click("#usage-list > button"))
+	do(t, ctx, click("#usage-list > button"))
 	awaitTexts(t, ctx, "#usage-list", "Total of >")
 	if requests := ask[int](t, ctx, `performance.getEntriesByType("resource").filter(r => /v1\/(clients|usage)/.test(r.name)).length`); requests > 5 {
 		t.Errorf("5 clicks caused %d requests", requests)
@@ -96,8 +94,8 @@ func TestPageSaysNobodyWatchesOnlyIfNoneIsMissing(t *testing.T) {
 		`{"clients":[],"missing":[{"node":"n3","reason":"no response"}]}`: "Clients of n3 may be missing: no response.",
 	} {
 		ask[any](t, ctx, `(next => { window.fetch = async (url, init) => String(url).includes("v1/clients") ? new Response(`+quote(body)+`) : next(url, init); })(fetch)`)
-		do(t, ctx, chromedp.Click("#show-watchers"))
+		do(t, ctx, click("#show-watchers"))
 		await(t, ctx, "it shows only: "+want, `document.querySelector("#watching-list").innerText.trim() === `+quote(want))
-		do(t, ctx, chromedp.Click("#watching-close"))
+		do(t, ctx, click("#watching-close"))
 	}
 }

@@ -1,2 +1,2 @@
-// Package browser tests a node's web UI in headless Chromium.
+// Package browser tests a node's web UI and clients in headless Chromium and Firefox.
 package browser

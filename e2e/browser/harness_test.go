@@ -4,7 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
+	"sync"
 	"testing"
 	"time"
 
@@ -42,12 +48,23 @@ func open(t *testing.T) (*node.Node, context.Context) {
 // browse opens the page of a node, and waits until the page is connected.
 func browse(t *testing.T, url string) context.Context {
 	t.Helper()
+	ctx := openTab(t, url)
+	await(t, ctx, "it is connected", `document.querySelector("#state").dataset.state === "good"`)
+	return ctx
+}
+
+// openTab opens a URL in a new tab, which the context stands for.
+func openTab(t *testing.T, url string) context.Context {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(chromium, 2*time.Minute)
 	t.Cleanup(cancel)
-	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithNewBrowserContext())
-	t.Cleanup(cancel)
-	do(t, ctx, chromedp.EmulateViewport(1920, 1080), chromedp.Navigate(url))
-	await(t, ctx, "it is connected", `document.querySelector("#state").dataset.state === "good"`)
+	if firefox != nil {
+		firefox.openTab(t, ctx)
+	} else {
+		ctx, cancel = chromedp.NewContext(ctx, chromedp.WithNewBrowserContext())
+		t.Cleanup(cancel)
+	}
+	do(t, ctx, resize(1920, 1080), navigate(url))
 	return ctx
 }
 
@@ -56,17 +73,55 @@ func start(t *testing.T, http string) *node.Node {
 	return nodetest.Start(t, func(c *node.Config) { c.HTTP = http })
 }
 
-func do(t *testing.T, ctx context.Context, steps ...chromedp.Action[chromedp.Void]) {
+// step is something that a user does. Those from navigate, resize and click work in both browsers, and chromedp's only in Chromium.
+type step = chromedp.Action[chromedp.Void]
+
+func do(t *testing.T, ctx context.Context, steps ...step) {
 	t.Helper()
-	if err := chromedp.Do(ctx, steps...); err != nil {
+	var err error
+	if firefox != nil {
+		_, err = chromedp.Steps(steps...)(ctx, nil)
+	} else {
+		err = chromedp.Do(ctx, steps...)
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 }
 
+func either(inChromium step, inFirefox func(context.Context) error) step {
+	if firefox == nil {
+		return inChromium
+	}
+	return chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error { return inFirefox(ctx) })
+}
+
+func navigate(url string) step {
+	return either(chromedp.Navigate(url), func(ctx context.Context) error {
+		return firefox.call(ctx, "browsingContext.navigate", object{"context": firefox.tab, "url": url, "wait": "complete"}, nil)
+	})
+}
+
+func resize(width, height int64) step {
+	return either(chromedp.EmulateViewport(width, height), func(ctx context.Context) error {
+		size := object{"width": width, "height": height}
+		return firefox.call(ctx, "browsingContext.setViewport", object{"context": firefox.tab, "viewport": size}, nil)
+	})
+}
+
+func click(selector string) step {
+	return either(chromedp.Click(selector), func(ctx context.Context) error { return firefox.click(ctx, selector) })
+}
+
 // ask returns the value of a JavaScript expression in the page.
-func ask[T any](t *testing.T, ctx context.Context, expression string) T {
+func ask[T any](t *testing.T, ctx context.Context, expression string) (v T) {
 	t.Helper()
-	v, err := chromedp.Run(ctx, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
+	var err error
+	if firefox != nil {
+		err = firefox.evaluate(ctx, expression, &v)
+	} else {
+		v, err = chromedp.Run(ctx, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
+	}
 	if err != nil {
 		t.Fatalf("%s: %v", expression, err)
 	}
@@ -121,11 +176,49 @@ func sure(t *testing.T, ctx context.Context, about string, yes bool) {
 	if yes {
 		button = "#yes"
 	}
-	do(t, ctx, chromedp.Click(button))
+	do(t, ctx, click(button))
 }
 
 // answers waits for the UI's message about a key.
 func answers(t *testing.T, ctx context.Context, want string) {
 	t.Helper()
 	await(t, ctx, "it answers: "+want, `document.querySelector("#answer").textContent.includes(`+quote(want)+`)`)
+}
+
+// link is a reverse proxy in front of a node.
+type link struct {
+	*httptest.Server
+	down sync.RWMutex // holds back new requests
+}
+
+func startLink(t *testing.T, n *node.Node) *link {
+	t.Helper()
+	target, err := url.Parse(n.HTTPURL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	l, proxy := new(link), httputil.NewSingleHostReverseProxy(target)
+	proxy.ErrorLog = log.New(t.Output(), "", 0)
+	l.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		l.awaitUp()
+		proxy.ServeHTTP(w, r)
+	}))
+	t.Cleanup(func() {
+		l.Config.Close() // ends the watches, for which the next call would wait
+		l.Close()
+	})
+	return l
+}
+
+func (l *link) awaitUp() {
+	l.down.RLock()
+	defer l.down.RUnlock()
+}
+
+// interrupt closes all connections, and passes on no request until during has returned.
+func (l *link) interrupt(during func()) {
+	l.down.Lock()
+	defer l.down.Unlock()
+	l.CloseClientConnections()
+	during()
 }

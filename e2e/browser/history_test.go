@@ -6,8 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/chromedp/chromedp"
-
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -40,17 +38,17 @@ func TestRevertFromTheHistory(t *testing.T) {
 	putBy(t, n, "conf", "a\nreturn\nc\n"+filler, markup)
 	putBy(t, n, "conf", "A\nreturn\nC\n"+filler, "bob")
 	opens(t, ctx, "conf", "A\nreturn\nC\n"+filler)
-	do(t, ctx, chromedp.Click("#history"))
+	do(t, ctx, click("#history"))
 	awaitDiff(t, ctx, "-A\n+a\n return\n-C\n+c\n same\n same\n same\n…\n")
 	if authors := ask[string](t, ctx, `[...document.querySelectorAll("#versions .author")].map(e => e.textContent).join()`); authors != "bob,"+markup+",ann" {
 		t.Errorf("the authors are %q", authors)
 	}
-	do(t, ctx, chromedp.Click("#versions-list tr:last-child button"))
+	do(t, ctx, click("#versions-list tr:last-child button"))
 	awaitDiff(t, ctx, "-A\n-return\n-C\n+a\n+"+markup+"\n+c\n same\n same\n same\n…\n")
 	if ask[bool](t, ctx, `document.querySelector("#versions img") !== null`) {
 		t.Error("a value or an author became markup")
 	}
-	do(t, ctx, chromedp.Click("#revert"))
+	do(t, ctx, click("#revert"))
 	answers(t, ctx, fmt.Sprintf("Reverted to revision %d", first))
 	wantStored(t, n, "conf", "a\n"+markup+"\nc\n"+filler)
 }
@@ -63,19 +61,19 @@ func TestRevertRestoresADeletedKeyButKeepsAHotfix(t *testing.T) {
 	}
 	visit(t, ctx, "#keys/k")
 	answers(t, ctx, "key does not exist")
-	do(t, ctx, chromedp.Click("#history"))
+	do(t, ctx, click("#history"))
 	awaitDiff(t, ctx, "+good\n")
-	do(t, ctx, chromedp.Click("#revert"))
+	do(t, ctx, click("#revert"))
 	answers(t, ctx, "Reverted")
 	wantStored(t, n, "k", "good")
 
 	putBy(t, n, "k", "bad", "bob")
 	opens(t, ctx, "k", "bad")
-	do(t, ctx, chromedp.Click("#history"))
+	do(t, ctx, click("#history"))
 	awaitDiff(t, ctx, "-bad\n+good\n")
 	putBy(t, n, "k", "hotfix", "cem")
 	opens(t, ctx, "k", "hotfix") // behind the dialog
-	do(t, ctx, chromedp.Click("#revert"))
+	do(t, ctx, click("#revert"))
 	answers(t, ctx, "Nothing was reverted")
 	wantStored(t, n, "k", "hotfix")
 }

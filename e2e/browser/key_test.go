@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/chromedp/chromedp"
-
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -50,15 +48,15 @@ func TestPageKeepsWhatWasNotEdited(t *testing.T) {
 			}
 		}
 		opens(t, ctx, c.key, c.shown)
-		do(t, ctx, chromedp.Click("#put"))
+		do(t, ctx, click("#put"))
 		answers(t, ctx, "Saved at revision")
 		has(c.value)
 		fill(t, ctx, "#value", c.edit)
-		do(t, ctx, chromedp.Click("#put"))
+		do(t, ctx, click("#put"))
 		if strings.Contains(c.want, " ") && !strings.HasPrefix(c.want, "{") {
 			answers(t, ctx, c.want)
 			has(c.value)
-			do(t, ctx, chromedp.Click("#reset"))
+			do(t, ctx, click("#reset"))
 			continue
 		}
 		await(t, ctx, "the edit is saved", `document.querySelector("#reset").hidden`)
@@ -93,15 +91,15 @@ func TestConflict(t *testing.T) {
 	await(t, ctx, "without an edit the page follows", `document.querySelector("#value").value === "two"`)
 	fill(t, ctx, "#value", "mine")
 	put("theirs")
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	both("theirs", "mine")
 	is("theirs")
-	do(t, ctx, chromedp.Click("#take"))
+	do(t, ctx, click("#take"))
 	await(t, ctx, "theirs is taken", `document.querySelector("#value").value === "theirs" && document.querySelector("#theirs").hidden`)
 	fill(t, ctx, "#value", "mine")
 	put("theirs again")
 	both("theirs again", "mine") // also before it is saved
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	answers(t, ctx, "Saved at revision")
 	is("mine")
 	fill(t, ctx, "#value", "mine again")
@@ -109,7 +107,7 @@ func TestConflict(t *testing.T) {
 		t.Fatal(err)
 	}
 	await(t, ctx, "it says that the key is gone", `document.querySelector("#theirs-title").textContent.includes("deleted") && !document.querySelector("#theirs").hidden`)
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	answers(t, ctx, "Created at revision")
 	is("mine again")
 }
@@ -123,31 +121,31 @@ func TestCreateAndDelete(t *testing.T) {
 	}
 	create := func(key, value string) {
 		t.Helper()
-		do(t, ctx, chromedp.Click("#new"))
+		do(t, ctx, click("#new"))
 		fill(t, ctx, "#key", key)
 		fill(t, ctx, "#value", value)
-		do(t, ctx, chromedp.Click("#put"))
+		do(t, ctx, click("#put"))
 	}
 	create("taken", "mine")
 	answers(t, ctx, "already exists")
 	if e, err := n.Get(ctx, "taken"); err != nil || string(e.Value) != "theirs" {
 		t.Errorf("the value is %q, %v", e.Value, err)
 	}
-	do(t, ctx, chromedp.Click("#take"))
+	do(t, ctx, click("#take"))
 	create("new", "value")
 	answers(t, ctx, "Created at revision")
 	if e, err := n.Get(ctx, "new"); err != nil || string(e.Value) != "value" {
 		t.Errorf("the value is %q, %v", e.Value, err)
 	}
 	fill(t, ctx, "#value", `{"a":1}`)
-	do(t, ctx, chromedp.Click("#forms [value=json]"))
+	do(t, ctx, click("#forms [value=json]"))
 	await(t, ctx, "what was typed is shown as JSON", `document.querySelector("#value").value === `+quote("{\n  \"a\": 1\n}"))
-	do(t, ctx, chromedp.Click("#forms [value=text]"))
+	do(t, ctx, click("#forms [value=text]"))
 	fill(t, ctx, "#value", "not saved")
 	visit(t, ctx, "#keys/taken")
 	sure(t, ctx, "new", false)
 	await(t, ctx, "an edit is not lost by a wrong click", `location.hash === "#keys/new" && document.querySelector("#value").value === "not saved"`)
-	do(t, ctx, chromedp.Click("#reset"), chromedp.Click("#delete"))
+	do(t, ctx, click("#reset"), click("#delete"))
 	sure(t, ctx, "new", false)
 	if _, err := n.Get(ctx, "new"); err != nil {
 		t.Errorf("a key that was not to be deleted: %v", err)
@@ -165,10 +163,10 @@ func TestCreateAndDelete(t *testing.T) {
 func TestPageCreatesEveryKey(t *testing.T) {
 	n, ctx := open(t)
 	for _, key := range []string{`a\b`, "a/../b", ".", "..", "a..b.", "50%", "a%41", "blank ", " ", "*", "app.>", "a?b#c", "é\u0085"} {
-		do(t, ctx, chromedp.Click("#new"))
+		do(t, ctx, click("#new"))
 		fill(t, ctx, "#key", key)
 		fill(t, ctx, "#value", "value of "+key)
-		do(t, ctx, chromedp.Click("#put"))
+		do(t, ctx, click("#put"))
 		answers(t, ctx, "Created at revision")
 		if e, err := n.Get(ctx, key); err != nil || string(e.Value) != "value of "+key {
 			t.Errorf("%q: the value is %q, %v", key, e.Value, err)

@@ -5,8 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/chromedp/chromedp"
-
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 )
@@ -72,7 +70,7 @@ func TestLateResponses(t *testing.T) {
 		hold(t, ctx, "kv?match=late") // which is also read after a write
 	}
 	edit("value of late", "edited")
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	leave()
 	sure(t, ctx, "late", true)
 	opens(t, ctx, "other", "value of other")
@@ -82,7 +80,7 @@ func TestLateResponses(t *testing.T) {
 	if _, err := n.Put(ctx, "late", []byte("theirs")); err != nil {
 		t.Fatal(err)
 	}
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	leave()
 	sure(t, ctx, "late", true)
 	opens(t, ctx, "other", "value of other")
@@ -90,7 +88,7 @@ func TestLateResponses(t *testing.T) {
 
 	edit("theirs", "theirs")
 	hold(t, ctx, `"delete"`)
-	do(t, ctx, chromedp.Click("#delete"))
+	do(t, ctx, click("#delete"))
 	sure(t, ctx, "late", true)
 	leave()
 	opens(t, ctx, "other", "value of other")
@@ -112,7 +110,7 @@ func TestExpiredWhileEdited(t *testing.T) {
 		t.Fatal(err)
 	}
 	await(t, ctx, "the page knows", `document.querySelector("#put").textContent === "Recreate"`)
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	answers(t, ctx, "Created at revision")
 	if e, err := n.Get(ctx, "k"); err != nil || string(e.Value) != "mine" {
 		t.Errorf("the value is %q, %v", e.Value, err)
@@ -161,7 +159,7 @@ func TestSaveKeepsCurrentTTL(t *testing.T) {
 		} else {
 			await(t, ctx, "the page shows the conflict", `document.querySelector("#put").textContent === "Save yours"`)
 		}
-		do(t, ctx, chromedp.Click("#put"))
+		do(t, ctx, click("#put"))
 		answers(t, ctx, "Saved at revision")
 		e, err := n.Get(ctx, c.key)
 		if err != nil {
@@ -185,7 +183,7 @@ func TestSaveOutlastsNavigation(t *testing.T) {
 	opens(t, ctx, "late", "late")
 	fill(t, ctx, "#value", "mine")
 	hold(t, ctx, "kv?match=late")
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	visit(t, ctx, "#keys/other")
 	sure(t, ctx, "late", true)
 	opens(t, ctx, "other", "other")
@@ -206,7 +204,7 @@ func TestDeleteWhatWasSeen(t *testing.T) {
 		}
 		if value == "seen" {
 			opens(t, ctx, "k", value)
-			do(t, ctx, chromedp.Click("#delete"))
+			do(t, ctx, click("#delete"))
 		}
 	}
 	await(t, ctx, "the page has the new value", `document.querySelector("#value").value === "new"`)
@@ -233,7 +231,7 @@ func TestSaveTwice(t *testing.T) {
 		t.Errorf("the value was sent %d times", sent)
 	}
 	fill(t, ctx, "#value", "newer")
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	await(t, ctx, "it is saved again", `document.querySelector("#reset").hidden`)
 }
 
@@ -252,7 +250,7 @@ func TestCopyWhileItChanges(t *testing.T) {
 	}
 	release(t, ctx)
 	ask[any](t, ctx, `void (window.fetch = send)`) // the copy gets the TTL that the key has now, so it is read again
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	answers(t, ctx, "Created at revision")
 	if e, err := n.Get(ctx, "copy"); err != nil || string(e.Value) != "old" {
 		t.Errorf("the copy is %q, %v", e.Value, err)

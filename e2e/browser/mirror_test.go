@@ -6,17 +6,15 @@ import (
 	"net/http/httptest"
 	"testing"
 
-	"github.com/chromedp/chromedp"
-
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 // TestMirrorInAPage: a cross-origin page uses the JavaScript client. Its mirror and its lock outlast a restart of the node.
 func TestMirrorInAPage(t *testing.T) {
-	_, ctx := open(t)
 	site := httptest.NewServer(http.FileServer(http.Dir("../../clients/javascript/src")))
 	t.Cleanup(site.Close)
+	ctx := openTab(t, site.URL)
 	dir := t.TempDir()
 	address := "127.0.0.1:0"
 	start := func() *node.Node {
@@ -33,7 +31,6 @@ func TestMirrorInAPage(t *testing.T) {
 		}
 	}
 	put("on")
-	do(t, ctx, chromedp.Navigate(site.URL))
 	if got := ask[string](t, ctx, fmt.Sprintf(`(async () => {
 		const { Mirror } = await import("/index.js");
 		window.flags = await Mirror.open(%q, "flags.>");

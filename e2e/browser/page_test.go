@@ -11,6 +11,7 @@ import (
 	"github.com/chromedp/chromedp/kb"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -192,7 +193,7 @@ func TestLongKeysAreShownWhole(t *testing.T) {
 		keys := `[...document.querySelectorAll(` + quote(selector) + `)].filter(e => e.checkVisibility() && e.textContent.includes(".pool."))`
 		await(t, ctx, view+" lists the keys", `document.body.dataset.view === `+quote(view)+` && `+keys+`.length === 3`)
 		for _, width := range []int64{375, 1440} {
-			do(t, ctx, chromedp.EmulateViewport(width, 800))
+			do(t, ctx, resize(width, 800))
 			if ask[bool](t, ctx, keys+`.some(e => e.scrollWidth > e.clientWidth || e.offsetHeight > e.parentNode.offsetHeight)`) {
 				t.Errorf("at %d pixels, the view %s cuts off a key", width, view)
 			}
@@ -205,4 +206,14 @@ func TestEventRateSaysWhatItCounts(t *testing.T) {
 	_, ctx := open(t)
 	awaitText(t, ctx, "figure:has(#deliveries)", "Events sent/s")
 	awaitText(t, ctx, ".figures .note", "once for all NATS subscribers")
+}
+
+// TestPageMissesNoChange: the UI shows what has changed while it was disconnected.
+func TestPageMissesNoChange(t *testing.T) {
+	n := start(t, "127.0.0.1:0")
+	link := startLink(t, n)
+	ctx := browse(t, link.URL)
+	wait.Eventually(t, "the page watches", func() bool { return n.Status().Events.Watchers > 0 })
+	link.interrupt(func() { putBy(t, n, "k", "missed", "ann") })
+	awaitText(t, ctx, "#changes [data-op=put]", "missed")
 }

@@ -42,7 +42,7 @@ func picture(t *testing.T, n *node.Node, ctx context.Context, path string) {
 	visit(t, ctx, "#keys/config.checkout.database")
 	await(t, ctx, "a key is read", `document.querySelector("#facts").textContent.startsWith("Revision")`)
 	fill(t, ctx, "#match", ">")
-	do(t, ctx, chromedp.EmulateViewport(1440, 800), chromedp.Click("#filter [type=submit]"))
+	do(t, ctx, resize(1440, 800), click("#filter [type=submit]"))
 	await(t, ctx, "the keys are listed", `document.querySelector("#changes").rows.length`)
 	tick := time.NewTicker(300 * time.Millisecond)
 	defer tick.Stop()

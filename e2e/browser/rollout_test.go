@@ -30,7 +30,7 @@ func verdicts(t *testing.T, ctx context.Context) []reportcases.Verdict {
 func wantRolloutFits(t *testing.T, ctx context.Context) {
 	t.Helper()
 	for _, width := range []int64{390, 1440} {
-		do(t, ctx, chromedp.EmulateViewport(width, 800))
+		do(t, ctx, resize(width, 800))
 		await(t, ctx, fmt.Sprintf("everything fits in %d px", width), fmt.Sprintf(`innerWidth === %d &&
 			[...document.querySelectorAll("nav a, .rollout input, .rollout td, #rollout-counts span")].every(e =>
 				e.getBoundingClientRect().right <= innerWidth && (e.matches("input") || e.scrollWidth <= e.clientWidth + 1))`, width))
@@ -50,10 +50,10 @@ func wantRolloutFits(t *testing.T, ctx context.Context) {
 func TestRolloutViewAgreesWithTheCommand(t *testing.T) {
 	n, ctx := open(t)
 	want := reportcases.Load(t, n)
-	do(t, ctx, chromedp.Click(`nav a[href="#rollout"]`))
+	do(t, ctx, click(`nav a[href="#rollout"]`))
 	await(t, ctx, "the view is open", `document.querySelector("#rollout-prefix").value === "status"`)
 	fill(t, ctx, "#rollout-prefix", reportcases.Prefix)
-	do(t, ctx, chromedp.Click("#rollout-filter [type=submit]"))
+	do(t, ctx, click("#rollout-filter [type=submit]"))
 	await(t, ctx, "the prefix is shown", `document.querySelector("#rollout-rows a")?.textContent === "f1"`)
 	awaitSummary(t, ctx, fmt.Sprintf("5 of %d are current", len(want)))
 	if got := verdicts(t, ctx); !slices.Equal(got, want) {

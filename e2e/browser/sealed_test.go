@@ -2,8 +2,6 @@ package browser
 
 import (
 	"testing"
-
-	"github.com/chromedp/chromedp"
 )
 
 // TestSealedValue: the page shows a word instead of the ciphertext, and asks before it replaces the value.
@@ -28,25 +26,25 @@ func TestSealedValue(t *testing.T) {
 
 	fill(t, ctx, "#key", "password")
 	fill(t, ctx, "#value", "typed")
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	answers(t, ctx, "the key already exists")
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	sure(t, ctx, question, false)
-	do(t, ctx, chromedp.Click("#take"))
+	do(t, ctx, click("#take"))
 	await(t, ctx, "the tree and the editor say sealed", `document.querySelector(".preview")?.textContent === "sealed" &&
 		document.querySelector("#value").placeholder === "sealed" && document.querySelector("#value").value === ""`)
 	expect(sealed)
 
-	do(t, ctx, chromedp.Click("#history"))
+	do(t, ctx, click("#history"))
 	await(t, ctx, "it compares two sealed values", `document.querySelector("#versions-diff").textContent === "-sealed\n+sealed again\n"`)
-	do(t, ctx, chromedp.Click("#versions-list tr:last-child button"))
+	do(t, ctx, click("#versions-list tr:last-child button"))
 	await(t, ctx, "it warns about clear text", `document.querySelector("#versions-note").textContent.includes("sealed value with clear text")`)
-	do(t, ctx, chromedp.Click("#versions-close"), chromedp.Click("#put"))
+	do(t, ctx, click("#versions-close"), click("#put"))
 	answers(t, ctx, "Saved at revision")
 	expect(sealed)
 
 	fill(t, ctx, "#value", "typed")
-	do(t, ctx, chromedp.Click("#put"))
+	do(t, ctx, click("#put"))
 	sure(t, ctx, question, true)
 	await(t, ctx, "the edit is saved", `document.querySelector("#reset").hidden`)
 	expect("typed")

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/chromedp/chromedp"
-
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -59,11 +57,11 @@ func TestUndoABadImport(t *testing.T) {
 	visit(t, ctx, "#history/shop.new.>") // matches only a part of the first batch
 	awaitText(t, ctx, "#timeline article", "and 190 more")
 	visit(t, ctx, "#keys/shop.")
-	do(t, ctx, chromedp.Click(`nav a[href="#history"]`))
+	do(t, ctx, click(`nav a[href="#history"]`))
 	awaitText(t, ctx, "#timeline article", "putshop.a"+markup+"deleteshop.b")
 	awaitText(t, ctx, "#timeline article", "and 193 more")
 	awaitText(t, ctx, "#timeline article", "may include an import that ended just before")
-	do(t, ctx, chromedp.Click("#timeline article:first-child button"))
+	do(t, ctx, click("#timeline article:first-child button"))
 	awaitText(t, ctx, "#plan-diff", "restore shop.a\n-"+markup+"\n+good\nrestore shop.b\n+good\ndelete shop.new.0\n-bad\n")
 	awaitText(t, ctx, "#plan-note", "not restored: shop.secret")
 	awaitText(t, ctx, "#plan-note", "That takes several revisions")
@@ -71,7 +69,7 @@ func TestUndoABadImport(t *testing.T) {
 	if ask[bool](t, ctx, `document.querySelector("img") !== null`) {
 		t.Error("a value became markup")
 	}
-	do(t, ctx, chromedp.Click("#plan-apply"))
+	do(t, ctx, click("#plan-apply"))
 	awaitText(t, ctx, "#timeline-note", "Reverted 202 keys")
 	for key, want := range map[string]string{"shop.a": "good", "shop.b": "good", "other.k": "later"} {
 		wantStored(t, n, key, want)
@@ -97,17 +95,17 @@ func TestPrefixRevertChangesNothingItHasNotShown(t *testing.T) {
 	putBy(t, n, "shop.a", "bad", "bob")
 	visit(t, ctx, "#history/shop.>")
 	awaitText(t, ctx, "#timeline article", "bob")
-	do(t, ctx, chromedp.Click("#timeline article:first-child button"))
+	do(t, ctx, click("#timeline article:first-child button"))
 	awaitText(t, ctx, "#plan-diff", "delete shop.a")
 	putBy(t, n, "shop.a", "hotfix", "cem")
-	do(t, ctx, chromedp.Click("#plan-apply"))
+	do(t, ctx, click("#plan-apply"))
 	awaitText(t, ctx, "#timeline-note", "Nothing was reverted")
 	wantStored(t, n, "shop.a", "hotfix")
 
 	for i := range 10 {
 		putBy(t, n, "shop.busy", fmt.Sprint(i), "job")
 	}
-	do(t, ctx, chromedp.Click("#timeline article:first-child button"))
+	do(t, ctx, click("#timeline article:first-child button"))
 	awaitText(t, ctx, "#plan-note", "no longer holds that state of shop.busy")
 	if !ask[bool](t, ctx, `document.querySelector("#plan-apply").disabled`) {
 		t.Error("a partial revert is offered")
@@ -131,13 +129,13 @@ func TestHistoryShowsChangesAndGaps(t *testing.T) {
 	}
 	visit(t, ctx, "#keys/shop.conf")
 	awaitText(t, ctx, "#facts", fmt.Sprint(n.Revision()))
-	do(t, ctx, chromedp.Click("#history"))
+	do(t, ctx, click("#history"))
 	awaitText(t, ctx, "#versions-list .value", lastChange)
 }
 
 func TestValuesAndRevisionsOnAPhone(t *testing.T) {
 	n, ctx := open(t)
-	do(t, ctx, chromedp.EmulateViewport(390, 844))
+	do(t, ctx, resize(390, 844))
 	for n.Revision() < 1000 {
 		putBy(t, n, "filler", "", "job")
 	}
@@ -155,7 +153,7 @@ func TestValuesAndRevisionsOnAPhone(t *testing.T) {
 	onScreen("#timeline .value", "long long")
 	visit(t, ctx, "#keys/shop.host")
 	awaitText(t, ctx, "#facts", revision)
-	do(t, ctx, chromedp.Click("#history"))
+	do(t, ctx, click("#history"))
 	awaitText(t, ctx, "#versions-list", revision)
 	onScreen("#versions-list tr:last-child .value", "db1.example.com")
 }
@@ -188,10 +186,10 @@ func TestOnlyPermittedWritesAreOffered(t *testing.T) {
 			opens(t, ctx, prefix+".k", prefix)
 			offered("#put")
 			offered("#delete")
-			do(t, ctx, chromedp.Click("#history"))
+			do(t, ctx, click("#history"))
 			awaitDiff(t, ctx, "-"+prefix+"\n+old\n")
 			offered("#revert")
-			do(t, ctx, chromedp.Click("#versions-close"))
+			do(t, ctx, click("#versions-close"))
 			visit(t, ctx, "#history/"+prefix+".>")
 			awaitText(t, ctx, "#timeline", prefix+".k")
 			offered("#timeline button")

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/chromedp/chromedp"
-
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -35,7 +33,7 @@ func TestSmallStore(t *testing.T) {
 	put("demo.menu.a")
 	ctx := browse(t, n.HTTPURL())
 	await(t, ctx, "the tree is expanded", rows+` === "1demo2|2count|2menu1|3a"`)
-	do(t, ctx, chromedp.Click(`#tree a[title="demo.>"]`))
+	do(t, ctx, click(`#tree a[title="demo.>"]`))
 	put("demo.time")
 	await(t, ctx, "a collapsed branch stays so", rows+` === "1demo3"`)
 	await(t, ctx, "the history's share is shown", `/including .*B reserved for history/.test(document.querySelector("#data").textContent)`)
@@ -58,11 +56,11 @@ func TestTree(t *testing.T) {
 		put(key)
 	}
 	await(t, ctx, "the branches are shown", rows+` === "1app3|1top"`)
-	do(t, ctx, chromedp.Click(`#tree a[title="app.>"]`))
+	do(t, ctx, click(`#tree a[title="app.>"]`))
 	await(t, ctx, "a branch opens", rows+` === "1app3|2color|2menu2|1top"`)
 	put("app.menu.c")
 	await(t, ctx, "it follows changes", rows+` === "1app4|2color|2menu3|1top"`)
-	do(t, ctx, chromedp.Click(`#tree a[title="app.color"]`))
+	do(t, ctx, click(`#tree a[title="app.color"]`))
 	await(t, ctx, "a key opens", `location.hash === "#keys/app.color" && document.querySelector("#value").value === "value of app.color"`)
 	visit(t, ctx, "#keys/app.menu.b")
 	await(t, ctx, "an address opens what is above its key", rows+` === "1app4|2color|2menu3|3a|3b|3c|1top"`)
@@ -109,9 +107,9 @@ func TestTreeHasEveryKey(t *testing.T) {
 		if shown != want {
 			t.Errorf("%q is shown as %q", key, shown)
 		}
-		do(t, ctx, chromedp.Click(`#tree a:last-child`))
+		do(t, ctx, click(`#tree a:last-child`))
 		await(t, ctx, "a click reads "+quote(key), `document.querySelector("#value").value === `+quote("value of "+quote(key)))
-		do(t, ctx, chromedp.Click("#delete"))
+		do(t, ctx, click("#delete"))
 		sure(t, ctx, want, true)
 		await(t, ctx, "it is gone", `!document.querySelector("#tree").children.length`)
 		if _, err := n.Get(ctx, key); err == nil {
