@@ -5,9 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -52,15 +49,9 @@ type bidi struct {
 
 type object = map[string]any
 
-// preferences send requests for other hosts to a local proxy, which rejects them, and omit processes that no test needs.
+// preferences keep Firefox from contacting other hosts, and from starting processes that no test needs.
 const preferences = `
-user_pref("network.proxy.type", 1);
-user_pref("network.proxy.http", "127.0.0.1");
-user_pref("network.proxy.http_port", %[1]d);
-user_pref("network.proxy.ssl", "127.0.0.1");
-user_pref("network.proxy.ssl_port", %[1]d);
-user_pref("network.proxy.failover_direct", false);
-user_pref("network.proxy.allow_bypass", false);
+user_pref("network.dns.disabled", true);
 user_pref("network.captive-portal-service.enabled", false);
 user_pref("network.connectivity-service.enabled", false);
 user_pref("dom.ipc.processPrelaunch.enabled", false);
@@ -70,15 +61,13 @@ user_pref("fission.autostart", false);
 func startFirefox(t *testing.T) *bidi {
 	t.Helper()
 	const origin = "http://127.0.0.1"
-	profile, proxy := t.TempDir(), httptest.NewServer(http.NotFoundHandler())
-	t.Cleanup(proxy.Close)
-	text := fmt.Appendf(nil, preferences, proxy.Listener.Addr().(*net.TCPAddr).Port)
-	if err := os.WriteFile(filepath.Join(profile, "user.js"), text, 0o600); err != nil {
+	profile := t.TempDir()
+	if err := os.WriteFile(filepath.Join(profile, "user.js"), []byte(preferences), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	cmd := exec.Command("firefox-esr", "--headless", "--no-remote", "--profile", profile,
 		"--remote-debugging-port=0", "--remote-allow-origins="+origin)
-	cmd.Env = append(os.Environ(), "HOME="+profile)
+	cmd.Env = append(os.Environ(), "HOME="+profile, "XDG_CONFIG_HOME="+profile) // Firefox hangs if it cannot write there
 	process := proctest.StartCombined(t, cmd)
 	var server struct {
 		Port int `json:"ws_port"`
@@ -151,14 +140,14 @@ func (b *bidi) openTab(t *testing.T, ctx context.Context) {
 	})
 }
 
-// evaluate decodes the value of a JavaScript expression into v.
+// evaluate decodes the value of a script into v. It must be a primitive, or a promise of one.
 func (b *bidi) evaluate(ctx context.Context, expression string, v any) error {
 	var reply struct {
-		Result           struct{ Value string }
+		Result           struct{ Value json.RawMessage }
 		ExceptionDetails *struct{ Text string }
 	}
 	err := b.call(ctx, "script.evaluate", object{
-		"expression": "(async () => JSON.stringify(await (" + expression + ") ?? null))()", "awaitPromise": true, "target": object{"context": b.tab},
+		"expression": expression, "awaitPromise": true, "target": object{"context": b.tab},
 	}, &reply)
 	if err != nil {
 		return err
@@ -166,24 +155,31 @@ func (b *bidi) evaluate(ctx context.Context, expression string, v any) error {
 	if reply.ExceptionDetails != nil {
 		return errors.New(reply.ExceptionDetails.Text)
 	}
-	return json.Unmarshal([]byte(reply.Result.Value), v)
+	if reply.Result.Value == nil { // undefined or null
+		return nil
+	}
+	return json.Unmarshal(reply.Result.Value, v)
 }
 
 // click waits until an element is visible, and clicks its center with the mouse.
 func (b *bidi) click(ctx context.Context, selector string) error {
-	var at struct{ X, Y int }
+	var center string
 	err := b.evaluate(ctx, `new Promise(function find(done) {
 		const e = document.querySelector(`+quote(selector)+`);
 		if (!e?.checkVisibility()) return setTimeout(find, 10, done);
 		e.scrollIntoView({ block: "nearest" });
 		const { x, y, width, height } = e.getClientRects()[0];
-		done({ x: Math.floor(x + width / 2), y: Math.floor(y + height / 2) });
-	})`, &at)
+		done(Math.floor(x + width / 2) + " " + Math.floor(y + height / 2));
+	})`, &center)
+	var x, y int
+	if err == nil {
+		_, err = fmt.Sscan(center, &x, &y)
+	}
 	if err != nil {
 		return fmt.Errorf("wait for %s: %w", selector, err)
 	}
 	mouse := object{"type": "pointer", "id": "mouse", "actions": []object{
-		{"type": "pointerMove", "x": at.X, "y": at.Y}, {"type": "pointerDown", "button": 0}, {"type": "pointerUp", "button": 0},
+		{"type": "pointerMove", "x": x, "y": y}, {"type": "pointerDown", "button": 0}, {"type": "pointerUp", "button": 0},
 	}}
 	return b.call(ctx, "input.performActions", object{"context": b.tab, "actions": []object{mouse}}, nil)
 }
