@@ -140,14 +140,15 @@ func (b *bidi) openTab(t *testing.T, ctx context.Context) {
 	})
 }
 
-// evaluate decodes the value of a script into v. It must be a primitive, or a promise of one.
+// evaluate decodes the value of a script into v. It awaits a promise.
 func (b *bidi) evaluate(ctx context.Context, expression string, v any) error {
 	var reply struct {
-		Result           struct{ Value json.RawMessage }
+		Result           struct{ Value string }
 		ExceptionDetails *struct{ Text string }
 	}
 	err := b.call(ctx, "script.evaluate", object{
-		"expression": expression, "awaitPromise": true, "target": object{"context": b.tab},
+		"expression":   "Promise.resolve((0, eval)(" + quote(expression) + ")).then(v => JSON.stringify(v ?? null))",
+		"awaitPromise": true, "target": object{"context": b.tab},
 	}, &reply)
 	if err != nil {
 		return err
@@ -155,10 +156,7 @@ func (b *bidi) evaluate(ctx context.Context, expression string, v any) error {
 	if reply.ExceptionDetails != nil {
 		return errors.New(reply.ExceptionDetails.Text)
 	}
-	if reply.Result.Value == nil { // undefined or null
-		return nil
-	}
-	return json.Unmarshal(reply.Result.Value, v)
+	return json.Unmarshal([]byte(reply.Result.Value), v)
 }
 
 // click waits until an element is visible, and clicks its center with the mouse.
