@@ -5,6 +5,7 @@ package e2e
 import (
 	"os"
 	"regexp"
+	"strings"
 	"testing"
 )
 
@@ -19,7 +20,6 @@ func TestSealedValuesWithAge(t *testing.T) {
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	t.Setenv("NATS_URL", n.url)
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
-	t.Setenv("password", "it's $ecret")
 	expect := func(script, want string) {
 		t.Helper()
 		p := start(t, "bash", "-c", "set -eo pipefail\n"+script)
@@ -30,7 +30,8 @@ func TestSealedValuesWithAge(t *testing.T) {
 	}
 	const decrypt = `watchcast get shop.db.password --json | grep -o 'watchcast-sealed:[^"]*' | cut -d: -f2 | base64 -d | age -d -i `
 
-	expect("printf '#!/bin/sh\\necho \"got $DB_PASSWORD\"\\n' >server; chmod +x server\n"+recipes[0][1], "got it's $ecret\n")
+	expect(recipes[0][1], "correct-horse\n")
+	expect("rm shop.key\n"+strings.Replace(recipes[0][1], "correct-horse", `"it's \$ecret"`, 1), "it's $ecret\n")
 	expect(decrypt+"shop.key", "shop.db.password\nit's $ecret")
 
 	expect("password=from-git\n{ printf db.password=\n"+recipes[1][1]+"} >git.env", "")

@@ -10,7 +10,9 @@ import (
 )
 
 func TestTutorial(t *testing.T) {
-	typeTour(t, strings.ReplaceAll(readPage(t, "docs/tutorial.md"), "bob@laptop", "…"))
+	if rejected := typeTour(t, strings.ReplaceAll(readPage(t, "docs/tutorial.md"), "bob@laptop", "…")); !rejected {
+		t.Error("no rollout failed; want one in the page's console blocks")
+	}
 }
 
 // TestReadme starts the README's node, and types the sessions that use only watchcast. The built binary stands in for go run.
@@ -20,18 +22,21 @@ func TestReadme(t *testing.T) {
 	if setup == nil {
 		t.Fatal("the README does not start a node")
 	}
-	tour := "```console\n$ " + setup[1] + "\nis ready\n```\n"
+	tour := ""
 	for _, s := range session.FindAllStringSubmatch(page, -1) {
 		if strings.HasPrefix(s[1], "$ watchcast ") {
 			tour += s[0] + "\n"
 		}
 	}
-	typeTour(t, tour)
+	if tour == "" {
+		t.Fatal("the README has no session with watchcast")
+	}
+	typeTour(t, "```console\n$ "+setup[1]+"\nis ready\n```\n"+tour)
 }
 
 // typeTour types the sessions of a page from top to bottom, and compares each command's exit code and output. They start a
-// node, watch keys, sync them, and push a bad value.
-func typeTour(t *testing.T, page string) {
+// node and watch keys, and may sync them and push a bad value. It reports whether a rollout failed.
+func typeTour(t *testing.T, page string) (rejected bool) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
@@ -39,8 +44,7 @@ func typeTour(t *testing.T, page string) {
 	t.Setenv("WATCHCAST_HTTP", "127.0.0.1:0")
 	padding := regexp.MustCompile(`  +`) // depends on the width of the author's name
 
-	var stopWatch func()
-	rejected := false
+	stopWatch := func() {}
 	for _, s := range session.FindAllStringSubmatch(page, -1) {
 		for _, step := range prompt.Split(s[1], -1)[1:] {
 			command, printed := cutCommand(step)
@@ -55,6 +59,7 @@ func typeTour(t *testing.T, page string) {
 				stopWatch = func() {
 					p.waitFor(wanted(printed)) // includes the change that the next command makes
 					p.stop()
+					stopWatch = func() {}
 				}
 			case strings.HasPrefix(command, "watchcast sync"):
 				stopWatch()
@@ -67,11 +72,7 @@ func typeTour(t *testing.T, page string) {
 				if code := p.exit(); code != want {
 					t.Fatalf("%s: exit code %d, want %d", command, code, want)
 				}
-				varying := padding
-				if strings.HasPrefix(command, "watchcast clients") {
-					varying = measured
-				}
-				mustMatch(t, command, varying.ReplaceAllString(p.output(), " "), wanted(varying.ReplaceAllString(printed, " ")))
+				mustMatch(t, command, padding.ReplaceAllString(p.output(), " "), wanted(padding.ReplaceAllString(printed, " ")))
 			default: // prints the synced file, whose numbers must not differ
 				if code := p.exit(); code != 0 || p.output() != printed {
 					t.Fatalf("%s: exit code %d and output %q, want 0 and %q", command, code, p.output(), printed)
@@ -79,7 +80,6 @@ func typeTour(t *testing.T, page string) {
 			}
 		}
 	}
-	if !rejected {
-		t.Error("no rollout failed; want one in the page's console blocks")
-	}
+	stopWatch()
+	return rejected
 }
