@@ -7,6 +7,7 @@ import (
 	"io"
 	"iter"
 	"log"
+	"log/slog"
 	"maps"
 	"strings"
 
@@ -40,9 +41,10 @@ func (s store) watched() (*raftwatch.Machine, error) {
 		Changes: func(_ *raft.Log, result any) []fsm.Change { return result.([]fsm.Change) },
 		State: func() iter.Seq2[string, []byte] {
 			state := s.read().Keys
-			state["schema"] = []byte("1") // an empty database would pass for a new one
+			state["schema"] = []byte("1") // without a key, raftwatch would not treat the store as persistent
 			return maps.All(state)
 		},
+		Logger: slog.Default(),
 	})
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"iter"
+	"log/slog"
 	"strings"
 
 	"github.com/hashicorp/raft"
@@ -14,7 +15,7 @@ import (
 // watched adds a watch to a registry. Apart from the call of Publish in node.go, this file is
 // all the code that the watch needs.
 func watched(r *registry) (*raftwatch.Machine, error) {
-	return raftwatch.New(r, raftwatch.Options{Changes: changes, State: r.state})
+	return raftwatch.New(r, raftwatch.Options{Changes: changes, State: r.state, Logger: slog.Default()})
 }
 
 // changes returns the changes that an entry has made.
