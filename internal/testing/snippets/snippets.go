@@ -32,16 +32,38 @@ type Program struct {
 	command      []string // set by Build
 }
 
-// Find returns the programs on a page, in order.
-func Find(t *testing.T, page string) (programs []*Program) {
+// blocks returns the matches of goBlock on a page.
+func blocks(t *testing.T, page string) [][]string {
 	t.Helper()
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, block := range goBlock.FindAllStringSubmatch(string(text), -1) {
+	return goBlock.FindAllStringSubmatch(string(text), -1)
+}
+
+func isTest(code string) bool { return strings.HasPrefix(code, "func Test") }
+
+// Tests returns the source of the test functions on a page, which [Find] skips.
+func Tests(t *testing.T, page string) (tests []string) {
+	t.Helper()
+	for _, block := range blocks(t, page) {
+		if isTest(block[1]) {
+			tests = append(tests, block[1])
+		}
+	}
+	return tests
+}
+
+// Find returns the programs on a page, in order.
+func Find(t *testing.T, page string) (programs []*Program) {
+	t.Helper()
+	for _, block := range blocks(t, page) {
+		if isTest(block[1]) {
+			continue
+		}
 		if !strings.HasPrefix(block[1], "package main\n") || block[2] == "" {
-			t.Fatalf("%s: a Go block must be a complete program, followed by a text block with its output:\n%s", page, block[1])
+			t.Fatalf("%s: a Go block must be a test, or a complete program followed by a text block with its output:\n%s", page, block[1])
 		}
 		programs = append(programs, &Program{Page: page, code: block[1], output: block[2]})
 	}
