@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"maps"
+	"math"
 	"net"
 	"slices"
 	"strconv"
@@ -115,25 +116,38 @@ func disconnectSlowClient(b *Broker, c *server.ConnInfo, more ...any) {
 // sent estimates the total bytes that the server has sent. No connection's backlog can grow faster than this
 // total.
 func (b *Broker) sent() (bytes int) {
+	bytes, _ = b.traffic()
+	return bytes
+}
+
+// traffic estimates the total bytes that the server has sent and received. A message counts as received once, and as sent once
+// per subscriber.
+func (b *Broker) traffic() (sent, received int) {
 	all, err := b.Server.AccountStatz(nil)
 	if err != nil {
-		return 0 // AccountStatz is not known to fail
+		return 0, 0 // AccountStatz is not known to fail
 	}
 	for _, a := range all.Accounts {
-		bytes += int(a.Sent.Bytes + a.Sent.Msgs*messageLine)
+		sent += int(a.Sent.Bytes + a.Sent.Msgs*messageLine)
+		received += int(a.Received.Bytes + a.Received.Msgs*messageLine)
 	}
-	return bytes
+	return sent, received
+}
+
+// allClients returns the server's clients without its routes, largest backlog first. It locks every connection.
+func allClients(b *Broker) []*server.ConnInfo {
+	all, err := natsServer(b).Connz(&server.ConnzOptions{Sort: server.ByPending, Limit: math.MaxInt32})
+	if err != nil {
+		return nil // only if this nats-server cannot sort by pending bytes, which would fail the tests
+	}
+	return all.Conns
 }
 
 // clientsWith returns up to 64 clients whose backlog exceeds the given number of bytes, largest first.
 func clientsWith(b *Broker, waiting int) (slow []*server.ConnInfo) {
-	all, err := natsServer(b).Connz(&server.ConnzOptions{Sort: server.ByPending, Limit: 64})
-	if err != nil {
-		return nil // only if this nats-server cannot sort by pending bytes, which would fail the tests
-	}
 	own := b.ownConnections()
-	for _, c := range all.Conns {
-		if c.Pending > waiting && !slices.Contains(own, c.Cid) {
+	for _, c := range allClients(b) {
+		if len(slow) < 64 && c.Pending > waiting && !slices.Contains(own, c.Cid) {
 			slow = append(slow, c)
 		}
 	}

@@ -1,4 +1,4 @@
-package uplink
+package tcpsock
 
 import (
 	"io"
@@ -27,7 +27,7 @@ func TestOnlyTheNetworkCountsAsWaiting(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer receiver.Close()
-	if stateOf(sender).waiting {
+	if StateOf(sender).Waiting {
 		t.Error("an idle connection waits")
 	}
 
@@ -35,11 +35,11 @@ func TestOnlyTheNetworkCountsAsWaiting(t *testing.T) {
 	wait.Eventually(t, "a connection that is not read has a backlog, but does not wait", func() bool {
 		var unsent int
 		control(sender, func(fd int) { unsent, _ = unix.IoctlGetInt(fd, unix.SIOCOUTQNSD) })
-		return unsent > 0 && !stateOf(sender).waiting
+		return unsent > 0 && !StateOf(sender).Waiting
 	})
-	pace(sender, 256<<10)
+	LimitRate(sender, 256<<10)
 	go io.Copy(io.Discard, receiver)
-	wait.Eventually(t, "the paced connection waits", func() bool { return stateOf(sender).waiting })
-	pace(sender, unlimited)
-	wait.Eventually(t, "all data has arrived", func() bool { return stateOf(sender).acknowledged >= 64<<20 })
+	wait.Eventually(t, "the paced connection waits", func() bool { return StateOf(sender).Waiting })
+	LimitRate(sender, Unlimited)
+	wait.Eventually(t, "all data has arrived", func() bool { return StateOf(sender).Acknowledged >= 64<<20 })
 }

@@ -1,0 +1,66 @@
+package tcpsock
+
+import (
+	"math"
+	"net"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Supported reports whether the functions have an effect on this system.
+const Supported = true
+
+// StateOf returns the state of a connection.
+func StateOf(conn net.Conn) (s State) {
+	control(conn, func(fd int) {
+		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+			s = State{
+				Acknowledged: int64(info.Bytes_acked),
+				Window:       int64(info.Snd_cwnd) * int64(info.Snd_mss),
+				Waiting:      info.Notsent_bytes > 0 && info.Snd_wnd > info.Snd_mss,
+			}
+		}
+	})
+	return s
+}
+
+// Queued returns the bytes that were written to a connection, and that the other end has not acknowledged.
+func Queued(conn net.Conn) (bytes int64) {
+	control(conn, func(fd int) {
+		if n, err := unix.IoctlGetUint32(fd, unix.SIOCOUTQ); err == nil {
+			bytes = int64(n)
+		}
+	})
+	return bytes
+}
+
+// LimitRate limits the rate at which the kernel sends, including the data that it already holds. That needs no privileges.
+func LimitRate(conn net.Conn, bytesPerSecond float64) {
+	limit := -1
+	if bytesPerSecond != Unlimited {
+		limit = int(min(bytesPerSecond, math.MaxInt32))
+	}
+	setOption(conn, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE, limit)
+}
+
+// ResendAfter lowers the least time beyond a round trip after which a lost segment is sent again. The default is 200 ms. It needs
+// Linux 6.15.
+func ResendAfter(conn net.Conn, d time.Duration) {
+	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MIN_US, int(d.Microseconds()))
+}
+
+// setOption ignores errors, because a connection also works without these options.
+func setOption(conn net.Conn, level, option, value int) {
+	control(conn, func(fd int) { _ = unix.SetsockoptInt(fd, level, option, value) })
+}
+
+// control calls f if conn is an open socket.
+func control(conn net.Conn, f func(fd int)) {
+	if socket, ok := conn.(syscall.Conn); ok {
+		if raw, err := socket.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) { f(int(fd)) }) // this fails only if the socket is closed
+		}
+	}
+}
