@@ -1,0 +1,162 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// sockets are subscribers outside Go's poller, which one thread reads. Client libraries would take most of the CPU time.
+type sockets struct {
+	all        []*socket
+	deliveries atomic.Int64
+	mu         sync.Mutex
+	latencies  []float64 // a sample, in milliseconds
+}
+
+// subscribe adds a socket to the epoll instance, once the server has confirmed its subscription.
+func (s *sockets) subscribe(poll int, to netip.AddrPort, system fanoutSystem) error {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	sub := &socket{file: os.NewFile(uintptr(fd), "subscriber")}
+	s.all = append(s.all, sub)
+	err = cmp.Or(unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 60}),
+		unix.Connect(fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())}))
+	if err == nil && system.store == fanoutTLS {
+		err = sub.startTLS(to)
+	}
+	if err == nil {
+		_, err = io.WriteString(sub.stream(), system.subscribe)
+	}
+	if err == nil {
+		err = skipUntil(sub.stream(), system.subscribed)
+	}
+	return cmp.Or(err, unix.EpollCtl(poll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(len(s.all) - 1)}))
+}
+
+// receive reads the sockets until ctx ends.
+func (s *sockets) receive(ctx context.Context, poll int) error {
+	events, buf, records := make([]unix.EpollEvent, 512), make([]byte, 256<<10), make([]byte, 128<<10)
+	tails := make([][]byte, len(s.all)) // each may hold the start of a stamp
+	for ctx.Err() == nil {
+		ready, _ := unix.EpollWait(poll, events, 100) // fails only if it is interrupted
+		for _, e := range events[:max(ready, 0)] {
+			kept := copy(buf, tails[e.Fd])
+			n, err := s.all[e.Fd].readOnce(buf[kept:], records)
+			if err != nil {
+				return fmt.Errorf("a subscriber was disconnected: %w", err)
+			}
+			text := buf[:kept+n]
+			if bytes.Contains(text, []byte("PING\r\n")) {
+				io.WriteString(s.all[e.Fd].stream(), "PONG\r\n") // the next read reports any error
+			}
+			s.scan(text)
+			tails[e.Fd] = append(tails[e.Fd][:0], text[max(0, len(text)-stampBytes+1):]...)
+		}
+		if ready < len(events) { // otherwise the server would pay for waking this thread at every write
+			unix.Nanosleep(&unix.Timespec{Nsec: 300_000}, nil)
+		}
+	}
+	return nil
+}
+
+func (s *sockets) scan(text []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i := bytes.Index(text, []byte(stampMark)); i >= 0 && i+stampBytes <= len(text); i = bytes.Index(text, []byte(stampMark)) {
+		if s.deliveries.Add(1)%13 == 1 || len(s.latencies) == 0 {
+			sent, _ := strconv.ParseInt(string(text[i+len(stampMark):i+stampBytes]), 10, 64)
+			s.latencies = append(s.latencies, float64(int64(time.Since(stampOrigin))-sent)/1e6)
+		}
+		text = text[i+stampBytes:]
+	}
+}
+
+func (s *sockets) takeLatencies() (ms []float64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	ms, s.latencies = s.latencies, nil
+	return ms
+}
+
+func (s *sockets) close() {
+	for _, sub := range s.all {
+		sub.file.Close()
+	}
+}
+
+// socket is one subscriber's connection. As a net.Conn, it has only the methods that its TLS connection calls.
+type socket struct {
+	net.Conn
+	file   *os.File
+	secure *tls.Conn // nil without TLS
+	polled bool      // Read no longer blocks, and returns only what is unread
+	unread []byte
+}
+
+func (s *socket) stream() io.ReadWriter {
+	if s.secure != nil {
+		return s.secure
+	}
+	return s.file
+}
+
+// startTLS reads the greeting of a NATS server, which precedes the handshake.
+func (s *socket) startTLS(server netip.AddrPort) error {
+	s.secure = tls.Client(s, &tls.Config{RootCAs: clientTLS().RootCAs, ServerName: server.Addr().String()})
+	return skipUntil(s.file, "\r\n")
+}
+
+// readOnce returns the text that one system call yields. records is scratch space for TLS, and much smaller than text.
+func (s *socket) readOnce(text, records []byte) (n int, err error) {
+	if s.secure == nil {
+		return s.file.Read(text)
+	}
+	size, err := s.file.Read(records)
+	s.polled, s.unread = true, records[:size]
+	for err == nil {
+		size, err = s.secure.Read(text[n:])
+		n += size
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return n, nil
+	}
+	return n, err
+}
+
+func (s *socket) Read(p []byte) (int, error) {
+	if !s.polled {
+		return s.file.Read(p)
+	}
+	if len(s.unread) == 0 {
+		return 0, os.ErrDeadlineExceeded // after any other error, crypto/tls would not read again
+	}
+	n := copy(p, s.unread)
+	s.unread = s.unread[n:]
+	return n, nil
+}
+
+func (s *socket) Write(p []byte) (int, error) { return s.file.Write(p) }
+
+func skipUntil(r io.Reader, want string) (err error) {
+	for reply, buf, n := []byte{}, make([]byte, 1024), 0; err == nil && !bytes.Contains(reply, []byte(want)); {
+		n, err = r.Read(buf)
+		reply = append(reply, buf[:n]...)
+	}
+	return err
+}
