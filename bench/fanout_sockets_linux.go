@@ -36,6 +36,7 @@ func (s *sockets) subscribe(poll int, to netip.AddrPort, system fanoutSystem) er
 	sub := &socket{file: os.NewFile(uintptr(fd), "subscriber")}
 	s.all = append(s.all, sub)
 	err = cmp.Or(unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 60}),
+		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1), // otherwise each TLS login can wait for a delayed ACK
 		unix.Connect(fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())}))
 	if err == nil && system.store == fanoutTLS {
 		err = sub.startTLS(to)
