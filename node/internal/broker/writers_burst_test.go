@@ -229,7 +229,8 @@ func TestFrozenWriterLeavesTheQueue(t *testing.T) {
 	release()
 
 	renew := func(more time.Duration) {
-		extendWrites(s.Broker, map[uint64]int64{slow.id: math.MaxInt64, frozen.id: math.MaxInt64}, math.MaxInt64, more)
+		catchingUp := progress{added: math.MaxInt64}
+		extendWrites(s.Broker, map[uint64]progress{slow.id: catchingUp, frozen.id: catchingUp}, math.MaxInt64, more)
 	}
 	if s.bursts(t, func() error { renew(2 * wait.Timeout); return nil }) {
 		t.Fatal("a subscriber that reads was disconnected")
