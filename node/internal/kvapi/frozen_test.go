@@ -39,7 +39,8 @@ func TestStalledHTTP2WatchIsLogged(t *testing.T) {
 				h.log = slog.New(slog.NewTextHandler(&log, nil))
 				protocols := new(http.Protocols)
 				protocols.SetUnencryptedHTTP2(true)
-				server := &http.Server{Handler: h, Protocols: protocols, HTTP2: &http.HTTP2Config{WriteByteTimeout: stallTimeout}}
+				// The connection's timeout comes first, as it does if a keepalive has blocked. In a tie, either could win.
+				server := &http.Server{Handler: h, Protocols: protocols, HTTP2: &http.HTTP2Config{WriteByteTimeout: stallTimeout - keepAlive}}
 				pipe, l := faultnet.Pipe()
 				go server.Serve(l)
 				defer server.Close()

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 // TestUnwritableFile: lines are dropped without blocking. Once the file is writable again, it records how many
@@ -24,6 +25,7 @@ func TestUnwritableFile(t *testing.T) {
 	if err := os.Mkdir(filepath.Dir(path), 0o700); err != nil {
 		t.Fatal(err)
 	}
+	l.retryAt = time.Time{} // skips the pause after the failure
 	l.Add(Line{Op: "put", Key: "kept"})
 	l.append(<-l.lines)
 	if err := l.Close(); err != nil {
