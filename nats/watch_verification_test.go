@@ -58,6 +58,8 @@ func TestMirrorVerifiesOnlyWhatLinksLeaveOpen(t *testing.T) {
 		if _, due := verify(); due == c.postponed {
 			t.Errorf("after an event with the links %q, the mirror of %s verifies: %v", c.links, c.pattern, due)
 		}
+		m := w.mode.(unconnectedMirror)
+		m.linkedAt = m.linkedAt.Add(-lateBeaconTimeout)
 		if task, due := verify(); !due || task.floor != c.floor {
 			t.Errorf("without further events, the mirror of %s verifies: %v, from %d; want true and %d", c.pattern, due, task.floor, c.floor)
 		}
