@@ -45,10 +45,11 @@ func LimitRate(conn net.Conn, bytesPerSecond float64) {
 	setOption(conn, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE, limit)
 }
 
-// ResendAfter lowers the least time beyond a round trip after which a lost segment is sent again. The default is 200 ms. It needs
-// Linux 6.15.
+// ResendAfter lowers the least time beyond a round trip after which a lost segment is sent again. The default is 200 ms, and changing
+// it needs Linux 6.15. While little is in flight, that time also no longer doubles for the first six losses in a row.
 func ResendAfter(conn net.Conn, d time.Duration) {
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MIN_US, int(d.Microseconds()))
+	setOption(conn, unix.IPPROTO_TCP, unix.TCP_THIN_LINEAR_TIMEOUTS, 1)
 }
 
 // setOption ignores errors, because a connection also works without these options.
