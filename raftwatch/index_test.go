@@ -66,7 +66,7 @@ func TestIndexModel(t *testing.T) {
 			},
 			"lead": func(t *rapid.T) {
 				last++ // a barrier
-				if _, missing := m.index.lead(1, last, m.index.restored(), nil); missing > 0 {
+				if _, missing := m.index.lead(1, last, m.index.restoreCount(), nil); missing > 0 {
 					t.Fatalf("%d entries are missing at %d", missing, last)
 				}
 				if at := m.index.revision(); at != last {
@@ -120,12 +120,12 @@ func TestIndexModel(t *testing.T) {
 // waits again. The snapshot may be above what it waited for, which would make its revision too low.
 func TestRestoreWhileLeaderStarts(t *testing.T) {
 	m, _ := newMachine(t)
-	before := m.index.restored()
+	before := m.index.restoreCount()
 	restore(t, m, `{"db":"1"}`)
 	if _, missing := m.index.lead(1, 5, before, nil); missing == 0 {
 		t.Error("the leader begins with a snapshot that it does not know")
 	}
-	if _, missing := m.index.lead(1, 9, m.index.restored(), nil); missing != 0 || m.index.revision() != 9 {
+	if _, missing := m.index.lead(1, 9, m.index.restoreCount(), nil); missing != 0 || m.index.revision() != 9 {
 		t.Errorf("%d entries are missing, at revision %d; want 9", missing, m.index.revision())
 	}
 }

@@ -118,7 +118,7 @@ func TestUnpublishedInASnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	next.connect()
-	wait.Eventually(t, "the snapshot was restored", func() bool { return next.machine.index.restored() > 0 })
+	wait.Eventually(t, "the snapshot was restored", func() bool { return next.machine.index.restoreCount() > 0 })
 	next.takeOver(leader)
 	leader.isolate()
 	l.complete()
@@ -151,7 +151,7 @@ func TestNoDuplicatesAfterSnapshot(t *testing.T) {
 	}
 	leader.snapshot()
 	next.connect()
-	wait.Eventually(t, "the snapshot was restored", func() bool { return next.machine.index.restored() > 0 })
+	wait.Eventually(t, "the snapshot was restored", func() bool { return next.machine.index.restoreCount() > 0 })
 	next.takeOver(leader)
 	c.apply("f=1", next)
 	link.Allow()

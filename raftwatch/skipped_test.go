@@ -217,8 +217,8 @@ func applyConfiguration(m *Machine, index uint64) {
 // entries without changes add no events.
 func TestSkippedEntriesCountAsLost(t *testing.T) {
 	for name, endReplay := range map[string]func(*Machine){
-		"AwaitReplay": func(m *Machine) { m.index.replayed(0) },
-		"Publish":     func(m *Machine) { m.index.lead(2, 7, m.index.restored(), nil) },
+		"AwaitReplay": func(m *Machine) { m.index.endReplay(0) },
+		"Publish":     func(m *Machine) { m.index.lead(2, 7, m.index.restoreCount(), nil) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := reopened(t)
@@ -252,7 +252,7 @@ func TestConfigurationAmongSkippedEntries(t *testing.T) {
 // TestSnapshotThatRaftDoesNotRestore: its changes count as lost, and its keys as changed at its index.
 func TestSnapshotThatRaftDoesNotRestore(t *testing.T) {
 	m := reopened(t)
-	m.index.replayed(6)
+	m.index.endReplay(6)
 	first, current := watch(t, m, fanout.FromRevision(1)), watch(t, m, fanout.FromRevision(7))
 	m.FSM().Apply(command(8, "db=2"))
 	const change = "8 put service.db 2 was 1 of 6"
@@ -264,7 +264,7 @@ func TestSnapshotThatRaftDoesNotRestore(t *testing.T) {
 func TestInitialKeysOfANewCluster(t *testing.T) {
 	m := reopened(t)
 	applyConfiguration(m, 1)
-	m.index.replayed(0)
+	m.index.endReplay(0)
 	wantEvents(t, watch(t, m, fanout.WithInitial()), "1 put service.db 1 was  of 0")
 	m.FSM().Apply(command(8, "db=2"))
 	wantEvents(t, watch(t, m, fanout.FromRevision(1)), "8 put service.db 2 was 1 of 1")

@@ -127,7 +127,7 @@ func (t *term) leading() bool {
 func (t *term) awaitEarlierTerms(ctx context.Context) (begin publishStart, ok bool) {
 	index := t.machine.index
 	for missing := uint64(1); missing > 0; {
-		restores, applied := index.restored(), t.raft.LastIndex()
+		restores, applied := index.restoreCount(), t.raft.LastIndex()
 		err := barrier(ctx, t.raft, missing)
 		if ctx.Err() != nil || !t.leading() {
 			return publishStart{}, false

@@ -174,7 +174,7 @@ func testSkipsChangedKeys(t *testing.T, overNATS bool) {
 		t.Fatal(err)
 	}
 
-	wanted, expired, err := f.wanted(time.Now())
+	wanted, expired, err := f.readMatchingKeys(time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

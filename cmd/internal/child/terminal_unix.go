@@ -85,8 +85,8 @@ func (j *Job) resume() {
 	}
 }
 
-// paused handles a command that was stopped by the signal s.
-func (j *Job) paused(s syscall.Signal) {
+// handleStop handles a command that was stopped by the signal s.
+func (j *Job) handleStop(s syscall.Signal) {
 	needsTerminal := s == syscall.SIGTTIN || s == syscall.SIGTTOU
 	j.wantsTerminal = j.wantsTerminal || needsTerminal
 	switch {

@@ -60,11 +60,11 @@ type rejections struct {
 	warned time.Time
 }
 
-// connected ends a series of rejections.
-func (r *rejections) connected() { r.since, r.warned = time.Time{}, time.Time{} }
+// noteSuccess ends a series of rejections.
+func (r *rejections) noteSuccess() { r.since, r.warned = time.Time{}, time.Time{} }
 
-// failed records an attempt that has failed. It ignores outages.
-func (r *rejections) failed(err error, now time.Time) {
+// noteFailure records an attempt that has failed. It ignores outages.
+func (r *rejections) noteFailure(err error, now time.Time) {
 	advice := rejectionAdvice(err)
 	if advice == "" {
 		return

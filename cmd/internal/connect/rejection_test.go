@@ -26,7 +26,7 @@ func TestRejectionIsRepeatedEveryMinute(t *testing.T) {
 		var out strings.Builder
 		r := &rejections{reporter: NewReporter("run", &out)}
 		for s := range 150 {
-			r.failed(err, start.Add(time.Duration(s)*time.Second))
+			r.noteFailure(err, start.Add(time.Duration(s)*time.Second))
 		}
 		if got := strings.Count(out.String(), "cannot reconnect: "+err.Error()); got != 3 {
 			t.Errorf("warnings in 150 s = %d, want 3:\n%s", got, &out)
@@ -35,14 +35,14 @@ func TestRejectionIsRepeatedEveryMinute(t *testing.T) {
 
 	var reason error
 	r := &rejections{reporter: NewReporter("sync", io.Discard), giveUp: func(err error) { reason = err }}
-	r.failed(natsgo.ErrAuthorization, start)
-	r.failed(io.EOF, start.Add(time.Hour))
-	r.connected()
-	r.failed(natsgo.ErrAuthorization, start.Add(2*time.Hour))
+	r.noteFailure(natsgo.ErrAuthorization, start)
+	r.noteFailure(io.EOF, start.Add(time.Hour))
+	r.noteSuccess()
+	r.noteFailure(natsgo.ErrAuthorization, start.Add(2*time.Hour))
 	if reason != nil {
 		t.Errorf("gave up after an outage or a successful login: %v", reason)
 	}
-	r.failed(natsgo.ErrAuthorization, start.Add(2*time.Hour+rejectionTimeout))
+	r.noteFailure(natsgo.ErrAuthorization, start.Add(2*time.Hour+rejectionTimeout))
 	if reason == nil {
 		t.Error("did not give up after the rejection timeout")
 	}
@@ -75,7 +75,7 @@ func TestReconnectDoesNotAdviseAgainstTLS(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	r := &rejections{reporter: NewReporter("sync", &out)}
-	r.failed(tls.RecordHeaderError{Msg: "first record does not look like a TLS handshake"}, time.Now())
+	r.noteFailure(tls.RecordHeaderError{Msg: "first record does not look like a TLS handshake"}, time.Now())
 	if got := out.String(); strings.Contains(got, "omit") || !strings.Contains(got, "--no-advertise") {
 		t.Errorf("warning = %q, want the advice to set --no-advertise", got)
 	}

@@ -23,9 +23,9 @@ func readCluster(f *atomicfile.Dir) (string, error) {
 	return strings.TrimSpace(string(data)), nil
 }
 
-// accepts returns an error from [follow.KeptErrorf] if the files came from another cluster, and this one lacks more than
+// checkCluster returns an error from [follow.KeptErrorf] if the files came from another cluster, and this one lacks more than
 // half of their keys.
-func (d *syncedDir) accepts(keys *follow.Keys) error {
+func (d *syncedDir) checkCluster(keys *follow.Keys) error {
 	f, err := atomicfile.Lock(d.path)
 	if errors.Is(err, fs.ErrNotExist) { // the directory behind a removed link is still written
 		f, err = atomicfile.Lock(*d.sharedDir.Load())

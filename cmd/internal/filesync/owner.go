@@ -51,8 +51,8 @@ func parseID(text string) (id int, ok bool) {
 	return int(n), err == nil
 }
 
-// assignable returns the part of an owner that this process is certain to be allowed to set, or nil.
-func assignable(o *atomicfile.Owner) *atomicfile.Owner {
+// assignableOwner returns the part of an owner that this process is certain to be allowed to set, or nil.
+func assignableOwner(o *atomicfile.Owner) *atomicfile.Owner {
 	if o == nil || os.Geteuid() == 0 {
 		return o
 	}

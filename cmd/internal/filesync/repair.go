@@ -47,8 +47,8 @@ func newRepairer(stale func() bool, warn func(format string, args ...any)) *repa
 	}
 }
 
-// permitted returns the drifted files that may be repaired now, and warns about the others once.
-func (r *repairer) permitted(drifted []string) (paths []string) {
+// selectRepairs returns the drifted files that may be repaired now, and warns about the others once.
+func (r *repairer) selectRepairs(drifted []string) (paths []string) {
 	drifted = slices.DeleteFunc(drifted, func(path string) bool { return r.left[path] })
 	if r.stale() {
 		if len(drifted) > 0 && !r.warnedStale {
@@ -81,7 +81,7 @@ func (r *repairer) apply(ctx context.Context, dir *atomicfile.Dir, c *checker, u
 	for _, f := range repairs {
 		drifted = append(drifted, dir.Path(f.Name))
 	}
-	drifted = r.permitted(drifted)
+	drifted = r.selectRepairs(drifted)
 	if len(drifted) > 0 && !r.retrying {
 		r.warn("restoring %s, which something else has changed or deleted", firstOf(drifted))
 	}
@@ -102,7 +102,7 @@ func (r *repairer) apply(ctx context.Context, dir *atomicfile.Dir, c *checker, u
 	}
 	for i, f := range u.write {
 		if old := r.access[f.Name]; !r.recordAccess(dir, f.Name) && old.File != nil {
-			u.write[i].Mode, u.write[i].ACL, u.write[i].Owner = old.Mode, old.ACL, override(assignable(old.Owner), f.Owner)
+			u.write[i].Mode, u.write[i].ACL, u.write[i].Owner = old.Mode, old.ACL, override(assignableOwner(old.Owner), f.Owner)
 		}
 	}
 	if err := c.apply(ctx, dir, u); err != nil {

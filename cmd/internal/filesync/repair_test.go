@@ -137,9 +137,9 @@ func TestRepairIsPermittedAgainAfterTenMinutes(t *testing.T) {
 		r := newRepairer(func() bool { return false }, t.Logf)
 		r.repaired["early"], r.repaired["late"] = time.Now(), time.Now()
 		time.Sleep(10*time.Minute - time.Second)
-		r.permitted([]string{"early"})
+		r.selectRepairs([]string{"early"})
 		time.Sleep(time.Second)
-		if got := r.permitted([]string{"early", "late"}); !slices.Equal(got, []string{"late"}) {
+		if got := r.selectRepairs([]string{"early", "late"}); !slices.Equal(got, []string{"late"}) {
 			t.Errorf("files that may be repaired = %q, want only the one that changed after ten minutes", got)
 		}
 	})

@@ -40,7 +40,7 @@ func saveUndo(ctx context.Context, dir *atomicfile.Dir, u update) (blocks int, _
 		if err != nil {
 			return 0, fmt.Errorf("cannot save %s before the check: %w", dir.Path(name), cause(err))
 		}
-		f.Owner = assignable(f.Owner)
+		f.Owner = assignableOwner(f.Owner)
 		r.Restore = append(r.Restore, f)
 		blocks += len(f.Data)/blockSize + 1
 	}

@@ -50,7 +50,7 @@ func (c Codec) Decode(data []byte) (File, error) {
 	case Env:
 		err = d.env(text)
 	case Properties:
-		err = d.properties(text)
+		err = d.addProperties(text)
 	default:
 		_, err = ParseFormat(string(c.Format))
 	}
@@ -107,7 +107,7 @@ func (d *decoder) json(data []byte) error {
 	}
 	d.Foreign = isConsulExport(root) || isEtcdExport(root)
 	if d.Foreign {
-		return d.foreign(root)
+		return d.addForeignExport(root)
 	}
 	if root.Kind == document.List {
 		return errors.New("the file is a list, whose items have no names to use as keys")
@@ -115,7 +115,7 @@ func (d *decoder) json(data []byte) error {
 	if root.Kind != document.Map {
 		return errors.New(`the file is not a JSON object; write {"name": "value"}`)
 	}
-	return d.members("", root)
+	return d.addMembers("", root)
 }
 
 func (d *decoder) yaml(data []byte) error {
@@ -131,7 +131,7 @@ func (d *decoder) yaml(data []byte) error {
 			return document.Errorf(root.Line, "the document is not a map; write name: value, with a space after the colon")
 		}
 		d.checkTemplates(root)
-		if err := d.members("", root); err != nil {
+		if err := d.addMembers("", root); err != nil {
 			return err
 		}
 		d.document++
@@ -167,7 +167,7 @@ func (d *decoder) toml(data []byte) error {
 	if err != nil {
 		return err
 	}
-	return d.members("", root)
+	return d.addMembers("", root)
 }
 
 // add adds an entry that starts on the given line.

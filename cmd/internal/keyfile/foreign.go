@@ -30,11 +30,11 @@ func hasOnly(n document.Node, names ...string) bool {
 	return !slices.ContainsFunc(n.Children, func(m document.Node) bool { return !slices.Contains(names, m.Name) })
 }
 
-// foreign adds the entries of an export of Consul or etcd.
+// addForeignExport adds the entries of an export of Consul or etcd.
 //
 // Slashes in keys become dots, except a leading one. Consul's folders, which are empty keys that end with a slash, are
 // omitted. TTLs are unknown, because etcd exports only the ID of a lease.
-func (d *decoder) foreign(root document.Node) error {
+func (d *decoder) addForeignExport(root document.Node) error {
 	items, etcd := root.Children, root.Kind == document.Map
 	if etcd {
 		items = root.Member("kvs").Children

@@ -9,7 +9,7 @@ import (
 
 // nested returns entries as a tree: db.host becomes the member host of db. It preserves their order.
 //
-// [decoder.members] joins the names again, so a key can stay flat wherever nesting would change its meaning. For example,
+// [decoder.addMembers] joins the names again, so a key can stay flat wherever nesting would change its meaning. For example,
 // if db itself has a value, db.host stays db.host.
 func nested(entries []Entry) []document.Node {
 	rest := make([]string, len(entries))

@@ -65,7 +65,7 @@ func escapeProperty(text string, isName bool) string {
 	return b.String()
 }
 
-func (d *decoder) properties(data []byte) error {
+func (d *decoder) addProperties(data []byte) error {
 	all := strings.Split(newlines.Replace(string(data)), "\n")
 	comments := newKeyComments(d, func(key string) []string {
 		return []string{key, d.propertyKey(d.propertyName(key)), d.propertyKey(typed.FlatName(key))}

@@ -24,8 +24,8 @@ func isWrapperName(name string) bool {
 	return name == valueName || name == base64Name || name == ttlName
 }
 
-// members adds the entries of a map. prefix is its key followed by a dot, or empty.
-func (d *decoder) members(prefix string, n document.Node) error {
+// addMembers adds the entries of a map. prefix is its key followed by a dot, or empty.
+func (d *decoder) addMembers(prefix string, n document.Node) error {
 	if len(prefix) > fanout.MaxKeyBytes {
 		return document.Errorf(n.Line, "the key %.40q… is too long; the limit is %d bytes", prefix, fanout.MaxKeyBytes)
 	}
@@ -45,7 +45,7 @@ func (d *decoder) members(prefix string, n document.Node) error {
 		case d.isWrapper(m):
 			err = d.wrapper(key, m)
 		case m.Kind == document.Map && len(m.Children) > 0:
-			err = d.members(key+".", m)
+			err = d.addMembers(key+".", m)
 		default:
 			err = d.add(m.Line, Entry{Key: key, Value: d.value(key, m)})
 		}

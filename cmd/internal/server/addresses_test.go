@@ -9,8 +9,8 @@ func TestGreetingShowsReachableAddresses(t *testing.T) {
 		"nats://a:4222,nats://b":  "nats://a:4222,nats://b",
 		"nats://broker.test:4222": "nats://broker.test:4222",
 	} {
-		if got := reachable(listen); got != want {
-			t.Errorf("reachable(%q) is %q, want %q", listen, got, want)
+		if got := dialableURL(listen); got != want {
+			t.Errorf("dialableURL(%q) is %q, want %q", listen, got, want)
 		}
 	}
 }

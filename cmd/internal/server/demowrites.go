@@ -27,9 +27,9 @@ func writeDemo(ctx context.Context, put func(ctx context.Context, key, value str
 	}
 }
 
-// embedded returns a function that writes to an in-process node. It drops writes while the node is not the
+// inProcessWriter returns a function that writes to an in-process node. It drops writes while the node is not the
 // leader.
-func embedded(n *node.Node, log *slog.Logger) func(ctx context.Context, key, value string) {
+func inProcessWriter(n *node.Node, log *slog.Logger) func(ctx context.Context, key, value string) {
 	return func(ctx context.Context, key, value string) {
 		_, err := n.Put(ctx, key, []byte(value))
 		if err != nil && ctx.Err() == nil && !errors.Is(err, node.ErrNotLeader) {

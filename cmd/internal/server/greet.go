@@ -23,9 +23,9 @@ func greet(w io.Writer, f *flags, n *node.Node, how guide) {
 		where = "data in " + f.Data
 	}
 	fmt.Fprintf(w, "Watchcast %s is ready, %s\n\n", n.ID(), where)
-	fmt.Fprintf(w, "  NATS    %s\n", cmp.Or(reachable(n.NATSURL()), node.Off))
+	fmt.Fprintf(w, "  NATS    %s\n", cmp.Or(dialableURL(n.NATSURL()), node.Off))
 	if n.HTTPURL() != "" {
-		fmt.Fprintf(w, "  HTTP    %s\n", reachable(n.HTTPURL()))
+		fmt.Fprintf(w, "  HTTP    %s\n", dialableURL(n.HTTPURL()))
 	}
 	if n.Leader() != n.ID() {
 		fmt.Fprintf(w, "  leader  %s\n", n.Leader())
@@ -35,7 +35,7 @@ func greet(w io.Writer, f *flags, n *node.Node, how guide) {
 		return
 	}
 	server := ""
-	if at := reachable(n.NATSURL()); !strings.HasSuffix(at, "//"+node.DefaultNATS) {
+	if at := dialableURL(n.NATSURL()); !strings.HasSuffix(at, "//"+node.DefaultNATS) {
 		server = " -s " + at
 	}
 	who := ""
@@ -68,9 +68,9 @@ func withWatchcast(server string, f *flags) (watch, put string) {
 	return "watchcast watch" + server + " mykey", "watchcast put" + server + " mykey hello"
 }
 
-// reachable converts a URL with a listen address to one that this host can dial. It returns a list of URLs, or
+// dialableURL converts a URL with a listen address to one that this host can dial. It returns a list of URLs, or
 // anything that it cannot parse, unchanged.
-func reachable(listen string) string {
+func dialableURL(listen string) string {
 	u, err := url.Parse(listen)
 	if err != nil {
 		return listen

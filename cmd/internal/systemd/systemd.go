@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// Ready sends one datagram to the socket in NOTIFY_SOCKET, if that is set.
-func Ready() error {
+// NotifyReady sends one datagram to the socket in NOTIFY_SOCKET, if that is set.
+func NotifyReady() error {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
 		return nil

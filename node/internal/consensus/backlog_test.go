@@ -84,7 +84,7 @@ func withReplication(t *testing.T, test func(*testing.T, *replication)) {
 		r.must(err)
 		state := fsm.New(fsm.Options{Ring: ring})
 		r.machine = newCompaction(state, 1<<40, state.Revision, func() error { return nil },
-			func(uint64, <-chan struct{}) error { return nil }, store.Restoring)
+			func(uint64, <-chan struct{}) error { return nil }, store.BeginRestore)
 		conf, stable := raft.DefaultConfig(), raft.NewInmemStore()
 		conf.LocalID, conf.Logger, conf.MaxAppendEntries = "leader", hclog.NewNullLogger(), raftstore.MaxAppendEntries
 		conf.CommitTimeout = time.Hour

@@ -47,7 +47,7 @@ func TestOnlyWrongCredentialsAreThrottled(t *testing.T) {
 	file := tokenFile(t, tokenOne)
 	synctest.Test(t, func(t *testing.T) {
 		s := &Server{options: Options{Private: true, TokenFile: file, Users: &rights.Users{}, Logger: slog.New(slog.DiscardHandler)}}
-		handler, err := s.guarded(http.NotFoundHandler())
+		handler, err := s.requireAuth(http.NotFoundHandler())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -25,8 +25,8 @@ func isHealthCheck(r *http.Request) bool { return r.URL.Path == "/healthz" || r.
 
 func healthy(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") }
 
-// ready responds with 200 if the node is ready within readyWait, and otherwise with 503 and the reason.
-func (s *Server) ready(w http.ResponseWriter, r *http.Request) {
+// serveReadiness responds with 200 if the node is ready within readyWait, and otherwise with 503 and the reason.
+func (s *Server) serveReadiness(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), readyWait)
 	defer cancel()
 	reason := s.backend.Unready()
@@ -41,9 +41,9 @@ func (s *Server) ready(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-// starting responds while the node starts. /healthz succeeds, so that no supervisor restarts the
+// serveWhileStarting responds while the node starts. /healthz succeeds, so that no supervisor restarts the
 // process. All other requests get 503 with the reason.
-func (s *Server) starting(w http.ResponseWriter, r *http.Request) {
+func (s *Server) serveWhileStarting(w http.ResponseWriter, r *http.Request) {
 	switch reason := s.backend.Unready(); {
 	case r.URL.Path == "/healthz":
 		healthy(w, r)

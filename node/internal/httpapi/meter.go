@@ -32,7 +32,7 @@ type meter struct {
 type sender struct{ address, user, agent, author string }
 
 func (s *Server) senderOf(r *http.Request) *sender {
-	from := &sender{address: r.RemoteAddr, agent: bounded(r.UserAgent()), author: bounded(r.Header.Get("Watch-Author"))}
+	from := &sender{address: r.RemoteAddr, agent: truncateClaim(r.UserAgent()), author: truncateClaim(r.Header.Get("Watch-Author"))}
 	if name, _, ok := r.BasicAuth(); ok {
 		if user := s.options.Users.Find(name); user != nil { // any other name may be a password
 			from.user = user.Name
@@ -41,7 +41,7 @@ func (s *Server) senderOf(r *http.Request) *sender {
 	return from
 }
 
-func bounded(header string) string {
+func truncateClaim(header string) string {
 	if len(header) > maxClaim {
 		return strings.Clone(header[:maxClaim])
 	}
@@ -60,8 +60,8 @@ func (s *sender) identity() census.Identity {
 	return census.Identity{Via: "HTTP", Address: host, User: s.user, Name: name}
 }
 
-// metered counts all requests, including those that next rejects.
-func (s *Server) metered(next http.Handler) http.Handler {
+// countRequests counts all requests, including those that next rejects.
+func (s *Server) countRequests(next http.Handler) http.Handler {
 	m := &s.limit.meter
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn, _ := r.Context().Value(connKey{}).(*limitedConn)
@@ -134,14 +134,14 @@ func (s *Server) Sample(t census.Tally, wait func()) {
 	}
 }
 
-// TrackWatch includes a request's watcher in [Server.Watches], until forget is called.
+// TrackWatch includes a request's watcher in [Server.VisitWatches], until forget is called.
 func (s *Server) TrackWatch(r *http.Request, w *fanout.Watcher) (forget func()) {
 	s.limit.meter.watches.Store(w, s.senderOf(r))
 	return func() { s.limit.meter.watches.Delete(w) }
 }
 
-// Watches visits the running watches.
-func (s *Server) Watches(visit func(census.Identity, *fanout.Watcher)) {
+// VisitWatches visits the running watches.
+func (s *Server) VisitWatches(visit func(census.Identity, *fanout.Watcher)) {
 	for w, from := range s.limit.meter.watches.Range {
 		visit(from.(*sender).identity(), w.(*fanout.Watcher))
 	}

@@ -32,9 +32,9 @@ func (t *tags) has(revision uint64) bool {
 	return revision != 0 && (t.any || slices.Contains(t.revisions, revision))
 }
 
-// failed returns the error for a request whose condition is false. If-Match never matches a weak tag, so the client
+// conditionErr returns the error for a request whose condition is false. If-Match never matches a weak tag, so the client
 // would retry forever if it were told only of a conflict. t is that header, and may be nil.
-func (t *tags) failed(conflict string) error {
+func (t *tags) conditionErr(conflict string) error {
 	if t != nil && t.weak != "" {
 		conflict = fmt.Sprintf("If-Match contains the weak ETag W/%s, which never matches; a proxy that compresses responses may have added the W/, so send If-Match: %[1]s instead (%s)", t.weak, conflict)
 	}
@@ -93,7 +93,7 @@ func tagsOf(r *http.Request, header string, weakly bool) (*tags, error) {
 			ok = !weak && (err == nil || tag == "*")
 		}
 		if !ok {
-			return nil, bad("%s is %.100s; use the ETag of a value, such as %s, or *", header, text, etag(7))
+			return nil, badRequestf("%s is %.100s; use the ETag of a value, such as %s, or *", header, text, etag(7))
 		}
 		revision, err := strconv.ParseUint(tag, 10, 64)
 		switch {

@@ -54,7 +54,7 @@ func revisionOf(q url.Values) (*uint64, error) {
 	}
 	revision, err := strconv.ParseUint(q.Get("rev"), 10, 64)
 	if err != nil {
-		return nil, bad("rev is %.40q; pass a revision, such as 41", q.Get("rev"))
+		return nil, badRequestf("rev is %.40q; pass a revision, such as 41", q.Get("rev"))
 	}
 	return &revision, nil
 }
@@ -160,11 +160,11 @@ func decodeRetention(body []byte) (Retention, error) {
 	d.DisallowUnknownFields()
 	switch err := d.Decode(&wanted); {
 	case err != nil:
-		return Retention{}, bad("the body cannot be parsed: %v; %s", jsonerr.Plain(err), example)
+		return Retention{}, badRequestf("the body cannot be parsed: %v; %s", jsonerr.Plain(err), example)
 	case wanted.Enabled == nil || d.More():
-		return Retention{}, bad("the body must be one object with the field enabled; %s", example)
+		return Retention{}, badRequestf("the body must be one object with the field enabled; %s", example)
 	case !*wanted.Enabled && (wanted.Versions != 0 || wanted.MaxBytes != 0):
-		return Retention{}, bad("limits apply only while history is on; %s", example)
+		return Retention{}, badRequestf("limits apply only while history is on; %s", example)
 	}
 	wanted.Retention.Enabled = *wanted.Enabled
 	return wanted.Retention, nil

@@ -6,9 +6,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
-// rights tells a user whether it may change a key, or some of the keys that match a pattern, so that the web UI can hide
+// serveRights tells a user whether it may change a key, or some of the keys that match a pattern, so that the web UI can hide
 // what would be rejected.
-func (h *Handler) rights(w http.ResponseWriter, r *http.Request) {
+func (h *Handler) serveRights(w http.ResponseWriter, r *http.Request) {
 	q, err := parseQuery(r, "match")
 	var pattern string
 	if err == nil {

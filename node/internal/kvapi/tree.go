@@ -66,12 +66,12 @@ func treeQueryOf(r *http.Request) (t treeQuery, err error) {
 	}
 	t.find = strings.ToLower(q.Get("find"))
 	if len(t.find) > fanout.MaxKeyBytes {
-		return t, bad("find is %d bytes, but no key is longer than %d", len(t.find), fanout.MaxKeyBytes)
+		return t, badRequestf("find is %d bytes, but no key is longer than %d", len(t.find), fanout.MaxKeyBytes)
 	}
 	t.limit = defaultBranches
 	if q.Has("limit") {
 		if t.limit, err = strconv.Atoi(q.Get("limit")); err != nil || t.limit < 1 || t.limit > maxBranches {
-			return t, bad("limit is %.40q; use a number from 1 to %d", q.Get("limit"), maxBranches)
+			return t, badRequestf("limit is %.40q; use a number from 1 to %d", q.Get("limit"), maxBranches)
 		}
 	}
 	t.stale, err = flagOf(q, "stale")
@@ -86,10 +86,10 @@ func prefixOf(q url.Values, name string) (string, error) {
 	}
 	filter, err := fanout.PatternFilter(pattern)
 	if err != nil {
-		return "", bad("%s: %v", name, err)
+		return "", badRequestf("%s: %v", name, err)
 	}
 	if _, one := filter.Key(); one || strings.Contains(pattern, "*") {
-		return "", bad("%s is %.100q; use > for all keys, or a prefix followed by >, as in app.>", name, pattern)
+		return "", badRequestf("%s is %.100q; use > for all keys, or a prefix followed by >, as in app.>", name, pattern)
 	}
 	return filter.Prefix(), nil
 }
@@ -110,7 +110,7 @@ func startOf(q url.Values) (string, error) {
 	}
 	key, err := fanout.ParseSubjectForm(after)
 	if err != nil {
-		return "", bad("after: %v", err)
+		return "", badRequestf("after: %v", err)
 	}
 	return fsm.Branch{Entry: fsm.Entry{Key: key}}.End(), nil
 }

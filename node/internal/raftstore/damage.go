@@ -73,7 +73,7 @@ func (c *checkedLog) open(found *walfiles.Verified) (walfiles.Log, error) {
 		c.damaged.Store(true)
 		c.logger.Error(coveredDamage, "error", found.Damage)
 	}
-	return found.Open(walfs.New(), wal.DefaultSegmentSize, c.logger, c.noSegment)
+	return found.Open(walfs.New(), wal.DefaultSegmentSize, c.logger, c.noteSegmentFailure)
 }
 
 // GetLog implements [raft.LogStore].

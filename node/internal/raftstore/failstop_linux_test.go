@@ -22,7 +22,7 @@ func TestNoRoomForNextSegment(t *testing.T) {
 	open := func() (*failStop, func()) {
 		t.Helper()
 		store := &failStop{fail: func(err error) { reasons = append(reasons, err) }}
-		log, err := openSegments(disk.Dir, walfs.New(), segment, store.noSegment)
+		log, err := openSegments(disk.Dir, walfs.New(), segment, store.noteSegmentFailure)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -127,7 +127,7 @@ func addSnapshot(t *testing.T, s *Store, index, term uint64) string {
 func installSnapshot(t *testing.T, s *Store, index, term uint64) {
 	t.Helper()
 	addSnapshot(t, s, index, term)
-	restored := s.Restoring()
+	restored := s.BeginRestore()
 	restored()
 	last, err := s.Log.LastIndex()
 	must(t, errors.Join(err, s.Log.DeleteRange(1, last)))

@@ -82,7 +82,7 @@ func TestReplacedEntryIsNotSent(t *testing.T) {
 	if err := g.StoreLog(&raft.Log{Index: 2, Term: 4, Data: []byte("new")}); err != nil {
 		t.Fatal(err)
 	}
-	if all, err := g.Whole([]*raft.Log{old}); err == nil {
+	if all, err := g.LoadContent([]*raft.Log{old}); err == nil {
 		t.Errorf("the old entry is replaced by %+v; want an error", all[0])
 	}
 	var now raft.Log
@@ -160,10 +160,10 @@ func TestReplayQueuesFewBytes(t *testing.T) {
 		}
 		held += len(entries[i].Data)
 	}
-	if held != size || s.Lean.Fitting(entries) != len(entries) {
-		t.Errorf("Raft holds %d bytes, and %d entries fit in a chunk; want only the new entry's %d, and all", held, s.Lean.Fitting(entries), size)
+	if held != size || s.Lean.CountFitting(entries) != len(entries) {
+		t.Errorf("Raft holds %d bytes, and %d entries fit in a chunk; want only the new entry's %d, and all", held, s.Lean.CountFitting(entries), size)
 	}
-	whole, err := s.Lean.Whole(entries)
+	whole, err := s.Lean.LoadContent(entries)
 	if err != nil || slices.ContainsFunc(whole, func(l *raft.Log) bool { return len(l.Data) != size }) {
 		t.Errorf("an entry lacks its content when it is applied: %v", err)
 	}
@@ -224,7 +224,7 @@ func TestDeletedLargeEntryIsForgotten(t *testing.T) {
 	store()
 	read()
 	must(t, below.DeleteRange(2, 2)) // as if it were corrupt, and covered by a snapshot
-	if _, err := log.Whole([]*raft.Log{{Index: 2, Term: 1}}); !errors.Is(err, raft.ErrLogNotFound) {
+	if _, err := log.LoadContent([]*raft.Log{{Index: 2, Term: 1}}); !errors.Is(err, raft.ErrLogNotFound) {
 		t.Errorf("Whole = %v, want ErrLogNotFound", err)
 	}
 	wantGone("after its content was not found")
