@@ -443,7 +443,8 @@ func (s *service) channelState() (state resolver.State) {
 	}
 	liveFirst := func(a, b string) int { return cmp.Or(live[b]-live[a], cmp.Compare(a, b)) } // pick_first waits 250 ms for each dead host
 	for _, address := range slices.SortedFunc(maps.Keys(s.addresses), liveFirst) {
-		state.Addresses = append(state.Addresses, resolver.Address{Addr: address, Attributes: attributes.New(epoch{}, s.addresses[address])})
+		withEpoch := attributes.New(epoch{}, s.addresses[address])
+		state.Addresses = append(state.Addresses, resolver.Address{Addr: address, Attributes: withEpoch})
 	}
 	return state
 }

@@ -70,7 +70,8 @@ func (d Dir) List(cluster string) (all []Backup, err error) {
 	entries, err := os.ReadDir(d.Path)
 	for _, e := range entries {
 		if b, ok := Parse(e.Name()); ok && e.Type().IsRegular() && b.Cluster == short(cluster) {
-			_, b.Abandoned = slices.BinarySearchFunc(entries, b.marker(), func(e os.DirEntry, name string) int { return cmp.Compare(e.Name(), name) })
+			compareName := func(e os.DirEntry, name string) int { return cmp.Compare(e.Name(), name) }
+			_, b.Abandoned = slices.BinarySearchFunc(entries, b.marker(), compareName)
 			all = append(all, b)
 		}
 	}

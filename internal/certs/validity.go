@@ -86,7 +86,12 @@ func (cas CAs) chainExpiry(pair tls.Certificate) (end time.Time) {
 	between := intermediates(pair)
 	for _, roots := range []*x509.CertPool{cas.Pool(), nil} { // nil is the system's pool
 		for _, at := range []time.Time{time.Now(), pair.Leaf.NotBefore} { // Verify ignores CAs that are not valid at the given time
-			chains, _ := pair.Leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: between.Pool(), CurrentTime: at, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+			chains, _ := pair.Leaf.Verify(x509.VerifyOptions{
+				Roots:         roots,
+				Intermediates: between.Pool(),
+				CurrentTime:   at,
+				KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+			})
 			for _, chain := range chains {
 				var until time.Time
 				for _, cert := range chain {

@@ -106,7 +106,8 @@ func (s Subjects) DecodeEvent(m *nats.Msg) (*fanout.Event, error) {
 func parseTime(text string) (time.Time, bool) {
 	const seconds, nanoseconds = len("2006-01-02T15:04:05"), len("2006-01-02T15:04:05.123456789")
 	rest, utc := strings.CutSuffix(text, "Z")
-	if !utc || len(rest) != seconds && (len(rest) < seconds+2 || len(rest) > nanoseconds || rest[seconds] != '.' || rest[len(rest)-1] == '0') {
+	validFraction := len(rest) >= seconds+2 && len(rest) <= nanoseconds && rest[seconds] == '.' && rest[len(rest)-1] != '0'
+	if !utc || len(rest) != seconds && !validFraction {
 		return time.Time{}, false
 	}
 	t, err := time.Parse(time.RFC3339Nano, text)

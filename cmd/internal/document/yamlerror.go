@@ -61,7 +61,9 @@ func yamlAdvice(message, previous, line, start string) string {
 		return "; write name: value, with a space after the colon"
 	case strings.Contains(message, "expected key") && strings.ContainsAny(line, `"'`):
 		return "; check the indentation, and that quotes enclose the whole value"
-	case strings.Contains(message, "expected key") || strings.Contains(message, "'-' indicator") || strings.Contains(message, "not allowed in this context"):
+	case strings.Contains(message, "expected key"),
+		strings.Contains(message, "'-' indicator"),
+		strings.Contains(message, "not allowed in this context"):
 		return "; check the indentation of this line and the previous one"
 	}
 	return ""

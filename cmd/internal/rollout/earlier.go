@@ -86,7 +86,8 @@ func (f *fleet) recall(ctx context.Context) error {
 
 // lostConsumer returns what the expiry of a report shows about its consumer.
 func (f *fleet) lostConsumer(e nats.Change) *consumer {
-	c, key := &consumer{revision: e.Revision, expired: true, examined: true, lastHeard: e.Time.Add(-lastHeardBeforeExpiry)}, fanout.SubjectForm(e.Key)
+	c := &consumer{revision: e.Revision, expired: true, examined: true, lastHeard: e.Time.Add(-lastHeardBeforeExpiry)}
+	key := fanout.SubjectForm(e.Key)
 	if tokens := strings.Split(strings.TrimPrefix(key, f.prefix+"."), "."); len(tokens) > 1 {
 		c.Name = protocol.Printable(tokens[len(tokens)-2], protocol.MaxReportName)
 	}

@@ -41,7 +41,8 @@ func (h *Handler) rejectMisdirected(w http.ResponseWriter, earlier error) {
 // hidesOutcome reports whether err would tell a client that nothing was changed, although an earlier attempt may have taken effect.
 func hidesOutcome(err, earlier error) bool {
 	e, ok := errors.AsType[*protocol.Error](err)
-	return ok && (e.Code == protocol.CodeBusy || e.Code == protocol.CodeUnavailable || e.Code == protocol.CodeInternal) && errors.Is(earlier, errNoResponse)
+	reportsNoChange := ok && (e.Code == protocol.CodeBusy || e.Code == protocol.CodeUnavailable || e.Code == protocol.CodeInternal)
+	return reportsNoChange && errors.Is(earlier, errNoResponse)
 }
 
 // forwardToLeader forwards the request and copies the response. ctx limits the time until the response starts. A large

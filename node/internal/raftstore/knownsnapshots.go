@@ -57,7 +57,8 @@ func newKnownSnapshots(store snapshotContents, list []*raft.SnapshotMeta, names 
 	for _, name := range names {
 		var ms int64
 		m := &raft.SnapshotMeta{ID: name}
-		if _, err := fmt.Sscanf(name, "%d-%d-%d", &m.Term, &m.Index, &ms); err == nil && name == fmt.Sprintf("%d-%d-%d", m.Term, m.Index, ms) {
+		_, err := fmt.Sscanf(name, "%d-%d-%d", &m.Term, &m.Index, &ms)
+		if err == nil && name == fmt.Sprintf("%d-%d-%d", m.Term, m.Index, ms) {
 			k.add(m)
 		}
 	}
