@@ -47,7 +47,7 @@ func readDoc(t *testing.T, dir string) *doc.Package {
 		}
 		files = append(files, file)
 	}
-	pkg, err := doc.NewFromFiles(positions, files, module+dir)
+	pkg, err := doc.NewFromFiles(positions, files, module+dir, doc.AllDecls) // as the command does
 	if err != nil {
 		t.Fatal(err)
 	}
