@@ -12,7 +12,8 @@ import (
 )
 
 // TestConstructorsAreListedUnderTheirTypes: readers look for a package's entry point next to its type. If any struct embeds
-// error, go doc takes error for a type of the package, and no longer lists a function that returns (*T, error) under T.
+// error, or a package variable is declared with that type, go doc takes error for a type of the package. It then no longer lists a
+// function that returns (*T, error) under T.
 func TestConstructorsAreListedUnderTheirTypes(t *testing.T) {
 	t.Chdir(root)
 	for _, want := range []struct{ pkg, typ, constructor string }{
@@ -23,7 +24,7 @@ func TestConstructorsAreListedUnderTheirTypes(t *testing.T) {
 			return typ.Name == want.typ && slices.ContainsFunc(typ.Funcs, func(f *doc.Func) bool { return f.Name == want.constructor })
 		})
 		if !listed {
-			t.Errorf("go doc ./%s does not list %s under %s; if a struct there embeds error, give the field a name", want.pkg, want.constructor, want.typ)
+			t.Errorf("go doc ./%s does not list %s under %s; look for a struct that embeds error, or for var NAME error", want.pkg, want.constructor, want.typ)
 		}
 	}
 }
