@@ -65,3 +65,33 @@ func TestMirrorVerifiesOnlyWhatLinksLeaveOpen(t *testing.T) {
 		}
 	}
 }
+
+// TestPostponedVerificationAdvancesTheMirror: beacons show that no key has changed since the last event, so no request will follow.
+func TestPostponedVerificationAdvancesTheMirror(t *testing.T) {
+	t.Parallel()
+	w := linkedWatch(t, "a.>", newMirrorMode)
+	w.deliver(fanout.Event{Key: "a.b", Revision: 11}, "10 10")
+	w.quiet.after, w.quiet.until = 11, 20
+	for range 2 {
+		w.resync.verifyNext(time.Now())
+		if _, due := w.beginResync(20, true); due {
+			t.Fatal("the mirror verifies although it has every change")
+		}
+	}
+	if revision := w.backlog.newest().Revision; revision != 20 {
+		t.Errorf("the mirror is at revision %d, want 20", revision)
+	}
+}
+
+// TestMirrorDoesNotVerifyWhileItHoldsEvents: the rest of the batch is still on its way.
+func TestMirrorDoesNotVerifyWhileItHoldsEvents(t *testing.T) {
+	t.Parallel()
+	w := linkedWatch(t, "a.>", newMirrorMode)
+	w.deliver(fanout.Event{Key: "a.b", Revision: 11, BatchSize: 2 * MaxOperations}, "10 10")
+	w.mu.Lock()
+	w.resync.verifyNext(time.Now())
+	w.mu.Unlock()
+	if task, due := w.beginResync(20, true); due && task.verification {
+		t.Error("the mirror verifies in the middle of a batch")
+	}
+}
