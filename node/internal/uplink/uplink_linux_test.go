@@ -20,7 +20,7 @@ func TestPeersResendSooner(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer peer.Close()
-	New(Options{Peers: func() []net.Conn { return []net.Conn{peer} }}).check(time.Now())
+	New(Options{Raft: only(), Routes: only(peer)}).check(time.Now())
 	file, err := peer.(*net.TCPConn).File()
 	if err != nil {
 		t.Fatal(err)
