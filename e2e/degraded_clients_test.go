@@ -252,4 +252,5 @@ func readStream(ctx context.Context, url string, state *sharedState) {
 		}
 		state.set(change.Value, stale)
 	}
+	_ = lines.Err() // the caller reconnects, whatever has ended the stream
 }
