@@ -20,7 +20,8 @@ var coreNATS = &store{
 	dial: func(_ context.Context, url string) (client, error) { return dialSubscriber(url) },
 }
 
-// bareNATS is coreNATS without the headers of an event: the least that any watch over NATS can cost.
+// bareNATS is coreNATS without the headers of an event: the least that any watch over NATS can
+// cost.
 var bareNATS = &store{
 	name:    "bare NATS",
 	servers: coreNATS.servers,

@@ -12,8 +12,8 @@ const (
 	crowdWriters     = 16
 )
 
-// crowdPuts compares the puts of Watchcast beside 3,000 idle watches with those beside 3. The watches come and go at
-// one cluster, because two clusters differ by more than the watches cost.
+// crowdPuts compares the puts of Watchcast beside 3,000 idle watches with those beside 3. The
+// watches come and go at one cluster, because two clusters differ by more than the watches cost.
 var crowdPuts = &measure{
 	name:    "crowd-puts",
 	figures: []figure{{"crowd-puts", "ratio", atLeast(0.95)}},
@@ -47,7 +47,8 @@ func besideFew(watches int, many, few []float64) finding {
 	}}
 }
 
-// putsBeside returns how many keys 16 clients put a second, in the time d, beside watches of other keys.
+// putsBeside returns how many keys 16 clients put a second, in the time d, beside watches of other
+// keys.
 func (s *store) putsBeside(ctx context.Context, members []*member, watches int, d time.Duration) (float64, error) {
 	anywhere := failoverURLs(members)
 	putters, err := s.clients(ctx, anywhere, crowdWriters)

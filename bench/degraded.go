@@ -16,8 +16,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/hostfault"
 )
 
-// degraded breaks a part of one of three servers. It measures the longest time that a writer has no successful put, and
-// the longest time that a watcher lacks an acknowledged change without reporting that it is stale.
+// degraded breaks a part of one of three servers. It measures the longest time that a writer has no
+// successful put, and the longest time that a watcher lacks an acknowledged change without
+// reporting that it is stale.
 var degraded = &measure{
 	name:    "degraded",
 	figures: degradedFigures(),
@@ -98,7 +99,8 @@ func degradedFigures() (all []figure) {
 	return all
 }
 
-// degradedCase is one fault in one new cluster. It runs in its own process, because it needs a network namespace.
+// degradedCase is one fault in one new cluster. It runs in its own process, because it needs a
+// network namespace.
 type degradedCase struct {
 	Fault    int // index in partialFaults
 	Etcd     bool

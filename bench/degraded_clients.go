@@ -25,8 +25,8 @@ const (
 	attemptTimeout = time.Second           // after which a put is retried
 )
 
-// observer runs the clients of a degraded cluster, and records what each has achieved. Every writer puts 1, 2, 3 and so on
-// to its own key.
+// observer runs the clients of a degraded cluster, and records what each has achieved. Every writer
+// puts 1, 2, 3 and so on to its own key.
 type observer struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
@@ -112,7 +112,8 @@ func (w *observedWatcher) setStale(stale bool) {
 	w.stale = stale
 }
 
-// awaitClients waits until every writer has succeeded, and every watcher has received a put from each.
+// awaitClients waits until every writer has succeeded, and every watcher has received a put from
+// each.
 func (o *observer) awaitClients() error {
 	for {
 		o.mu.Lock()
@@ -128,8 +129,9 @@ func (o *observer) awaitClients() error {
 	}
 }
 
-// observe returns the longest outages of any writer and of any watcher during d. It follows an outage beyond that
-// time, until the outage ends or has itself lasted for d, but for at most 2d in total.
+// observe returns the longest outages of any writer and of any watcher during d. It follows an
+// outage beyond that time, until the outage ends or has itself lasted for d, but for at most 2d in
+// total.
 func (o *observer) observe(d time.Duration) (outage, error) {
 	longestWrites, longestSilent := observedPoll, observedPoll
 	pending := func(outage time.Duration) bool { return outage > attemptTimeout && outage < d }
@@ -145,7 +147,8 @@ func (o *observer) observe(d time.Duration) (outage, error) {
 	}
 }
 
-// outages returns for how long the worst writer has had no success, and the worst watcher has silently lacked a change.
+// outages returns for how long the worst writer has had no success, and the worst watcher has
+// silently lacked a change.
 func (o *observer) outages() (writes, silent time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -162,8 +165,8 @@ func (o *observer) outages() (writes, silent time.Duration) {
 
 func allURLs(members []*member) string { return failoverURLs(members)[0].url }
 
-// startWatchcast starts a writer and a watcher over both NATS and HTTP. They try the members in order, except that the
-// HTTP watch stays with the first.
+// startWatchcast starts a writer and a watcher over both NATS and HTTP. They try the members in
+// order, except that the HTTP watch stays with the first.
 func (o *observer) startWatchcast(members []*member) error {
 	var overNATS [2]*nats.Client // separate connections, so that a writer that moves does not take the watcher along
 	for i := range overNATS {
@@ -217,8 +220,9 @@ func (o *observer) startWatchcast(members []*member) error {
 	return nil
 }
 
-// startEtcd starts a writer and a watcher that know all members. The writer spreads its puts over them, which is the default.
-// The watcher starts at the first, and requires a leader, so that a member without one closes the watch.
+// startEtcd starts a writer and a watcher that know all members. The writer spreads its puts over
+// them, which is the default. The watcher starts at the first, and requires a leader, so that a
+// member without one closes the watch.
 func (o *observer) startEtcd(members []*member) error {
 	writer, err := dialEtcd(allURLs(members))
 	if err != nil {

@@ -17,8 +17,8 @@ const (
 	narrowQueue = 100 * time.Millisecond // further packets are dropped
 )
 
-// delayedNetwork gives each host a network namespace with a TUN device, and delays the packets between them. A TCP proxy would
-// acknowledge data early, and so hide the limits of socket buffers.
+// delayedNetwork gives each host a network namespace with a TUN device, and delays the packets
+// between them. A TCP proxy would acknowledge data early, and so hide the limits of socket buffers.
 type delayedNetwork struct {
 	roundTrip      time.Duration
 	distant        [clientHost + 1]atomic.Bool // four times as far from the other servers, and next to the clients
@@ -30,7 +30,8 @@ type delayedNetwork struct {
 
 func hostIP(host int) string { return fmt.Sprint("10.77.0.", host+1) }
 
-// start moves the stores' servers to their hosts, for the rest of the process, which must have its own namespace.
+// start moves the stores' servers to their hosts, for the rest of the process, which must have its
+// own namespace.
 func (n *delayedNetwork) start(stores []*store) (err error) {
 	var namespaces [len(n.devices)]string
 	for host := range n.devices {

@@ -48,11 +48,12 @@ var etcdMap = &store{
 	},
 }
 
-// etcdPinned is etcd with clients that connect to one server at a time, like NATS clients. By default they connect to
-// all servers, which takes three times as many open files.
+// etcdPinned is etcd with clients that connect to one server at a time, like NATS clients. By
+// default they connect to all servers, which takes three times as many open files.
 //
-// A client starts with only its own server, and gets the others from [etcdClient.addServers]. Otherwise gRPC would also
-// dial those whenever a handshake takes longer than 250 ms, as most do while a fleet starts.
+// A client starts with only its own server, and gets the others from [etcdClient.addServers].
+// Otherwise gRPC would also dial those whenever a handshake takes longer than 250 ms, as most do
+// while a fleet starts.
 var etcdPinned = &store{
 	name:    etcd.name,
 	servers: etcdMembers,
@@ -134,8 +135,9 @@ func (c *etcdClient) load(ctx context.Context, _ int, received func([]byte)) (ke
 	return keys, err
 }
 
-// getAndWatch reads a key, or a prefix if it ends with a dot, and returns once the server watches it for later changes. It
-// passes the state to read first, so that a starting fleet does not keep it in memory while it waits for its watches.
+// getAndWatch reads a key, or a prefix if it ends with a dot, and returns once the server watches
+// it for later changes. It passes the state to read first, so that a starting fleet does not keep
+// it in memory while it waits for its watches.
 func (c *etcdClient) getAndWatch(ctx context.Context, key string, read func(*clientv3.GetResponse), watchOptions ...clientv3.OpOption) (clientv3.WatchChan, error) {
 	var options []clientv3.OpOption
 	if strings.HasSuffix(key, ".") {

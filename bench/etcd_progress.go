@@ -14,7 +14,8 @@ const (
 	silenceLimit     = 1800 * time.Millisecond // as in our Go client
 )
 
-// etcdProgress is etcd with watches that notice a silent server as quickly as ours do. Its clients do not fail over.
+// etcdProgress is etcd with watches that notice a silent server as quickly as ours do. Its clients
+// do not fail over.
 var etcdProgress = &store{
 	name: "etcd (progress)",
 	servers: func(dir string, n int) ([]*member, error) {
@@ -67,7 +68,8 @@ func (c *progressClient) forward(changes clientv3.WatchChan, received func([]byt
 // wasSilent reports whether the watch was silent at any time since the previous call.
 func (c *progressClient) wasSilent() bool { return c.silenced.Swap(c.silent.Load()) }
 
-// silentWatches returns how many clients of [etcdProgress] were silent at any time since the previous call.
+// silentWatches returns how many clients of [etcdProgress] were silent at any time since the
+// previous call.
 func (f *fleet) silentWatches() (n int) {
 	for _, c := range f.clients {
 		if c, ok := c.(*progressClient); ok && c.wasSilent() {

@@ -8,7 +8,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestSilentWatchesAreCounted checks that missing progress notifications cannot pass for a cheap idle fleet.
+// TestSilentWatchesAreCounted checks that missing progress notifications cannot pass for a cheap
+// idle fleet.
 func TestSilentWatchesAreCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, changes := &progressClient{}, make(chan clientv3.WatchResponse)

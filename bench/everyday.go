@@ -216,7 +216,8 @@ func (s *site) repeat(ctx context.Context, clients []application, d time.Duratio
 	return time.Since(began) / time.Duration(calls.Load()), err
 }
 
-// alone times a single client at each server in turn, so that it does not matter which one is the leader.
+// alone times a single client at each server in turn, so that it does not matter which one is the
+// leader.
 func alone(o operation) timer {
 	return func(ctx context.Context, s *site) (mean time.Duration, err error) {
 		clients, err := s.connect(ctx, len(s.members))
@@ -329,7 +330,8 @@ func holdKeys(ctx context.Context, s *site) (time.Duration, error) {
 	return time.Duration((after.servers - before.servers) / time.Since(began).Seconds() * float64(time.Second)), err
 }
 
-// printRows prints a Markdown table with a row for each column of the only trial, and marks the ratios that miss their goal.
+// printRows prints a Markdown table with a row for each column of the only trial, and marks the
+// ratios that miss their goal.
 func (c comparison) printRows(w io.Writer, results []result) error {
 	rows := [][]string{{"Operation", "Watchcast (ms)", "etcd (ms)", "Ratio"}}
 	for _, col := range c.trials[0].columns {

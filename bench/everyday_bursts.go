@@ -53,7 +53,8 @@ func putTwenty(ctx context.Context, s *site, a application, round int) error {
 	return inParallel(puts, puts, func(i int) error { return a.put(ctx, s.key(round*puts+i), s.noise[:peerValueBytes]) })
 }
 
-// burst starts a goroutine per put, at each server in turn. It returns the mean time of a burst, and the share of puts that succeeded.
+// burst starts a goroutine per put, at each server in turn. It returns the mean time of a burst,
+// and the share of puts that succeeded.
 func (s *site) burst(ctx context.Context, puts int) (mean time.Duration, share float64, err error) {
 	clients, err := s.connect(ctx, len(s.members))
 	if err != nil {
@@ -79,8 +80,8 @@ func (s *site) burst(ctx context.Context, puts int) (mean time.Duration, share f
 	return mean, float64(acknowledged.Load()) / float64(puts*len(clients)), nil
 }
 
-// lockBesideLists returns the longest time to take and release a free lock, at each server in turn, while 200 clients keep
-// listing 1,000 keys.
+// lockBesideLists returns the longest time to take and release a free lock, at each server in turn,
+// while 200 clients keep listing 1,000 keys.
 func (s *site) lockBesideLists(ctx context.Context) (longest time.Duration, err error) {
 	listers, err := s.connect(ctx, 200)
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/nats/lock"
 )
 
-// application is a client that performs the everyday operations, each as its store's manual recommends. A prefix ends
-// with a dot.
+// application is a client that performs the everyday operations, each as its store's manual
+// recommends. A prefix ends with a dot.
 type application interface {
 	client
 	get(ctx context.Context, key string, from readFrom) error
@@ -23,7 +23,8 @@ type application interface {
 	putAll(ctx context.Context, keys []string, value []byte) error
 	increment(ctx context.Context, key string) error
 	deleteAll(ctx context.Context, prefix string) error
-	// openWatch and openMirror return when they have the current values, and then call changed in the background.
+	// openWatch and openMirror return when they have the current values, and then call changed in
+	// the background.
 	openWatch(ctx context.Context, keyOrPrefix string, changed func()) (stop func(), err error)
 	openMirror(ctx context.Context, prefix string, changed func()) (stop func(), err error)
 	lockAndRelease(ctx context.Context, name string) error
@@ -196,7 +197,8 @@ func (c *etcdClient) openMirror(ctx context.Context, prefix string, changed func
 	return stop, err
 }
 
-// etcdMirror is the copy of a prefix that an application would keep, with a lock so that readers never see part of a batch.
+// etcdMirror is the copy of a prefix that an application would keep, with a lock so that readers
+// never see part of a batch.
 type etcdMirror struct {
 	mu     sync.RWMutex
 	values map[string][]byte
@@ -219,7 +221,8 @@ func (m *etcdMirror) follow(changes clientv3.WatchChan, changed func()) {
 	}
 }
 
-// startSession creates the lease that all of the client's locks and held keys share, unless it exists.
+// startSession creates the lease that all of the client's locks and held keys share, unless it
+// exists.
 func (c *etcdClient) startSession() (err error) {
 	if c.session == nil {
 		c.session, err = concurrency.NewSession(c.Client, concurrency.WithTTL(leaseSeconds))

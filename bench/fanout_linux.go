@@ -167,8 +167,9 @@ func (r *fanoutRun) usage() (cpu time.Duration, memory float64, err error) {
 	return cpu, memory, err
 }
 
-// phase offers changes at even intervals, and skips those that are due while the window is full. The other client's puts follow
-// a schedule too, so that a stall counts for every put that it delays. It returns the columns of one rate, or ends ctx.
+// phase offers changes at even intervals, and skips those that are due while the window is full.
+// The other client's puts follow a schedule too, so that a stall counts for every put that it
+// delays. It returns the columns of one rate, or ends ctx.
 func (r *fanoutRun) phase(ctx context.Context, offered int, d time.Duration) []float64 {
 	var puts sync.WaitGroup
 	put := func(c client, key string) (ms float64) {

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// TestMissingPeerIsSkipped: the other rows are still measured, and a goal that needs the peer is not judged.
+// TestMissingPeerIsSkipped: the other rows are still measured, and a goal that needs the peer is
+// not judged.
 func TestMissingPeerIsSkipped(t *testing.T) {
 	peer := &fanoutSystems[len(fanoutSystems)-1]
 	defer func(needs string) { peer.needs = needs }(peer.needs)

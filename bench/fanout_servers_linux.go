@@ -66,8 +66,8 @@ func installed(command func(dir, address string) ([]string, error)) layout {
 	}
 }
 
-// usage returns the CPU time and the memory in bytes of a server and its children. Unlike [totalsOf], it counts
-// nanoseconds instead of ticks, and shared pages once.
+// usage returns the CPU time and the memory in bytes of a server and its children. Unlike
+// [totalsOf], it counts nanoseconds instead of ticks, and shared pages once.
 func (m *member) usage() (cpu time.Duration, memory float64, err error) {
 	all, err := procfs.AllProcs()
 	for _, p := range all {
@@ -83,8 +83,9 @@ func (m *member) usage() (cpu time.Duration, memory float64, err error) {
 	return cpu, memory, err
 }
 
-// pipelined returns a store whose clients only put, without waiting for the replies to earlier puts. request is the format of a
-// put, given the key, the value and their lengths. Exactly one line of a successful reply contains ack.
+// pipelined returns a store whose clients only put, without waiting for the replies to earlier
+// puts. request is the format of a put, given the key, the value and their lengths. Exactly one
+// line of a successful reply contains ack.
 func pipelined(name string, servers layout, request, ack string) *store {
 	return &store{name: name, servers: servers, dial: func(ctx context.Context, url string) (client, error) {
 		c := &pipeline{request: request, ack: ack}

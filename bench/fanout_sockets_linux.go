@@ -19,7 +19,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sockets are subscribers outside Go's poller, which one thread reads. Client libraries would take most of the CPU time.
+// sockets are subscribers outside Go's poller, which one thread reads. Client libraries would take
+// most of the CPU time.
 type sockets struct {
 	all        []*socket
 	deliveries atomic.Int64
@@ -101,7 +102,8 @@ func (s *sockets) close() {
 	}
 }
 
-// socket is one subscriber's connection. As a net.Conn, it has only the methods that its TLS connection calls.
+// socket is one subscriber's connection. As a net.Conn, it has only the methods that its TLS
+// connection calls.
 type socket struct {
 	net.Conn
 	file   *os.File
@@ -123,7 +125,8 @@ func (s *socket) startTLS(server netip.AddrPort) error {
 	return skipUntil(s.file, "\r\n")
 }
 
-// readOnce returns the text that one system call yields. records is scratch space for TLS, and much smaller than text.
+// readOnce returns the text that one system call yields. records is scratch space for TLS, and much
+// smaller than text.
 func (s *socket) readOnce(text, records []byte) (n int, err error) {
 	if s.secure == nil {
 		return s.file.Read(text)

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// flagEvaluation measures the evaluation of a boolean flag by the OpenFeature provider. The source is a bus, because an evaluation
-// reads only the mirror.
+// flagEvaluation measures the evaluation of a boolean flag by the OpenFeature provider. The source
+// is a bus, because an evaluation reads only the mirror.
 var flagEvaluation = &measure{
 	name:    "flags",
 	figures: []figure{{"flags-10", "ns", atMost(1000)}, {"flags-100k", "ns", atMost(1000)}},

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// These measures give each of several hundred watchers its own connection to one of three servers, like a fleet of
-// processes. Package plot depends on the names of their results.
+// These measures give each of several hundred watchers its own connection to one of three servers,
+// like a fleet of processes. Package plot depends on the names of their results.
 var (
 	fleetStart   = startComparison()
 	fleetLatency = latencyComparison(50, 100, 200)
@@ -51,7 +51,8 @@ func fleetMeasure(c comparison, full size) *measure {
 	return m
 }
 
-// startComparison measures how long a fleet takes to read 5,000 keys, and how much that disturbs writes.
+// startComparison measures how long a fleet takes to read 5,000 keys, and how much that disturbs
+// writes.
 func startComparison() *measure {
 	ours := []*store{watchcast, httpWatch, httpList, httpResume}
 	putGoals, electionGoals := append([]ratio{{watchcast, atMost(1), etcd}, {watchcastReplay, atMost(2), watchcast}}, limitFor(0.3, ours...)...), limitFor(0, ours...)
@@ -87,7 +88,8 @@ func bulkRead(ctx context.Context, s *store, members []*member, size size) ([]fl
 	return []float64{f.took.Seconds(), f.longestPut.Seconds(), after - before}, cmp.Or(f.failure, err)
 }
 
-// highestTerm returns the highest Raft term of any member, or notApplicable. Every election raises it.
+// highestTerm returns the highest Raft term of any member, or notApplicable. Every election raises
+// it.
 func (s *store) highestTerm(ctx context.Context, members []*member) (highest float64, err error) {
 	if s.term == nil {
 		return notApplicable, nil

@@ -17,12 +17,13 @@ const (
 	// timerTolerance is how late a timer may fire before the delay counts as the store's latency.
 	timerTolerance = 2 * time.Millisecond
 
-	// audienceMark ends the audience's values. It is not valid UTF-8, so HTTP watches always receive them as base64.
+	// audienceMark ends the audience's values. It is not valid UTF-8, so HTTP watches always
+	// receive them as base64.
 	audienceMark = 0xff
 )
 
-// audience is a fleet of watchers that record latencies. A value begins with the number of its phase, and the time at
-// which it was due, or 0 if it is not measured.
+// audience is a fleet of watchers that record latencies. A value begins with the number of its
+// phase, and the time at which it was due, or 0 if it is not measured.
 type audience struct {
 	origin   time.Time
 	writers  []client
@@ -37,9 +38,9 @@ type listener struct {
 	ms    []float64
 }
 
-// fleetLatencies returns the median and the 99th percentile of the latency in milliseconds, for each rate in changes per
-// second. The fleet first idles for the duration, to exclude the effects of its start. Each rate then runs for half the duration as a
-// warm-up, and for the duration.
+// fleetLatencies returns the median and the 99th percentile of the latency in milliseconds, for
+// each rate in changes per second. The fleet first idles for the duration, to exclude the effects
+// of its start. Each rate then runs for half the duration as a warm-up, and for the duration.
 func (s *store) fleetLatencies(ctx context.Context, members []*member, size size, valueBytes int, rates ...int) (ms []float64, err error) {
 	all, err := s.clients(ctx, members, len(members)+size.watchers)
 	if err != nil {
@@ -104,8 +105,8 @@ func (a *audience) behind() (n int) {
 	return n
 }
 
-// catchUp starts a new phase, and waits until every watcher has received a change of it. It resends that change, because
-// a server may not know all watchers yet.
+// catchUp starts a new phase, and waits until every watcher has received a change of it. It resends
+// that change, because a server may not know all watchers yet.
 func (a *audience) catchUp(ctx context.Context) error {
 	a.phase++
 	poll := time.NewTicker(memberPoll)
@@ -123,8 +124,9 @@ func (a *audience) catchUp(ctx context.Context) error {
 	return nil
 }
 
-// measure makes changes at fixed times, whether or not earlier ones were acknowledged, and returns the time from when
-// each was due until each watcher received it. The warm-up changes come first and are not measured.
+// measure makes changes at fixed times, whether or not earlier ones were acknowledged, and returns
+// the time from when each was due until each watcher received it. The warm-up changes come first
+// and are not measured.
 func (a *audience) measure(ctx context.Context, period time.Duration, warmUp, changes, valueBytes int) (ms []float64, err error) {
 	for i := range a.watchers {
 		l := &a.watchers[i]

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// fleetLogins starts fleets with TLS and hashed passwords in the two cases that [fleetScale] lacks: clients with the
-// default timeouts of nats.go, and other clients whose logins keep failing.
+// fleetLogins starts fleets with TLS and hashed passwords in the two cases that [fleetScale] lacks:
+// clients with the default timeouts of nats.go, and other clients whose logins keep failing.
 var fleetLogins = fleetMeasure(comparison{
 	name:   "fleet-logins",
 	title:  "900 clients with TLS and passwords",
@@ -45,8 +45,8 @@ func plainSubscribers(ctx context.Context, _ *store, members []*member, size siz
 	return []float64{f.took.Seconds(), float64(f.refused.Load())}, f.failure
 }
 
-// oldPasswords starts a fleet on an idle cluster. It then starts another while a third as many clients keep trying an old
-// password for that fleet's user.
+// oldPasswords starts a fleet on an idle cluster. It then starts another while a third as many
+// clients keep trying an old password for that fleet's user.
 func oldPasswords(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
 	if err := s.fill(ctx, members, size.count); err != nil {
 		return nil, err

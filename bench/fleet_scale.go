@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// fleetScale starts a large fleet, which then receives changes, idles, loses the leader, and loses all servers. One
-// workload does all of this, because starting the fleet takes long. It skips the steps whose results are not wanted.
+// fleetScale starts a large fleet, which then receives changes, idles, loses the leader, and loses
+// all servers. One workload does all of this, because starting the fleet takes long. It skips the
+// steps whose results are not wanted.
 var fleetScale = fleetMeasure(comparison{
 	name:   "fleet-scale",
 	title:  "Clients connect and read 500 keys",
@@ -46,7 +47,8 @@ func limitFor(limit float64, stores ...*store) (goals []ratio) {
 	return goals
 }
 
-// knownTo returns the servers as the store's clients know them: all of them, if the clients can fail over.
+// knownTo returns the servers as the store's clients know them: all of them, if the clients can
+// fail over.
 func knownTo(s *store, members []*member) []*member {
 	if s.leader == nil {
 		return members
@@ -154,8 +156,8 @@ type idleUsage struct {
 	megabytes        float64 // resident memory of the servers at the end
 }
 
-// idle waits for settle, and then measures the fleet for d while a key that it does not watch changes 30 times. A watch of
-// [etcdProgress] that is silent during that time counts as failed.
+// idle waits for settle, and then measures the fleet for d while a key that it does not watch
+// changes 30 times. A watch of [etcdProgress] that is silent during that time counts as failed.
 func (f *fleet) idle(ctx context.Context, members []*member, settle, d time.Duration) (idleUsage, error) {
 	change := func() error { return f.writers[0].put(ctx, "other", make([]byte, peerValueBytes)) }
 	if err := change(); err != nil { // etcd reports no progress to a watch until its start revision exists
@@ -183,7 +185,8 @@ func (f *fleet) idle(ctx context.Context, members []*member, settle, d time.Dura
 	return idleUsage{(after.servers - before.servers) * percent, (after.clients - before.clients) * percent, after.resident / 1e6}, err
 }
 
-// disconnected returns the number of Watchcast's Go clients that have left a server, or notApplicable for other clients.
+// disconnected returns the number of Watchcast's Go clients that have left a server, or
+// notApplicable for other clients.
 func (f *fleet) disconnected() (n float64) {
 	for _, c := range f.clients {
 		c, ok := c.(watchcastClient)
@@ -206,7 +209,8 @@ func (f *fleet) loseLeader(ctx context.Context, s *store, members []*member) (fl
 	return f.awaitRecovery(ctx, killed)
 }
 
-// loseAll kills and restarts all servers after a pause, and returns the seconds from the kill until every watch is current.
+// loseAll kills and restarts all servers after a pause, and returns the seconds from the kill until
+// every watch is current.
 func (f *fleet) loseAll(ctx context.Context, members []*member, pause time.Duration) (float64, error) {
 	if _, err := await(ctx, time.After(pause)); err != nil {
 		return 0, err
@@ -226,8 +230,9 @@ func (f *fleet) loseAll(ctx context.Context, members []*member, pause time.Durat
 	return f.awaitRecovery(ctx, killed)
 }
 
-// awaitRecovery writes one change, and returns the seconds from the outage until every watch has received it. Unlike
-// catchUp, it stops writing once a put succeeds, so a watch that missed the change must recover it by itself.
+// awaitRecovery writes one change, and returns the seconds from the outage until every watch has
+// received it. Unlike catchUp, it stops writing once a put succeeds, so a watch that missed the
+// change must recover it by itself.
 func (f *fleet) awaitRecovery(ctx context.Context, outage time.Time) (seconds float64, err error) {
 	f.phase++
 	value := f.value(peerValueBytes, 0)

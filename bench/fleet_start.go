@@ -19,15 +19,16 @@ const startTimeout = time.Minute
 
 // loader is a [client] that can start a watch with the existing keys.
 type loader interface {
-	// load reads the keys under fleetPrefix and returns their number. want is the expected number, for streams that do
-	// not mark its end. The clients of [fleetScale] then pass changes to received until ctx ends.
+	// load reads the keys under fleetPrefix and returns their number. want is the expected number,
+	// for streams that do not mark its end. The clients of [fleetScale] then pass changes to
+	// received until ctx ends.
 	load(ctx context.Context, want int, received func(value []byte)) (keys int, err error)
 }
 
 var _ = []loader{watchcastClient{}, mirrorClient{}, replayClient{}, plainClient{}, httpClient{}, (*etcdClient)(nil), (*progressClient)(nil), (*jetStreamClient)(nil)}
 
-// serviceRecord returns the value of the nth key: a JSON record like those in a service registry, which compresses to
-// about half its size.
+// serviceRecord returns the value of the nth key: a JSON record like those in a service registry,
+// which compresses to about half its size.
 func serviceRecord(n int) []byte {
 	r := rand.New(rand.NewPCG(uint64(n), 0))
 	record := fmt.Appendf(nil, `{"host":"10.%d.%d.%d","port":%d,"zone":"eu-west-%d","version":"2.%d.%d","weight":%d,"id":"%016x"}`,
@@ -58,8 +59,8 @@ type fleet struct {
 	failure    error         // why one of them failed to start
 }
 
-// startFleet lets all watchers connect and start their watches simultaneously. If the servers have users, the watchers
-// log in as user.
+// startFleet lets all watchers connect and start their watches simultaneously. If the servers have
+// users, the watchers log in as user.
 func (s *store) startFleet(ctx context.Context, members []*member, user string, watchers, keys int) (_ *fleet, err error) {
 	f := &fleet{audience: audience{origin: time.Now(), watchers: make([]listener, watchers)}, clients: make([]client, watchers)}
 	if f.writers, err = s.clients(ctx, members, len(members)); err != nil {
@@ -94,7 +95,8 @@ func (s *store) startFleet(ctx context.Context, members []*member, user string, 
 	return f, nil
 }
 
-// load connects the ith client and starts its watch. A client that cannot connect is restarted, as by a supervisor.
+// load connects the ith client and starts its watch. A client that cannot connect is restarted, as
+// by a supervisor.
 func (f *fleet) load(ctx context.Context, s *store, url string, i, keys int) error {
 	ctx, cancel := context.WithCancel(ctx) // not a deadline, because the watch must outlive its start
 	timeout := time.AfterFunc(startTimeout, cancel)
@@ -120,7 +122,8 @@ func (f *fleet) load(ctx context.Context, s *store, url string, i, keys int) err
 	return err
 }
 
-// giveUp counts a watcher as failed if it has not reached the phase, and excludes it from later waits.
+// giveUp counts a watcher as failed if it has not reached the phase, and excludes it from later
+// waits.
 func (f *fleet) giveUp(l *listener, phase uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -136,7 +139,8 @@ func (f *fleet) close() {
 	hangUp(f.writers)
 }
 
-// startWriter starts [serveWriter]. It is a separate process, so that it does not wait for the other clients' goroutines.
+// startWriter starts [serveWriter]. It is a separate process, so that it does not wait for the
+// other clients' goroutines.
 func (s *store) startWriter(url, write string) (stop func() (longest time.Duration, err error), err error) {
 	writer, stderr := serverCommand("writer", s.name, url, write), &tail{}
 	writer.Stderr, writer.Env = stderr, append(os.Environ(), caVariable+"="+trustedCA())
@@ -162,8 +166,9 @@ func (s *store) startWriter(url, write string) (stop func() (longest time.Durati
 	}, nil
 }
 
-// serveWriter writes every 10 ms until it is interrupted. Its arguments are the name of a store, a URL, and "put" to put a key or
-// "lock" to take and release a lock. It prints a line when it is ready, and finally the duration of the longest write.
+// serveWriter writes every 10 ms until it is interrupted. Its arguments are the name of a store, a
+// URL, and "put" to put a key or "lock" to take and release a lock. It prints a line when it is
+// ready, and finally the duration of the longest write.
 func serveWriter(args []string) int {
 	interrupted, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()

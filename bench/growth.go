@@ -80,7 +80,8 @@ var growthRows = []struct {
 	{"import", importTwoKeys},
 }
 
-// startShared starts a node with the keys that growthRows read, and a number of others that are written afterward.
+// startShared starts a node with the keys that growthRows read, and a number of others that are
+// written afterward.
 func startShared(ctx context.Context, dir string, others int) (*filledNode, error) {
 	var own []string
 	for i := range tenants {

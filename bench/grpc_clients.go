@@ -22,7 +22,8 @@ const (
 	callDeadline = time.Second
 )
 
-// caller is a gRPC client that starts a call every callPeriod, whether or not earlier ones have returned.
+// caller is a gRPC client that starts a call every callPeriod, whether or not earlier ones have
+// returned.
 type caller struct {
 	name   string
 	conn   *grpc.ClientConn
@@ -64,7 +65,8 @@ func (c *caller) call(ctx context.Context) error {
 	return err
 }
 
-// backendAddresses holds the address of every backend. Callers dial nothing else, so a malformed value cannot reach DNS.
+// backendAddresses holds the address of every backend. Callers dial nothing else, so a malformed
+// value cannot reach DNS.
 var backendAddresses sync.Map
 
 func dialBackend(ctx context.Context, address string) (net.Conn, error) {
@@ -105,13 +107,15 @@ func (d *deployment) stopClients() map[string]int {
 	return failed
 }
 
-// restartClients replaces the clients with new ones, which share nothing with them but the cache directory.
+// restartClients replaces the clients with new ones, which share nothing with them but the cache
+// directory.
 func (d *deployment) restartClients(ctx context.Context) error {
 	d.stopClients()
 	return d.startClients(ctx)
 }
 
-// connect starts the clients, and waits until they work. Calls that fail before the scenario's fault do not count.
+// connect starts the clients, and waits until they work. Calls that fail before the scenario's
+// fault do not count.
 func connect(options ...grpc.DialOption) step {
 	return func(d *deployment, ctx context.Context) error {
 		if err := d.startClients(ctx, options...); err != nil {

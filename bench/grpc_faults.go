@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
-// grpcFaults counts the gRPC calls that fail while backends or the store misbehave, with our resolver and with etcd's.
+// grpcFaults counts the gRPC calls that fail while backends or the store misbehave, with our
+// resolver and with etcd's.
 var grpcFaults = &measure{
 	name:    "grpc",
 	figures: grpcFigures(),
@@ -36,8 +37,8 @@ type scenario struct {
 
 type step func(*deployment, context.Context) error
 
-// scenarios is ordered so that each can also run after its predecessors, as it does with --tiny. An outage of 20 s, and the
-// time after it, outlast the TTL of a backend's key.
+// scenarios is ordered so that each can also run after its predecessors, as it does with --tiny. An
+// outage of 20 s, and the time after it, outlast the TTL of a backend's key.
 var scenarios = []scenario{
 	{name: "rolling", steps: []step{connect(), replaceBackends(syscall.SIGTERM)}},
 	{name: "kill", kills: true, steps: []step{connect(), replaceBackends(syscall.SIGKILL)}},
@@ -113,7 +114,8 @@ func runGRPCFaults(ctx context.Context, e env, s size) ([]finding, error) {
 	return found, nil
 }
 
-// runScenarios runs the scenarios with these indexes on a new cluster, and returns the failed calls of each client in each.
+// runScenarios runs the scenarios with these indexes on a new cluster, and returns the failed calls
+// of each client in each.
 func runScenarios(ctx context.Context, r *registry, indexes []int, dir string, second time.Duration) (map[int]map[string]int, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, trialTimeout, errors.New("the trial timed out"))
 	defer cancel()
@@ -300,7 +302,8 @@ func (d *deployment) edit(ctx context.Context, change func(context.Context, clie
 	return untilDone(ctx, putTimeout, func(ctx context.Context) error { return change(ctx, c) })
 }
 
-// compact changes another key, and makes etcd forget the history up to there. Watchcast has no such command.
+// compact changes another key, and makes etcd forget the history up to there. Watchcast has no such
+// command.
 func (d *deployment) compact(ctx context.Context) error {
 	return d.edit(ctx, func(ctx context.Context, c client) error {
 		for i := range 20 {

@@ -32,11 +32,13 @@ const (
 	backendListed = "the backend is listed"
 )
 
-// registry describes how gRPC backends register in a store, and how clients find them. Each url lists all servers.
+// registry describes how gRPC backends register in a store, and how clients find them. Each url
+// lists all servers.
 type registry struct {
 	store  *store
 	prefix string // a backend's key is this and its address
-	// register returns once the backend is listed. When connected ends, its connection to the store closes, and the key stays.
+	// register returns once the backend is listed. When connected ends, its connection to the store
+	// closes, and the key stays.
 	register func(ctx, connected context.Context, url, address string) (unregister func(), err error)
 	// resolvers returns the variants to compare, by name. It must not wait for the store.
 	resolvers func(ctx context.Context, url, cacheDir string) (_ map[string]resolver.Builder, hangUp func(), _ error)

@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// historyCost measures how much history slows down puts over NATS. It alternates between two clusters of three
-// nodes that differ only in that setting. The writers overwrite their keys, so every put adds a version.
+// historyCost measures how much history slows down puts over NATS. It alternates between two
+// clusters of three nodes that differ only in that setting. The writers overwrite their keys, so
+// every put adds a version.
 var historyCost = &measure{
 	name:    "history-cost",
 	figures: []figure{{"history-cost", "ratio", atLeast(0.95)}},

@@ -55,16 +55,17 @@ func watchcastTerm(ctx context.Context, m *member) (uint64, error) {
 	return status.Term, nil
 }
 
-// httpClient uses the same routes as the Python and JavaScript clients. It scans lines instead of parsing JSON, so that
-// the results show the cost of the servers rather than a parser's. It does not reconnect, and a watch runs until its
-// context ends.
+// httpClient uses the same routes as the Python and JavaScript clients. It scans lines instead of
+// parsing JSON, so that the results show the cost of the servers rather than a parser's. It does
+// not reconnect, and a watch runs until its context ends.
 type httpClient struct {
 	url       string
 	transport *http.Transport
 	loadKeys  httpLoad
 }
 
-// newHTTPClient returns a client that connects with its first request. It uses HTTP/1.1, like Python and Node.js.
+// newHTTPClient returns a client that connects with its first request. It uses HTTP/1.1, like
+// Python and Node.js.
 func newHTTPClient(url string, load httpLoad) httpClient {
 	return httpClient{url, &http.Transport{MaxIdleConnsPerHost: writers, TLSClientConfig: clientTLS()}, load}
 }
@@ -129,8 +130,8 @@ func (c httpClient) loadList(ctx context.Context, want int, received func([]byte
 	return c.stream(ctx, "/v1/kv?match="+fleetPrefix+">", nil, want, received)
 }
 
-// stream returns once the response has delivered the wanted number of keys. It then passes binary values to received in
-// the background.
+// stream returns once the response has delivered the wanted number of keys. It then passes binary
+// values to received in the background.
 func (c httpClient) stream(ctx context.Context, path string, header http.Header, want int, received func([]byte)) (keys int, err error) {
 	body, err := c.open(ctx, http.MethodGet, path, header, nil)
 	if err != nil {

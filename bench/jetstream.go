@@ -34,8 +34,8 @@ func jetStreamStore(name, setting string) *store {
 	}
 }
 
-// createBucket creates the bucket, and waits until every server finds it. A new cluster rejects or ignores these requests
-// until its servers know each other and have elected their leaders.
+// createBucket creates the bucket, and waits until every server finds it. A new cluster rejects or
+// ignores these requests until its servers know each other and have elected their leaders.
 func createBucket(ctx context.Context, members []*member) error {
 	conn, err := natsgo.Connect(members[0].url)
 	if err != nil {
@@ -152,7 +152,8 @@ func (c *jetStreamClient) load(ctx context.Context, _ int, _ func([]byte)) (keys
 
 func (c *jetStreamClient) close() {
 	for _, w := range c.watchers {
-		// Otherwise the server would keep the consumer for a while, and a bucket may have only 1,000.
+		// Otherwise the server would keep the consumer for a while, and a bucket may have only
+		// 1,000.
 		w.Stop()
 	}
 	c.conn.Close()

@@ -16,7 +16,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// largeBatch compares an import as one revision with the same import in batches of 128, until a fleet is current.
+// largeBatch compares an import as one revision with the same import in batches of 128, until a
+// fleet is current.
 var largeBatch = func() *measure {
 	columns := func(name, title string) []column {
 		return []column{
@@ -60,7 +61,8 @@ func followMirror(ctx context.Context, m *member, prefix string) (consumer, erro
 	return consumer{func(revision uint64) error { return mirror.Wait(ctx, revision) }, c.(watchcastClient).disconnected}, err
 }
 
-// followHTTP resumes after a loss, like the Python and JavaScript mirrors. That counts as a disconnect.
+// followHTTP resumes after a loss, like the Python and JavaScript mirrors. That counts as a
+// disconnect.
 func followHTTP(ctx context.Context, m *member, prefix string) (consumer, error) {
 	var position atomic.Uint64
 	var disconnected atomic.Bool
@@ -90,8 +92,9 @@ func followHTTP(ctx context.Context, m *member, prefix string) (consumer, error)
 	}, &disconnected}, err
 }
 
-// importTo returns the trial for a kind of consumer. Unless it is warm, the import is the first change that the fleet receives. That
-// is the worst case, because a mirror changes to bundles only then.
+// importTo returns the trial for a kind of consumer. Unless it is warm, the import is the first
+// change that the fleet receives. That is the worst case, because a mirror changes to bundles only
+// then.
 func importTo(prefix string, follow followFunc, warm bool) workload {
 	return func(ctx context.Context, _ *store, members []*member, size size) ([]float64, error) {
 		one, disconnected, err := timeImport(ctx, members, size, prefix+"one.", follow, warm, size.count)

@@ -49,7 +49,8 @@ var measures = append([]*measure{
 	crowdPuts,
 }, fanoutMeasures...)
 
-// errSkipped is wrapped by the error of a measure that this host cannot take. The other measures still succeed.
+// errSkipped is wrapped by the error of a measure that this host cannot take. The other measures
+// still succeed.
 var errSkipped = errors.New("skipped")
 
 // measure determines one or several figures.

@@ -29,7 +29,8 @@ import (
 
 const largeValueBytes = 1_000_000
 
-// memoryLoads are put on one node, in this order. Each has size.count NATS clients, or three times as many over HTTP.
+// memoryLoads are put on one node, in this order. Each has size.count NATS clients, or three times
+// as many over HTTP.
 var memoryLoads = []struct {
 	name string
 	run  func(n *limitedNode, ctx context.Context, clients int) error
@@ -41,7 +42,8 @@ var memoryLoads = []struct {
 	{"restore", (*limitedNode).backUpAndRestore},
 }
 
-// peakMemory measures the peak memory of a node in a cgroup with that many MiB, whose store is 90% full. It needs Linux and root.
+// peakMemory measures the peak memory of a node in a cgroup with that many MiB, whose store is 90%
+// full. It needs Linux and root.
 func peakMemory(mib int) *measure {
 	m := &measure{name: fmt.Sprint("memory-", mib), group: "memory", full: size{samples: 3, count: 100}, tiny: size{samples: 1, count: 2}}
 	limit := atMost(0.9 * float64(mib))
@@ -156,7 +158,8 @@ func kills(group string) (n int) {
 	return n
 }
 
-// limitedNode is a node whose keys, numbered from 0, have large values. Each value starts with the number of its write.
+// limitedNode is a node whose keys, numbered from 0, have large values. Each value starts with the
+// number of its write.
 type limitedNode struct {
 	*member
 	mib  int
@@ -255,7 +258,8 @@ func (n *limitedNode) write(ctx context.Context, k int, put func(key string, val
 	return n.readBack(ctx, k, false)
 }
 
-// readBack checks that a key has its newest acknowledged write, or a later one. It reads the whole value, or only its number.
+// readBack checks that a key has its newest acknowledged write, or a later one. It reads the whole
+// value, or only its number.
 func (n *limitedNode) readBack(ctx context.Context, k int, whole bool) error {
 	n.mu.Lock()
 	a := n.newest[k]
@@ -328,7 +332,8 @@ func (n *limitedNode) writeOverHTTP(ctx context.Context, clients int) error {
 	return inParallel(3*clients, 3*clients, func(i int) error { return n.httpPut(ctx, i%n.keys) })
 }
 
-// readSlowly opens HTTP lists, HTTP watches and NATS lists that stop reading, and then overwrites all keys once.
+// readSlowly opens HTTP lists, HTTP watches and NATS lists that stop reading, and then overwrites
+// all keys once.
 func (n *limitedNode) readSlowly(ctx context.Context, clients int) error {
 	open, closeAll := context.WithCancel(ctx)
 	defer closeAll()

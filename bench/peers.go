@@ -91,7 +91,8 @@ type column struct {
 	goals  []ratio
 }
 
-// ratio is a goal for one store's result divided by another's. If to is nil, the goal applies to the result itself.
+// ratio is a goal for one store's result divided by another's. If to is nil, the goal applies to
+// the result itself.
 type ratio struct {
 	of   *store
 	goal goal
@@ -113,8 +114,8 @@ func (r ratio) relativeTo() string {
 	return " x " + r.to.name
 }
 
-// reached returns the ratio in each round, given the samples of all stores by name. It returns nil if one of the two
-// lacks a sample.
+// reached returns the ratio in each round, given the samples of all stores by name. It returns nil
+// if one of the two lacks a sample.
 func (r ratio) reached(samples map[string][]float64) []float64 {
 	if r.to == nil {
 		return samples[r.of.name]

@@ -9,8 +9,8 @@ import (
 	"unicode/utf8"
 )
 
-// print prints the results as a Markdown table with the median and range for each store that has any.
-// Below it, it prints each goal with the median and range of the rounds' ratios.
+// print prints the results as a Markdown table with the median and range for each store that has
+// any. Below it, it prints each goal with the median and range of the rounds' ratios.
 func (c comparison) print(w io.Writer, results []result) error {
 	found := make(map[string]result)
 	for _, r := range results {

@@ -90,7 +90,8 @@ func regionCosts(ctx context.Context, dir string, s size) ([]regionCost, error) 
 	}
 	crowd := &regionClients{url: r.edge.url, conns: make([]*natsgo.Conn, s.watchers), clients: make([]*nats.Client, s.watchers)}
 	defer crowd.close()
-	// Soon after its start a watch verifies what it has, and then the broker's buffers become small again.
+	// Soon after its start a watch verifies what it has, and then the broker's buffers become small
+	// again.
 	settled := func(start error) error {
 		if start == nil {
 			await(ctx, time.After(s.duration))
@@ -127,8 +128,8 @@ func regionCosts(ctx context.Context, dir string, s size) ([]regionCost, error) 
 	return []regionCost{connection, watch, put, delivery, verify, key}, err
 }
 
-// growth returns by how many bytes the edge, the hub and this process grow for each of n things that do
-// makes.
+// growth returns by how many bytes the edge, the hub and this process grow for each of n things
+// that do makes.
 func (r *farRegion) growth(ctx context.Context, n int, do func() error) (c regionCost, err error) {
 	var edge, hub, client [2]float64 // before and after
 	for i := range 2 {
@@ -196,8 +197,8 @@ func (r *farRegion) put(ctx context.Context, putters []client, d time.Duration) 
 	}}, nil
 }
 
-// verify sends requests like those of clients that verify a single watch: first some one by one, and then
-// many at a time.
+// verify sends requests like those of clients that verify a single watch: first some one by one,
+// and then many at a time.
 func (r *farRegion) verify(ctx context.Context, crowd *regionClients, requests int) (c regionCost, err error) {
 	revision, err := crowd.clients[0].Revision(ctx)
 	if err != nil {

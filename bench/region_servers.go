@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
-// farRegion is a cluster with a far region: three voters at a NATS server, the hub, and a non-voter at
-// another one, the edge, which is a leaf node of the hub. Each server is a process.
+// farRegion is a cluster with a far region: three voters at a NATS server, the hub, and a non-voter
+// at another one, the edge, which is a leaf node of the hub. Each server is a process.
 type farRegion struct {
 	groups                                []*processes
 	profiles                              map[*member]string // URLs at which the NATS servers report their memory
@@ -112,8 +112,8 @@ func (r *farRegion) stop() {
 	}
 }
 
-// memory returns the bytes that a NATS server uses after a garbage collection, counted like [memory] and
-// [stacks].
+// memory returns the bytes that a NATS server uses after a garbage collection, counted like
+// [memory] and [stacks].
 func (r *farRegion) memory(ctx context.Context, m *member) (float64, error) {
 	used := 0.0
 	for range 2 { // the second collection completes the sweep of the first

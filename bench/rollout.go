@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// rollout measures how long watchcast rollout waits for a fleet of reporting mirrors, and what their reports cost in
-// between.
+// rollout measures how long watchcast rollout waits for a fleet of reporting mirrors, and what
+// their reports cost in between.
 var rollout = func() *measure {
 	m := comparison{
 		name:   "rollout",
@@ -117,8 +117,8 @@ func awaitRollout(ctx context.Context, m *member, consumers int) error {
 	return nil
 }
 
-// idleCost lets the cluster settle for half of d. It then returns the CPU time of all members, in milliseconds, and the
-// number of log entries, both per second over d.
+// idleCost lets the cluster settle for half of d. It then returns the CPU time of all members, in
+// milliseconds, and the number of log entries, both per second over d.
 func idleCost(ctx context.Context, members []*member, client *nats.Client, d time.Duration) (cpu, entries float64, err error) {
 	for _, step := range []struct {
 		wait time.Duration

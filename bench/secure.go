@@ -18,7 +18,8 @@ import (
 	"github.com/watchcast/watchcast/internal/certs"
 )
 
-// The users of a secure cluster. Fleets have their own, so that the nodes have not seen their password before.
+// The users of a secure cluster. Fleets have their own, so that the nodes have not seen their
+// password before.
 const (
 	operator    = "operator" // prepares the cluster, and puts while a fleet starts
 	fleetUser   = "fleet"
@@ -39,7 +40,8 @@ var authority = sync.OnceValues(func() (*certs.Authority, error) {
 	return certs.New("bench", key, time.Now().Add(-time.Hour), time.Now().Add(24*time.Hour))
 })
 
-// trustedCA returns the certificate that clients trust, as PEM. If there is none, starting a secure cluster reports why.
+// trustedCA returns the certificate that clients trust, as PEM. If there is none, starting a secure
+// cluster reports why.
 func trustedCA() string {
 	if inherited := os.Getenv(caVariable); inherited != "" {
 		return inherited
@@ -58,7 +60,8 @@ var clientTLS = sync.OnceValue(func() *tls.Config {
 	return &tls.Config{RootCAs: roots}
 })
 
-// trusting returns the option with which a NATS client verifies the servers at url, if they use TLS.
+// trusting returns the option with which a NATS client verifies the servers at url, if they use
+// TLS.
 func trusting(url string) natsgo.Option {
 	if !strings.HasPrefix(url, "tls://") {
 		return func(*natsgo.Options) error { return nil }
@@ -66,8 +69,8 @@ func trusting(url string) natsgo.Option {
 	return natsgo.Secure(clientTLS())
 }
 
-// secureNodes is [watchcastNodes] with TLS for clients, hashed passwords, and users with key rights. Its URLs contain the
-// operator's credentials.
+// secureNodes is [watchcastNodes] with TLS for clients, hashed passwords, and users with key
+// rights. Its URLs contain the operator's credentials.
 func secureNodes(dir string, n int) ([]*member, error) {
 	ca, err := authority()
 	if err != nil {
@@ -98,7 +101,8 @@ func secureNodes(dir string, n int) ([]*member, error) {
 	return members, err
 }
 
-// loggedInAs returns members whose URLs contain other credentials. URLs without credentials stay the same.
+// loggedInAs returns members whose URLs contain other credentials. URLs without credentials stay
+// the same.
 func loggedInAs(members []*member, user, secret string) (all []*member) {
 	for _, m := range members {
 		all = append(all, &member{url: strings.ReplaceAll(m.url, operator+":"+password+"@", user+":"+secret+"@")})

@@ -70,7 +70,8 @@ func serve(args []string) int {
 	return programs[args[0]](args[1:])
 }
 
-// watchcastBinary builds cmd/watchcast, a tool of this module, and returns its path in Go's build cache.
+// watchcastBinary builds cmd/watchcast, a tool of this module, and returns its path in Go's build
+// cache.
 var watchcastBinary = sync.OnceValues(func() (string, error) {
 	var stderr strings.Builder
 	build := exec.Command("go", "tool", "-n", "watchcast")
@@ -105,8 +106,9 @@ func serverCommand(program string, args ...string) *exec.Cmd {
 	return exec.Command(self, args...)
 }
 
-// withTimerSlack returns a command that runs with the timer slack that a Watchcast node sets for itself, because it also speeds
-// up the other servers. A shell sets it before the program starts, so that all threads inherit it.
+// withTimerSlack returns a command that runs with the timer slack that a Watchcast node sets for
+// itself, because it also speeds up the other servers. A shell sets it before the program starts,
+// so that all threads inherit it.
 func withTimerSlack(path string, args ...string) *exec.Cmd {
 	const script = `echo 1000000 >/proc/self/timerslack_ns && exec "$0" "$@"`
 	return exec.Command("sh", append([]string{"-c", script, path}, args...)...)

@@ -202,7 +202,8 @@ func (s *store) putsPerSecond(ctx context.Context, members []*member, d time.Dur
 	return putRate(d, put)
 }
 
-// keepPutting makes each client put its own keys, one at a time, and counts the puts. stop waits for those in flight.
+// keepPutting makes each client put its own keys, one at a time, and counts the puts. stop waits
+// for those in flight.
 func keepPutting(ctx context.Context, clients []client) (puts *atomic.Int64, stop func() error) {
 	var wg sync.WaitGroup
 	var ending atomic.Bool

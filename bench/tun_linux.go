@@ -8,7 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openTUN creates a TUN device, in a new network namespace if separate is set, and returns the path of its namespace.
+// openTUN creates a TUN device, in a new network namespace if separate is set, and returns the path
+// of its namespace.
 func openTUN(name string, separate bool) (device *os.File, namespace string, err error) {
 	open := func() error {
 		if separate {

@@ -23,7 +23,8 @@ func TestUsers(t *testing.T) {
 	ran[len(ran)-1].waitFor(`Watch-Rev: \d+`)
 }
 
-// TestTokens runs the session in docs/security.md in which remote HTTP clients authenticate with a token.
+// TestTokens runs the session in docs/security.md in which remote HTTP clients authenticate with a
+// token.
 func TestTokens(t *testing.T) {
 	page := readPage(t, "docs/security.md")
 	host := furnish(t, loopback(104), "n1") + "1"
@@ -34,8 +35,8 @@ func TestTokens(t *testing.T) {
 	ran[len(ran)-1].waitFor(`(?m)^watchcast_`)
 }
 
-// TestExternalNATSSessions runs the sessions in docs/external-nats.md, against three servers with that page's
-// configuration.
+// TestExternalNATSSessions runs the sessions in docs/external-nats.md, against three servers with
+// that page's configuration.
 func TestExternalNATSSessions(t *testing.T) {
 	page := readPage(t, "docs/external-nats.md")
 	names := []string{"b1", "b2", "b3"}
@@ -80,9 +81,9 @@ func TestExternalNATSSessions(t *testing.T) {
 	})
 }
 
-// furnish changes to a new directory that holds what the docs assume: the binaries are on the path, and each
-// host in the network has a certificate in NAME.pem and NAME.key, signed by the CA in ca.pem. It returns the
-// network.
+// furnish changes to a new directory that holds what the docs assume: the binaries are on the path,
+// and each host in the network has a certificate in NAME.pem and NAME.key, signed by the CA in
+// ca.pem. It returns the network.
 func furnish(t *testing.T, network string, names ...string) string {
 	t.Helper()
 	t.Chdir(t.TempDir())

@@ -28,8 +28,8 @@ func busyBoxTools(t *testing.T) string {
 	return dir
 }
 
-// TestScriptsUnderBusyBox runs the scripts in deploy/, and fails if a new one has no case. Commands that would change the
-// host only print their arguments.
+// TestScriptsUnderBusyBox runs the scripts in deploy/, and fails if a new one has no case. Commands
+// that would change the host only print their arguments.
 func TestScriptsUnderBusyBox(t *testing.T) {
 	cases := map[string]map[string]string{ // by script and arguments: a part of the output
 		"watchcast-reload-nginx": {}, // see TestReloadScript

@@ -13,10 +13,12 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// measured matches what differs between runs in the tables of clients and top: hosts, sizes and padding.
+// measured matches what differs between runs in the tables of clients and top: hosts, sizes and
+// padding.
 var measured = regexp.MustCompile(`( on \S+| [\d.]+ (?:[KM]i)?B\b| )+`)
 
-// TestClientsAndTopSessions starts the clients that docs/clients-and-top.md shows, and types its sessions about them.
+// TestClientsAndTopSessions starts the clients that docs/clients-and-top.md shows, and types its
+// sessions about them.
 func TestClientsAndTopSessions(t *testing.T) {
 	page := readPage(t, "docs/clients-and-top.md")
 	n := startNode(t, t.TempDir())

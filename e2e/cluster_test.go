@@ -19,8 +19,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
-// project is the Compose project of these tests, so that they do not disturb a running demo. Its name is fixed,
-// so that each run removes what a killed one left behind.
+// project is the Compose project of these tests, so that they do not disturb a running demo. Its
+// name is fixed, so that each run removes what a killed one left behind.
 const project = "watchcast-e2e"
 
 // cluster is a running compose.yaml with its own ports.
@@ -37,8 +37,8 @@ type member struct {
 	http string // URL
 }
 
-// startCluster starts the cluster, and waits until all nodes are healthy. Cleanup removes it with its
-// data.
+// startCluster starts the cluster, and waits until all nodes are healthy. Cleanup removes it with
+// its data.
 func startCluster(t *testing.T) *cluster {
 	t.Helper()
 	c := &cluster{t: t, env: os.Environ()}
@@ -206,7 +206,8 @@ func (c *cluster) urls() string {
 	return strings.Join(urls, ",")
 }
 
-// freePort returns a port that Docker can publish, because no other test's connection can take it first.
+// freePort returns a port that Docker can publish, because no other test's connection can take it
+// first.
 func freePort(t *testing.T) string {
 	t.Helper()
 	return strconv.Itoa(freeport.Port(t))

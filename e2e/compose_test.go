@@ -67,8 +67,8 @@ func (c *cluster) demoRuns() {
 	}
 }
 
-// watchThroughEach watches a key at each node with the nats command, and changes it through the next
-// node.
+// watchThroughEach watches a key at each node with the nats command, and changes it through the
+// next node.
 func (c *cluster) watchThroughEach() {
 	c.t.Helper()
 	for i, m := range c.nodes {
@@ -89,8 +89,8 @@ func (c *cluster) subscribe() map[string]*process {
 	return subs
 }
 
-// killLeader kills the leader. Writes continue, and the subscribers on the other NATS servers receive every
-// acknowledged write or report a loss.
+// killLeader kills the leader. Writes continue, and the subscribers on the other NATS servers
+// receive every acknowledged write or report a loss.
 func (c *cluster) killLeader(w *writer, subs map[string]*process) {
 	c.t.Helper()
 	old := c.leader(c.nodes)
@@ -124,8 +124,8 @@ func missing(out string, acked map[string]string) []string {
 	return slices.Sorted(maps.Keys(left))
 }
 
-// cutLeader disconnects the leader from the network. The others continue. The old leader reports that
-// it is not ready, and becomes ready again when it is reconnected.
+// cutLeader disconnects the leader from the network. The others continue. The old leader reports
+// that it is not ready, and becomes ready again when it is reconnected.
 func (c *cluster) cutLeader(w *writer) {
 	c.t.Helper()
 	old := c.leader(c.nodes)
@@ -140,8 +140,8 @@ func (c *cluster) cutLeader(w *writer) {
 	c.awaitReady(old)
 }
 
-// restartEach stops and starts the nodes in turn. Each exits with code 0, including the leader, and writes
-// continue.
+// restartEach stops and starts the nodes in turn. Each exits with code 0, including the leader, and
+// writes continue.
 func (c *cluster) restartEach(w *writer) {
 	c.t.Helper()
 	for _, m := range c.nodes {

@@ -28,8 +28,8 @@ func readPage(t *testing.T, name string) string {
 	return string(text)
 }
 
-// cutCommand returns a step's command and its output. The command continues after a backslash and within
-// quotes.
+// cutCommand returns a step's command and its output. The command continues after a backslash and
+// within quotes.
 func cutCommand(step string) (command, printed string) {
 	lines := strings.SplitAfter(remark.ReplaceAllString(step, ""), "\n")
 	for i, line := range lines {
@@ -41,7 +41,8 @@ func cutCommand(step string) (command, printed string) {
 	return command, ""
 }
 
-// wanted returns a pattern for lines that are printed in this order, possibly with others between them.
+// wanted returns a pattern for lines that are printed in this order, possibly with others between
+// them.
 func wanted(printed string) string {
 	var lines []string
 	for line := range strings.Lines(printed) {

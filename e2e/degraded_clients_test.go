@@ -29,10 +29,12 @@ const watchedKey = "app.k"
 // putFunc makes one attempt to put a key.
 type putFunc func() error
 
-// stateFunc returns a consumer's value of the watched key, and whether it currently reports that it is stale.
+// stateFunc returns a consumer's value of the watched key, and whether it currently reports that it
+// is stale.
 type stateFunc func() (value string, stale bool)
 
-// writerKinds and consumerKinds are the columns of TestKernelFaults. Each client connects to the given node first.
+// writerKinds and consumerKinds are the columns of TestKernelFaults. Each client connects to the
+// given node first.
 var (
 	writerKinds = []struct {
 		name  string
@@ -80,7 +82,8 @@ func natsWriter(c *degradedCluster, at int) putFunc {
 	}
 }
 
-// pythonCommand returns a command that runs the code with a client for the URLs that are appended to it.
+// pythonCommand returns a command that runs the code with a client for the URLs that are appended
+// to it.
 func pythonCommand(code string) []string {
 	return []string{"/usr/bin/python3", "-B", "-u", "-c", `import sys, time
 sys.path.insert(0, "../clients/python")
@@ -148,7 +151,8 @@ func warnsStale(p *process) bool {
 
 var lastValue = regexp.MustCompile(`(?s).*"value":"(\w+)"`)
 
-// watchCommand gets only one URL, because it would shuffle several. It learns the others from the node.
+// watchCommand gets only one URL, because it would shuffle several. It learns the others from the
+// node.
 func watchCommand(c *degradedCluster, at int) stateFunc {
 	p := start(c.t, filepath.Join(bin, "watchcast"), "watch", watchedKey, "--json", "-s", "nats://"+c.NATS[at])
 	return func() (value string, stale bool) {
@@ -198,7 +202,8 @@ func (s *sharedState) set(value string, stale bool) {
 	s.value, s.stale = value, stale
 }
 
-// plainSubscriber uses nats.go with its default settings. It cannot be stale, so it has to be moved.
+// plainSubscriber uses nats.go with its default settings. It cannot be stale, so it has to be
+// moved.
 func plainSubscriber(c *degradedCluster, at int) stateFunc {
 	conn, err := natsgo.Connect(urls("nats://", c.NATS, at), natsgo.DontRandomize(), natsgo.Timeout(waitTimeout))
 	if err != nil {
@@ -212,7 +217,8 @@ func plainSubscriber(c *degradedCluster, at int) stateFunc {
 	return state.get
 }
 
-// httpWatch stays with its node, like an EventSource. It is stale while the node reports that, or has closed the stream.
+// httpWatch stays with its node, like an EventSource. It is stale while the node reports that, or
+// has closed the stream.
 func httpWatch(c *degradedCluster, at int) stateFunc {
 	var state sharedState
 	var watching sync.WaitGroup

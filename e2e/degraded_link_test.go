@@ -18,8 +18,9 @@ import (
 	"github.com/watchcast/watchcast/nats/lock"
 )
 
-// Each value fills the leader's link for over 3 s. At one client's share of the link, it would take that long to cross the routes,
-// which are closed after 1 to 1.5 s without a pong. If the clients yield, it takes less than half a second.
+// Each value fills the leader's link for over 3 s. At one client's share of the link, it would take
+// that long to cross the routes, which are closed after 1 to 1.5 s without a pong. If the clients
+// yield, it takes less than half a second.
 const (
 	fullLinkRate       = 100_000_000 // bits/s
 	fullLinkValueBytes = 220_000
@@ -30,8 +31,9 @@ const (
 	consumersAtFollower = 2
 )
 
-// TestFullLink fills the leader's link with large values for its consumers. Every consumer at every node receives each value,
-// no election takes place, and no lock or held key is lost. The benchmark "link" measures how long the values take.
+// TestFullLink fills the leader's link with large values for its consumers. Every consumer at every
+// node receives each value, no election takes place, and no lock or held key is lost. The benchmark
+// "link" measures how long the values take.
 //
 // It is not parallel, because the consumers need CPU time to fill the link.
 func TestFullLink(t *testing.T) {
@@ -93,7 +95,8 @@ func TestFullLink(t *testing.T) {
 	}
 }
 
-// startLinkedCluster starts three nodes, each behind one link that Raft, the routes and its clients share.
+// startLinkedCluster starts three nodes, each behind one link that Raft, the routes and its clients
+// share.
 func startLinkedCluster(t *testing.T) *degradedCluster {
 	c := &degradedCluster{machines: newMachines(t)}
 	network, err := hostfault.NewNetwork(len(c.Dirs), hostfault.Link{BitsPerSecond: fullLinkRate, Queue: 50 * time.Millisecond})
@@ -111,7 +114,8 @@ func startLinkedCluster(t *testing.T) *degradedCluster {
 	}
 	c.Peers = c.Raft
 	for i := range c.Dirs {
-		// No flag relaxes the routes' pings, so a busy host must not pause a node for a second. The nodes mostly wait for the link.
+		// No flag relaxes the routes' pings, so a busy host must not pause a node for a second. The
+		// nodes mostly wait for the link.
 		prioritized := []string{"-n", "-25", filepath.Join(bin, "node")}
 		// With the default timeout, one lost heartbeat can cause an election; see ADR 58.
 		flags := append(c.flags(i), "--insecure", "--election-timeout", "2s")
@@ -124,7 +128,8 @@ func startLinkedCluster(t *testing.T) *degradedCluster {
 	return c
 }
 
-// holdLockAndKey acquires a lock and holds a key through a node. It returns a function that checks that neither was lost since.
+// holdLockAndKey acquires a lock and holds a key through a node. It returns a function that checks
+// that neither was lost since.
 func (c *degradedCluster) holdLockAndKey(at int) (check func()) {
 	t, client, key := c.t, c.dial(at), fmt.Sprint("held.", at)
 	held, err := lock.Acquire(wait.Bounded(t), client, fmt.Sprint("job.", at), fullLinkTTL)

@@ -58,9 +58,10 @@ func delaySyncs(delay time.Duration) func(*degradedCluster, int) (hostfault.Repa
 	}
 }
 
-// TestKernelFaults runs every fault against every kind of writer and consumer, with one of each kind at each node.
-// Writes succeed again, no consumer stays out of date without reporting it, the broken node reports which part is
-// broken, and it serves again after the repair. The benchmark "degraded" measures how long all this takes.
+// TestKernelFaults runs every fault against every kind of writer and consumer, with one of each
+// kind at each node. Writes succeed again, no consumer stays out of date without reporting it, the
+// broken node reports which part is broken, and it serves again after the repair. The benchmark
+// "degraded" measures how long all this takes.
 func TestKernelFaults(t *testing.T) {
 	for _, fault := range kernelFaults {
 		t.Run(fault.name, func(t *testing.T) {
@@ -154,8 +155,8 @@ func (s clientSet) wantWrites(phase string) {
 	}
 }
 
-// wantValue waits until each consumer has the value and is not stale, or, if that is allowed, is stale. For lossy
-// consumers, it keeps putting the value at the node via.
+// wantValue waits until each consumer has the value and is not stale, or, if that is allowed, is
+// stale. For lossy consumers, it keeps putting the value at the node via.
 func (s clientSet) wantValue(via int, value string, mayBeStale bool) {
 	want := "current"
 	if mayBeStale {

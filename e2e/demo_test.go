@@ -20,8 +20,9 @@ var (
 	columns = regexp.MustCompile(`  +`)
 )
 
-// TestDemoSessions runs the sessions in the docs that need the demo, and compares their output. Numbers and the
-// leader may differ. It also checks the claims in the comments next to the commands.
+// TestDemoSessions runs the sessions in the docs that need the demo, and compares their output.
+// Numbers and the leader may differ. It also checks the claims in the comments next to the
+// commands.
 func TestDemoSessions(t *testing.T) {
 	var text string
 	for _, page := range []string{"docs/cluster.md", "README.md", "docs/demo.md"} { // the last one removes the demo
@@ -78,8 +79,8 @@ func (c *cluster) typed(command string) string {
 	return c.must(c.command("bash", "-c", "cd .. && "+strings.NewReplacer(here...).Replace(command)))
 }
 
-// shows reruns a command until it prints what the page shows, with the actual leader in place of the page's. It
-// returns the command as it was run.
+// shows reruns a command until it prints what the page shows, with the actual leader in place of
+// the page's. It returns the command as it was run.
 func (c *cluster) shows(command, printed, inPage, leader string) (typed string) {
 	c.t.Helper()
 	var out string
@@ -101,8 +102,8 @@ func (c *cluster) shows(command, printed, inPage, leader string) (typed string) 
 	return typed
 }
 
-// promises returns checks for the claims that the page makes next to commands. Each check receives the command
-// after it has run.
+// promises returns checks for the claims that the page makes next to commands. Each check receives
+// the command after it has run.
 func (c *cluster) promises() map[string]func(command string) {
 	return map[string]func(string){
 		"both subscribers print it": func(string) {
@@ -148,7 +149,8 @@ func (c *cluster) promises() map[string]func(command string) {
 	}
 }
 
-// TestDockerRun runs the manual's command for a single node. The host reaches both ports, and a new container has the keys.
+// TestDockerRun runs the manual's command for a single node. The host reaches both ports, and a new
+// container has the keys.
 func TestDockerRun(t *testing.T) {
 	const name = project + "-single"
 	c := &cluster{t: t, env: os.Environ()}

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// TestDeployFromCI runs the manual's script with the rights that it names: alone, and as two pipelines that have planned changes to different keys.
+// TestDeployFromCI runs the manual's script with the rights that it names: alone, and as two
+// pipelines that have planned changes to different keys.
 func TestDeployFromCI(t *testing.T) {
 	script := mustMatch(t, "the script", readPage(t, "docs/import-export.md"), "(?s)## Deploy from CI\n.*?```sh\n(.*?)```")[1]
 	rights := mustMatch(t, "the rights", readPage(t, "docs/import-export.md"), "(?s)## Deploy from CI\n.*?`(write: .*?)`")[1]

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// drill is a cluster of containers. Each node's configuration and secrets are in a directory on this host, laid
-// out like /etc/watchcast.
+// drill is a cluster of containers. Each node's configuration and secrets are in a directory on
+// this host, laid out like /etc/watchcast.
 type drill struct {
 	*cluster
 	dir   string
@@ -25,9 +25,9 @@ const drillNetwork = project + "-drill"
 // drillPause is the longest that the cluster may go without acknowledging a write.
 const drillPause = time.Second
 
-// TestDrill does in a minute what an operator does in a year, under a light load of writes and watches: it
-// rotates the secret, replaces it with certificates, adds a user, replaces every host, and restores a deleted
-// prefix. No write waits for more than a second, and nothing is lost.
+// TestDrill does in a minute what an operator does in a year, under a light load of writes and
+// watches: it rotates the secret, replaces it with certificates, adds a user, replaces every host,
+// and restores a deleted prefix. No write waits for more than a second, and nothing is lost.
 func TestDrill(t *testing.T) {
 	c := startDrill(t)
 	load := c.startLoad()

@@ -104,7 +104,8 @@ func (l *load) end() {
 	l.done.Wait()
 }
 
-// nothingLost compares the acknowledged writes with the keys of the cluster, and with what the watch has seen.
+// nothingLost compares the acknowledged writes with the keys of the cluster, and with what the
+// watch has seen.
 func (l *load) nothingLost() {
 	l.t.Helper()
 	held := make(map[string]string)

@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// healing starts a self-healing subscriber for each node. It connects to that node first, and to the
-// others when that one is down.
+// healing starts a self-healing subscriber for each node. It connects to that node first, and to
+// the others when that one is down.
 func (c *cluster) healing() map[string]*process {
 	c.t.Helper()
 	subs := make(map[string]*process)

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// TestHistorySessions runs the sessions of the history page, each after the mistake that it describes.
+// TestHistorySessions runs the sessions of the history page, each after the mistake that it
+// describes.
 func TestHistorySessions(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))

@@ -17,12 +17,14 @@ import (
 	"github.com/watchcast/watchcast/nats/lock"
 )
 
-// TestLeaseOfReleasedNode: a key can be held at a released node, without a warning. Before 0.3, nodes do not support
-// renewals, so the key is put repeatedly, and a lock fails with an error that explains why.
+// TestLeaseOfReleasedNode: a key can be held at a released node, without a warning. Before 0.3,
+// nodes do not support renewals, so the key is put repeatedly, and a lock fails with an error that
+// explains why.
 func TestLeaseOfReleasedNode(t *testing.T) {
 	t.Parallel()
 	n := startProgram(t, released(t, "node"), t.TempDir())
-	// A put comes after two failed renewals, so a third of the TTL must cover any stall of the disk.
+	// A put comes after two failed renewals, so a third of the TTL must cover any stall of the
+	// disk.
 	const ttl = 12 * time.Second
 	var said bytes.Buffer
 	logger := slog.New(slog.NewTextHandler(&said, nil))

@@ -27,7 +27,8 @@ func succeed(t *testing.T, name string, args ...string) string {
 	return p.output()
 }
 
-// fetch returns the body of a successful GET. It opens a new connection, so that nothing is retried.
+// fetch returns the body of a successful GET. It opens a new connection, so that nothing is
+// retried.
 func fetch(url string) (string, error) {
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
 	response, err := client.Get(url)
@@ -42,8 +43,8 @@ func fetch(url string) (string, error) {
 	return string(body), err
 }
 
-// sendRequests requests url until stop is called, and fails the test on the first error. served reports whether a
-// response had a certain body.
+// sendRequests requests url until stop is called, and fails the test on the first error. served
+// reports whether a response had a certain body.
 func sendRequests(t *testing.T, url string) (served func(body string) bool, stop func()) {
 	var bodies sync.Map
 	var wg sync.WaitGroup
@@ -64,8 +65,9 @@ func sendRequests(t *testing.T, url string) (served func(body string) bool, stop
 	return func(body string) bool { _, ok := bodies.Load(body); return ok }, func() { cancel(); wg.Wait() }
 }
 
-// TestNoRequestFails puts nginx, with retries off, in front of three backends. No request fails while all backends are
-// restarted, a broken configuration is pushed, found and reverted, and backends are restarted in between.
+// TestNoRequestFails puts nginx, with retries off, in front of three backends. No request fails
+// while all backends are restarted, a broken configuration is pushed, found and reverted, and
+// backends are restarted in between.
 func TestNoRequestFails(t *testing.T) {
 	recipe := mustMatch(t, "the recipe", readPage(t, "docs/recipes.md"), `echo '(.*)' > shop.tmpl\nwatchcast sync '(.*?)'`)
 	t.Setenv("NATS_URL", startNode(t, t.TempDir()).url)
@@ -107,7 +109,8 @@ func TestNoRequestFails(t *testing.T) {
 
 	restart := func(i int, version string) {
 		backends[i].Signal(syscall.SIGTERM)
-		// The test ends the drain with a second signal, so that it does not depend on how fast nginx reloads.
+		// The test ends the drain with a second signal, so that it does not depend on how fast
+		// nginx reloads.
 		awaitListed(addresses[i], false)
 		eventually(t, "the old workers exit", func() bool {
 			log := proxy.output()
@@ -136,7 +139,8 @@ func TestNoRequestFails(t *testing.T) {
 	restart(1, "third")
 }
 
-// TestOncePerNight runs the recipe's crontab line on three hosts at the same time, and then on a host that is late.
+// TestOncePerNight runs the recipe's crontab line on three hosts at the same time, and then on a
+// host that is late.
 func TestOncePerNight(t *testing.T) {
 	page := readPage(t, "docs/recipes.md")
 	line := mustMatch(t, "the crontab line", page, `(?m)^0 3 \* \* \* (.*)$`)[1]

@@ -11,8 +11,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
-// TestClientsOfNewCluster starts nats sub and the clients of compose.yaml as soon as the ports are open, while the cluster is
-// still bootstrapping with every timing at its default. TestCompose runs the same clients in containers, once the nodes are ready.
+// TestClientsOfNewCluster starts nats sub and the clients of compose.yaml as soon as the ports are
+// open, while the cluster is still bootstrapping with every timing at its default. TestCompose runs
+// the same clients in containers, once the nodes are ready.
 func TestClientsOfNewCluster(t *testing.T) {
 	t.Setenv("WATCHCAST_CLUSTER_SECRET", "a-secret-of-the-test")
 	layout := proctest.NewLayout(t, 3)

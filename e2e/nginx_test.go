@@ -38,8 +38,8 @@ func writeExecutable(t *testing.T, path, text string) {
 	}
 }
 
-// startNginx changes to a new directory, and starts an nginx that includes conf.d/*.conf from there. It puts watchcast,
-// the reload script, and an nginx command for this instance in PATH.
+// startNginx changes to a new directory, and starts an nginx that includes conf.d/*.conf from
+// there. It puts watchcast, the reload script, and an nginx command for this instance in PATH.
 func startNginx(t *testing.T) *process {
 	t.Helper()
 	if _, err := os.Stat(nginxProgram); err != nil {
@@ -141,7 +141,8 @@ func testReloadScript(t *testing.T, server *process) {
 	wantExit(t, "watchcast-reload-nginx", 1, "nginx keeps its old configuration: bind() to "+taken.Addr().String())
 	wantServed("second")
 
-	// The options of nginx are passed on, and relative paths do not depend on the working directory.
+	// The options of nginx are passed on, and relative paths do not depend on the working
+	// directory.
 	configure("fourth", "")
 	wantExit(t, fmt.Sprintf(`cd conf.d && PATH=%s:$PATH watchcast-reload-nginx -p "$OLDPWD" -c nginx.conf`, filepath.Dir(nginxProgram)), 0, "")
 	wantServed("fourth")

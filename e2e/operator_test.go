@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/jwt/v2"
 )
 
-// TestOperatorMode runs the recipe in docs/external-nats.md with the real nats command. The application's user can write
-// and list its own keys, and no others.
+// TestOperatorMode runs the recipe in docs/external-nats.md with the real nats command. The
+// application's user can write and list its own keys, and no others.
 func TestOperatorMode(t *testing.T) {
 	page := readPage(t, "docs/external-nats.md")
 	host := furnish(t, loopback(145)) + "1"

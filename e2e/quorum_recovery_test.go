@@ -18,9 +18,10 @@ import (
 	"github.com/watchcast/watchcast/nats/lock"
 )
 
-// TestKubernetesQuorumRecovery runs the commands under "Recover from quorum loss" in docs/kubernetes.md, while a client
-// that nobody has stopped keeps trying to write. No acknowledged write is lost, and no fencing token goes backwards. The
-// survivor has the whole log, so the tokens need no reset.
+// TestKubernetesQuorumRecovery runs the commands under "Recover from quorum loss" in
+// docs/kubernetes.md, while a client that nobody has stopped keeps trying to write. No acknowledged
+// write is lost, and no fencing token goes backwards. The survivor has the whole log, so the tokens
+// need no reset.
 func TestKubernetesQuorumRecovery(t *testing.T) {
 	steps := mustMatch(t, "kubernetes.md", readPage(t, "docs/kubernetes.md"), `(?s)\n## Recover from quorum loss\n(.*?)\n## `)[1]
 	s := &localPods{t: t, network: furnish(t, loopback(146))}
@@ -76,7 +77,8 @@ func TestKubernetesQuorumRecovery(t *testing.T) {
 
 const recoveryToken = "the-token-of-this-test"
 
-// localPods stands in for kubectl and the StatefulSet. Pods are processes, and volumes are directories.
+// localPods stands in for kubectl and the StatefulSet. Pods are processes, and volumes are
+// directories.
 type localPods struct {
 	t       *testing.T
 	network string
@@ -165,7 +167,8 @@ func (s *localPods) shell(command string) string {
 	return p.output()
 }
 
-// persistentClient writes new keys with the original credentials, over both NATS and HTTP, and never gives up.
+// persistentClient writes new keys with the original credentials, over both NATS and HTTP, and
+// never gives up.
 type persistentClient struct {
 	host                string
 	attempts, successes atomic.Int64

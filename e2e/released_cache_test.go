@@ -13,8 +13,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
-// TestReleasedCacheOpens: while no node responds, this version starts from a file of format 1, and from the file of each
-// release that has --cache. Such a release also starts from this version's file, so a rollback works during an outage.
+// TestReleasedCacheOpens: while no node responds, this version starts from a file of format 1, and
+// from the file of each release that has --cache. Such a release also starts from this version's
+// file, so a rollback works during an outage.
 func TestReleasedCacheOpens(t *testing.T) {
 	t.Parallel()
 	programs := []string{filepath.Join(bin, "watchcast")}
@@ -39,7 +40,8 @@ func TestReleasedCacheOpens(t *testing.T) {
 	}
 }
 
-// wantCached checks the value of app.color that run gets from the node, or after wait from the cache file.
+// wantCached checks the value of app.color that run gets from the node, or after wait from the
+// cache file.
 func wantCached(t *testing.T, program string, n node, file string, wait time.Duration, want string) {
 	t.Helper()
 	cmd := exec.Command(program, "run", "app.>", "-s", n.url, "--cache", file, "--wait", wait.String(), "--once", "--", "printenv", "COLOR")

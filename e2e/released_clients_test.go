@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// TestClientsBesideAReleasedNode: an older node cannot list its clients, which must not look as if nobody watched.
+// TestClientsBesideAReleasedNode: an older node cannot list its clients, which must not look as if
+// nobody watched.
 func TestClientsBesideAReleasedNode(t *testing.T) {
 	t.Parallel()
 	m, watchcast := newMachines(t), filepath.Join(bin, "watchcast")

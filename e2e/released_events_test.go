@@ -19,8 +19,8 @@ func init() {
 	}
 }
 
-// TestRollbackIgnoresSavedEvents: the release starts on a directory with the file events, and leaves it there. What it purges
-// does not come back from that file after the next upgrade.
+// TestRollbackIgnoresSavedEvents: the release starts on a directory with the file events, and
+// leaves it there. What it purges does not come back from that file after the next upgrade.
 func TestRollbackIgnoresSavedEvents(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -16,7 +16,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// importAtomically sets a number of keys under the prefix app to a value, with this version's command.
+// importAtomically sets a number of keys under the prefix app to a value, with this version's
+// command.
 func (n node) importAtomically(keys int, value string) (output string, err error) {
 	var file strings.Builder
 	for i := range keys {
@@ -28,8 +29,8 @@ func (n node) importAtomically(keys int, value string) (output string, err error
 	return string(out), err
 }
 
-// TestUpgradeToFormat5: a large batch changes nothing while a released node is the leader or a follower. After the switch,
-// that node cannot rejoin.
+// TestUpgradeToFormat5: a large batch changes nothing while a released node is the leader or a
+// follower. After the switch, that node cannot rejoin.
 func TestUpgradeToFormat5(t *testing.T) {
 	t.Parallel()
 	m, watchcast := newMachines(t), filepath.Join(bin, "watchcast")
@@ -62,7 +63,8 @@ func TestUpgradeToFormat5(t *testing.T) {
 	mustMatch(t, "the released node", old.output(), `newer version`)
 }
 
-// TestReleasedMirrorsTakeALargeBatch: the release's mirrors go from one whole configuration to the next.
+// TestReleasedMirrorsTakeALargeBatch: the release's mirrors go from one whole configuration to the
+// next.
 func TestReleasedMirrorsTakeALargeBatch(t *testing.T) {
 	t.Parallel()
 	n, source, mirror := startNode(t, t.TempDir()), released(t, "source"), filepath.Join(t.TempDir(), "mirror")

@@ -40,8 +40,8 @@ func (n node) wantHistory(key string, want ...string) {
 	}
 }
 
-// TestMigrationToHistory takes the data of a release to the latest format. Until history is enabled, writes with authors
-// and purges leave the data readable by that release.
+// TestMigrationToHistory takes the data of a release to the latest format. Until history is
+// enabled, writes with authors and purges leave the data readable by that release.
 func TestMigrationToHistory(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -91,8 +91,8 @@ func TestMigrationToHistory(t *testing.T) {
 	now.wantHistory("app.color", "red", "rde", "red")
 }
 
-// TestReleasedHistorySurvives: the versions that a release recorded survive an upgrade, a rollback, and a restore of its
-// backup.
+// TestReleasedHistorySurvives: the versions that a release recorded survive an upgrade, a rollback,
+// and a restore of its backup.
 func TestReleasedHistorySurvives(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -117,8 +117,8 @@ func TestReleasedHistorySurvives(t *testing.T) {
 	now.wantHistory("app.color", "green", "blue")
 }
 
-// TestBootstrapWithAReleasedNode: a new leader must not start in a format that an initial member cannot read.
-// If that member predates history, history can be enabled once it is upgraded.
+// TestBootstrapWithAReleasedNode: a new leader must not start in a format that an initial member
+// cannot read. If that member predates history, history can be enabled once it is upgraded.
 func TestBootstrapWithAReleasedNode(t *testing.T) {
 	t.Parallel()
 	m := newMachines(t)

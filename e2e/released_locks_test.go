@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/nats/lock"
 )
 
-// TestLocksExcludeReleasedClients: this version's client and the release's exclude each other, on a node of either version.
+// TestLocksExcludeReleasedClients: this version's client and the release's exclude each other, on a
+// node of either version.
 func TestLocksExcludeReleasedClients(t *testing.T) {
 	t.Parallel()
 	for _, program := range []string{released(t, "node"), filepath.Join(bin, "node")} {

@@ -19,8 +19,8 @@ func init() {
 	}
 }
 
-// TestRejoinUnderAReleasedLeader: a former leader of this version drops its uncommitted entries after few requests, because the
-// search needs nothing new from the leader.
+// TestRejoinUnderAReleasedLeader: a former leader of this version drops its uncommitted entries
+// after few requests, because the search needs nothing new from the leader.
 func TestRejoinUnderAReleasedLeader(t *testing.T) {
 	t.Parallel()
 	const uncommitted = 300

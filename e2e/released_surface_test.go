@@ -27,8 +27,8 @@ import (
 // surfaceList has the names of all releases. Its header explains the format.
 const surfaceList = recordings + "/surface.txt"
 
-// TestRecordedSurfaceRemains: this version has every command, flag, variable, exit code, route, JSON field and metric
-// that any release had.
+// TestRecordedSurfaceRemains: this version has every command, flag, variable, exit code, route,
+// JSON field and metric that any release had.
 func TestRecordedSurfaceRemains(t *testing.T) {
 	t.Parallel()
 	for _, line := range listedSurface(t).without(surfaceOf(t, bin, "..")) {
@@ -36,8 +36,9 @@ func TestRecordedSurfaceRemains(t *testing.T) {
 	}
 }
 
-// TestReleasedSurfaceIsListed: the list has every name of the release under test; -record appends those that it lacks.
-// The newest release has the names of all earlier ones, so no name can be deleted from the list unnoticed.
+// TestReleasedSurfaceIsListed: the list has every name of the release under test; -record appends
+// those that it lacks. The newest release has the names of all earlier ones, so no name can be
+// deleted from the list unnoticed.
 func TestReleasedSurfaceIsListed(t *testing.T) {
 	t.Parallel()
 	r := releases[release(t)-1]
@@ -88,7 +89,8 @@ func listedSurface(t *testing.T) surface {
 	return s
 }
 
-// surfaceOf runs the binaries of any version, and reads the reference and the OpenAPI description in its source.
+// surfaceOf runs the binaries of any version, and reads the reference and the OpenAPI description
+// in its source.
 func surfaceOf(t *testing.T, programs, source string) surface {
 	s := make(surface)
 	s.addCommands(t, programs, source)
@@ -117,7 +119,8 @@ func groups(expression, text string) (all []string) {
 	return all
 }
 
-// addCommands adds the commands that the help lists, with their flags, variables and documented exit codes.
+// addCommands adds the commands that the help lists, with their flags, variables and documented
+// exit codes.
 func (s surface) addCommands(t *testing.T, programs, source string) {
 	help := func(command string) string {
 		words := append(strings.Fields(command), "--help")
@@ -151,8 +154,8 @@ func (s surface) addCommands(t *testing.T, programs, source string) {
 	}
 }
 
-// variables returns the environment variables of a command's flags. The help omits them, so they come from the
-// reference, which TestReferenceIsCurrent compares with the parser.
+// variables returns the environment variables of a command's flags. The help omits them, so they
+// come from the reference, which TestReferenceIsCurrent compares with the parser.
 func variables(source, command, help string, flags []string) (all []string) {
 	reference, err := os.ReadFile(filepath.Join(source, "docs/cli.md"))
 	if err != nil { // before 0.4, the help only states a rule
@@ -186,7 +189,8 @@ func variables(source, command, help string, flags []string) (all []string) {
 	return all
 }
 
-// addOutputs runs commands against a node, and adds their exit codes and the fields that they print.
+// addOutputs runs commands against a node, and adds their exit codes and the fields that they
+// print.
 func (s surface) addOutputs(t *testing.T, programs string, n node) {
 	for _, command := range []string{
 		"watchcast put app.size 1 --json", "watchcast put app.size 2 --if-rev 0", "watchcast put", "watchcast get lease --json",
@@ -214,7 +218,8 @@ func (s surface) addOutputs(t *testing.T, programs string, n node) {
 	}
 }
 
-// addDescription adds the parameters, response headers and JSON fields in an OpenAPI description, and returns its routes.
+// addDescription adds the parameters, response headers and JSON fields in an OpenAPI description,
+// and returns its routes.
 func (s surface) addDescription(t *testing.T, text []byte) (routes []string) {
 	var document map[string]any
 	if err := yaml.Unmarshal(text, &document); err != nil {
@@ -273,7 +278,8 @@ func as[T any](v any) T {
 	return result
 }
 
-// addRoutes requests each route, and adds whether the node serves it and the fields of its response.
+// addRoutes requests each route, and adds whether the node serves it and the fields of its
+// response.
 func (s surface) addRoutes(n node, routes []string) {
 	bodies := map[string]string{
 		"PUT /v1/kv/{key}":  "red",
@@ -301,7 +307,8 @@ func (s surface) addRoutes(n node, routes []string) {
 	}
 }
 
-// request returns the status and the body of a response. The body of a stream is the data of its first change.
+// request returns the status and the body of a response. The body of a stream is the data of its
+// first change.
 func (n node) request(method, path, body string) (int, string) {
 	n.t.Helper()
 	request, err := http.NewRequestWithContext(wait.Bounded(n.t), method, httpURL(n)+path, strings.NewReader(body))
@@ -327,7 +334,8 @@ func (n node) request(method, path, body string) (int, string) {
 	return response.StatusCode, string(text)
 }
 
-// jsonFields returns the path of every field in a sequence of JSON values, and nothing for other text.
+// jsonFields returns the path of every field in a sequence of JSON values, and nothing for other
+// text.
 func jsonFields(text []byte) (all []string) {
 	var walk func(path string, v any)
 	walk = func(path string, v any) {
@@ -350,7 +358,8 @@ func jsonFields(text []byte) (all []string) {
 
 // addMetrics adds each metric with its type, and with each of its labels.
 func (s surface) addMetrics(t *testing.T, n node, source string) {
-	// A single node lacks some of the manual's metrics. TestMetricsAreDocumented compares these with a cluster's.
+	// A single node lacks some of the manual's metrics. TestMetricsAreDocumented compares these
+	// with a cluster's.
 	for _, page := range []string{"metrics.md", "monitoring.md"} { // the latter from 0.4 to 0.16
 		manual, _ := os.ReadFile(filepath.Join(source, "docs", page))
 		s.add("documented metrics", groups("`(watchcast_\\w+)`", string(manual))...)

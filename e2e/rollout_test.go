@@ -21,7 +21,8 @@ type webHost struct {
 	sync         *process
 }
 
-// startWebHost starts nginx, and runs a sync command in its directory. A site listens with "include listen.inc".
+// startWebHost starts nginx, and runs a sync command in its directory. A site listens with "include
+// listen.inc".
 func startWebHost(t *testing.T, name, sync string) webHost {
 	t.Helper()
 	dir := t.TempDir()
@@ -68,7 +69,8 @@ func wantExit(t *testing.T, command string, code int, printed string) {
 	p.waitFor(wanted(printed))
 }
 
-// TestRolloutWithNginx runs the sessions about rollouts on two hosts, one of which is frozen during the push.
+// TestRolloutWithNginx runs the sessions about rollouts on two hosts, one of which is frozen during
+// the push.
 func TestRolloutWithNginx(t *testing.T) {
 	const page = "docs/rollout.md"
 	text := strings.ReplaceAll(readPage(t, page), "--expect 40", "--expect 2")
@@ -99,8 +101,8 @@ func TestRolloutWithNginx(t *testing.T) {
 	wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 6, "watchcast-reload-nginx failed")
 }
 
-// TestCanaryRecipe runs the recipe's script with a good change, one that the canary rejects, one that only the other host
-// rejects, a renamed file, and two deploys that overlap.
+// TestCanaryRecipe runs the recipe's script with a good change, one that the canary rejects, one
+// that only the other host rejects, a renamed file, and two deploys that overlap.
 func TestCanaryRecipe(t *testing.T) {
 	recipe := mustMatch(t, "the recipe", readPage(t, "docs/recipes.md"), "(?s)## Deploy to a canary first\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```")
 	syncs := strings.Split(strings.ReplaceAll(recipe[1], "/etc/nginx/", ""), "\n")

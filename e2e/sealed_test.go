@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// TestSealedValuesWithAge runs the recipes of the manual with the age command, which opens what put has sealed, and the reverse.
+// TestSealedValuesWithAge runs the recipes of the manual with the age command, which opens what put
+// has sealed, and the reverse.
 func TestSealedValuesWithAge(t *testing.T) {
 	recipes := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(readPage(t, "docs/sealed.md"), -1)
 	if len(recipes) != 3 {

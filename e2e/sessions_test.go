@@ -21,8 +21,8 @@ var (
 	clustered    = regexp.MustCompile(`^watchcast (certs|node) .*10\.0\.0\.|^openssl rand -hex 24$|^export WATCHCAST_CLUSTER_SECRET=`)
 	clusterPages = []string{"docs/cluster.md", "docs/security.md"}
 
-	// elsewhere lists the other tests with what they run: a page and the start of a command. Some need
-	// containers, and so have other build tags.
+	// elsewhere lists the other tests with what they run: a page and the start of a command. Some
+	// need containers, and so have other build tags.
 	elsewhere = map[string]string{
 		"TestTutorial":              `docs/tutorial.md: `,
 		"TestReadme":                `README.md: (go run ./cmd/)?watchcast `,
@@ -47,8 +47,8 @@ var (
 	endless = regexp.MustCompile(`^watchcast watch [^-]*$|^nats sub |^curl -N `)
 )
 
-// TestSessions runs the sessions in the README and the docs that need one node, and compares their output.
-// Numbers may differ.
+// TestSessions runs the sessions in the README and the docs that need one node, and compares their
+// output. Numbers may differ.
 func TestSessions(t *testing.T) {
 	typed := 0
 	for _, page := range pages(t) {
@@ -172,8 +172,8 @@ func typeSessions(t *testing.T, sessions []string) {
 	}
 }
 
-// TestClusterSessions runs the commands in the docs that bootstrap a cluster, each as if on its own host, with
-// loopback addresses in place of the hosts'.
+// TestClusterSessions runs the commands in the docs that bootstrap a cluster, each as if on its own
+// host, with loopback addresses in place of the hosts'.
 func TestClusterSessions(t *testing.T) {
 	for i, page := range clusterPages {
 		text := readPage(t, page)
@@ -215,8 +215,8 @@ func TestClusterSessions(t *testing.T) {
 	}
 }
 
-// TestClusterOnOneMachine runs the loop in the docs that starts three nodes on one host. Each node accepts
-// writes.
+// TestClusterOnOneMachine runs the loop in the docs that starts three nodes on one host. Each node
+// accepts writes.
 func TestClusterOnOneMachine(t *testing.T) {
 	loop := regexp.MustCompile(`(?s)\$ for i in 1 2 3; do (watchcast node .*?) & done`).FindStringSubmatch(readPage(t, "docs/cluster.md"))
 	if loop == nil {
@@ -239,8 +239,8 @@ func TestClusterOnOneMachine(t *testing.T) {
 	}
 }
 
-// startMachines runs a node's command on its host. If the command is for the first of three nodes, it does the
-// same for the others. It returns the nodes once all are ready.
+// startMachines runs a node's command on its host. If the command is for the first of three nodes,
+// it does the same for the others. It returns the nodes once all are ready.
 func startMachines(t *testing.T, exports, command, network string) []*process {
 	ids := []string{"n1", "n2", "n3"}
 	id := regexp.MustCompile(`--id (\S+)`).FindStringSubmatch(command)[1]
@@ -273,5 +273,6 @@ func pages(t *testing.T) []string {
 	return append(found, "README.md")
 }
 
-// loopback returns the prefix of the addresses that stand in for the hosts'. Each test uses a different number.
+// loopback returns the prefix of the addresses that stand in for the hosts'. Each test uses a
+// different number.
 func loopback(number int) string { return fmt.Sprintf("127.%d.%d.", number, 1+os.Getpid()%250) }

@@ -15,7 +15,8 @@ func TestTutorial(t *testing.T) {
 	}
 }
 
-// TestReadme starts the README's node, and types the sessions that use only watchcast. The built binary stands in for go run.
+// TestReadme starts the README's node, and types the sessions that use only watchcast. The built
+// binary stands in for go run.
 func TestReadme(t *testing.T) {
 	page := strings.ReplaceAll(readPage(t, "README.md"), "go run ./cmd/watchcast", "watchcast")
 	setup := regexp.MustCompile("```sh\n(watchcast node.*)").FindStringSubmatch(page)
@@ -34,8 +35,9 @@ func TestReadme(t *testing.T) {
 	typeTour(t, "```console\n$ "+setup[1]+"\nis ready\n```\n"+tour)
 }
 
-// typeTour types the sessions of a page from top to bottom, and compares each command's exit code and output. They start a
-// node and watch keys, and may sync them and push a bad value. It reports whether a rollout failed.
+// typeTour types the sessions of a page from top to bottom, and compares each command's exit code
+// and output. They start a node and watch keys, and may sync them and push a bad value. It reports
+// whether a rollout failed.
 func typeTour(t *testing.T, page string) (rejected bool) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))

@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// TestSimultaneousUpgradesTakeTurns: three hosts with a released version are upgraded simultaneously while a
-// client writes. Each gets the new binary, but never two at a time.
+// TestSimultaneousUpgradesTakeTurns: three hosts with a released version are upgraded
+// simultaneously while a client writes. Each gets the new binary, but never two at a time.
 func TestSimultaneousUpgradesTakeTurns(t *testing.T) {
 	t.Parallel()
 	m := newMachines(t)
@@ -72,8 +72,8 @@ func TestSimultaneousUpgradesTakeTurns(t *testing.T) {
 	}
 }
 
-// TestUpgradeAboveTheQuota: a store from before quotas can exceed the new default. Once an upgraded node is the leader,
-// the released nodes must still get their turn.
+// TestUpgradeAboveTheQuota: a store from before quotas can exceed the new default. Once an upgraded
+// node is the leader, the released nodes must still get their turn.
 func TestUpgradeAboveTheQuota(t *testing.T) {
 	t.Parallel()
 	m, watchcast := newMachines(t), filepath.Join(bin, "watchcast")

@@ -12,8 +12,8 @@ import (
 	"testing"
 )
 
-// writer puts new keys one at a time with the nats CLI, through any node that responds, and records the
-// acknowledged ones.
+// writer puts new keys one at a time with the nats CLI, through any node that responds, and records
+// the acknowledged ones.
 type writer struct {
 	t    *testing.T
 	stop chan struct{}

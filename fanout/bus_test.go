@@ -62,8 +62,8 @@ func ExampleWithInitial() {
 	// log.level is debug
 }
 
-// TestBusModel: watchers that start at any time, while several goroutines write, converge on the state of the bus.
-// A counter that all writers increment with CompareAndSet is exact.
+// TestBusModel: watchers that start at any time, while several goroutines write, converge on the
+// state of the bus. A counter that all writers increment with CompareAndSet is exact.
 func TestBusModel(t *testing.T) {
 	t.Parallel()
 	const writers, changes, watchers = 4, 2000, 8
@@ -137,8 +137,8 @@ func TestBusModel(t *testing.T) {
 	}
 }
 
-// TestBusUnderSynctest: code that uses a Bus can be tested with testing/synctest, whose clock does not advance while a
-// goroutine is running.
+// TestBusUnderSynctest: code that uses a Bus can be tested with testing/synctest, whose clock does
+// not advance while a goroutine is running.
 func TestBusUnderSynctest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBus(t, fanout.BusOptions{})
@@ -269,8 +269,8 @@ func TestBusCopies(t *testing.T) {
 	}
 }
 
-// TestBusBulkLoadLosesNothing: a watcher with default options receives every key of a file that is loaded before its
-// consumer runs.
+// TestBusBulkLoadLosesNothing: a watcher with default options receives every key of a file that is
+// loaded before its consumer runs.
 func TestBusBulkLoadLosesNothing(t *testing.T) {
 	t.Parallel()
 	const keys = 1000

@@ -59,8 +59,9 @@ func (c *Cursor) register() {
 	}
 }
 
-// search returns the position of the oldest event above revision after, or head if there is none. If lost is true,
-// the ring holds no event at or below after, so events above it may have been evicted.
+// search returns the position of the oldest event above revision after, or head if there is none.
+// If lost is true, the ring holds no event at or below after, so events above it may have been
+// evicted.
 func (r *Ring) search(after uint64) (pos uint64, lost bool) {
 	for {
 		tail, head := r.tail.Load(), r.head.Load()
@@ -82,8 +83,8 @@ func (r *Ring) search(after uint64) (pos uint64, lost bool) {
 	}
 }
 
-// Close removes the cursor from the ring. The writer scans all cursors whenever it wakes a reader, so an
-// abandoned cursor slows it down.
+// Close removes the cursor from the ring. The writer scans all cursors whenever it wakes a reader,
+// so an abandoned cursor slows it down.
 func (c *Cursor) Close() {
 	if c.registered {
 		c.registered = false
@@ -94,11 +95,12 @@ func (c *Cursor) Close() {
 // Last returns the highest revision that the cursor has read or reported as lost.
 func (c *Cursor) Last() uint64 { return c.last }
 
-// Poll appends the available events to buf and returns it. It never blocks. Events come in order, each once,
-// and a revision is always complete. Where events were lost, a [Lagged] event gives their range.
+// Poll appends the available events to buf and returns it. It never blocks. Events come in order,
+// each once, and a revision is always complete. Where events were lost, a [Lagged] event gives
+// their range.
 //
-// Poll stops when buf is full. It exceeds the capacity only to complete a revision, and reads nothing into a
-// buf that is already full. It allocates only to grow buf and for Lagged events.
+// Poll stops when buf is full. It exceeds the capacity only to complete a revision, and reads
+// nothing into a buf that is already full. It allocates only to grow buf and for Lagged events.
 func (c *Cursor) Poll(buf []*Event) []*Event {
 	buf = c.poll(buf)
 	c.leave()
@@ -163,8 +165,8 @@ func (c *Cursor) load(pos uint64) *Event {
 	return c.block.slots[pos&c.ring.slotMask]
 }
 
-// leave releases the current block. Poll always calls it before returning, because the writer cannot reuse a block
-// while a reader is in it.
+// leave releases the current block. Poll always calls it before returning, because the writer
+// cannot reuse a block while a reader is in it.
 func (c *Cursor) leave() {
 	if c.block != nil {
 		c.block.leave()
@@ -172,8 +174,9 @@ func (c *Cursor) leave() {
 	}
 }
 
-// skipEvicted moves the cursor to the oldest event in the ring. It returns a Lagged event for the evicted events,
-// and the head that it loaded. The marker is nil if nothing was lost, or if the end of the loss is not known yet.
+// skipEvicted moves the cursor to the oldest event in the ring. It returns a Lagged event for the
+// evicted events, and the head that it loaded. The marker is nil if nothing was lost, or if the end
+// of the loss is not known yet.
 func (c *Cursor) skipEvicted() (marker *Event, head uint64) {
 	r := c.ring
 	for {
@@ -181,7 +184,8 @@ func (c *Cursor) skipEvicted() (marker *Event, head uint64) {
 		tail := r.tail.Load()
 		head = r.head.Load()
 		if tail >= head {
-			// Unpublished events have evicted all published ones. The next Flush shows where the loss ends.
+			// Unpublished events have evicted all published ones. The next Flush shows where the
+			// loss ends.
 			return nil, 0
 		}
 		oldest := c.load(tail)
@@ -243,8 +247,8 @@ func (c *Cursor) wait(ctx context.Context) error {
 // spinRound is a lower bound on the duration of one round of spinWait.
 const spinRound = 10 * time.Nanosecond
 
-// spinWait polls for a while before the cursor parks. Waking a parked goroutine costs the writer microseconds,
-// whereas a reader that is still awake costs it nothing.
+// spinWait polls for a while before the cursor parks. Waking a parked goroutine costs the writer
+// microseconds, whereas a reader that is still awake costs it nothing.
 func (c *Cursor) spinWait(ctx context.Context) bool {
 	if runtime.GOMAXPROCS(0) == 1 {
 		return false // spinning would only keep the writer from running
@@ -277,8 +281,8 @@ func (c *Cursor) spinWait(ctx context.Context) bool {
 
 // sleep parks the cursor until the writer wakes it, a timer fires or ctx ends.
 func (c *Cursor) sleep(ctx context.Context) error {
-	// The writer checks the cursors' flags only if the ring's count is nonzero, so increment the count before
-	// setting the flag.
+	// The writer checks the cursors' flags only if the ring's count is nonzero, so increment the
+	// count before setting the flag.
 	c.ring.parked.Add(1)
 	c.parked.Store(true)
 	var err error
@@ -296,15 +300,15 @@ func (c *Cursor) sleep(ctx context.Context) error {
 	return err
 }
 
-// readable reports whether Poll can make progress. If unpublished events have evicted all published ones, the
-// cursor must wait for the next Flush.
+// readable reports whether Poll can make progress. If unpublished events have evicted all published
+// ones, the cursor must wait for the next Flush.
 func (c *Cursor) readable() bool {
 	head := c.ring.head.Load()
 	return head > c.pos && head > c.ring.tail.Load()
 }
 
-// park marks the reader as waiting, so that the next Flush signals it. It returns false if there is already
-// something to read.
+// park marks the reader as waiting, so that the next Flush signals it. It returns false if there is
+// already something to read.
 func (c *Cursor) park() bool {
 	c.register()
 	if !c.parked.Load() {

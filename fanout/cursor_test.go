@@ -94,9 +94,10 @@ func TestCursorSurvivesSpuriousSignal(t *testing.T) {
 	})
 }
 
-// TestParkedCountIncludesFlags: while a cursor's parked flag is set, the ring's count must include the cursor.
-// Otherwise waking another cursor reduces the count to 0, and the writer overlooks the next one that parks. Each
-// call of wait sets the flag once, so a flag that is seen set twice within one call was set throughout.
+// TestParkedCountIncludesFlags: while a cursor's parked flag is set, the ring's count must include
+// the cursor. Otherwise waking another cursor reduces the count to 0, and the writer overlooks the
+// next one that parks. Each call of wait sets the flag once, so a flag that is seen set twice
+// within one call was set throughout.
 func TestParkedCountIncludesFlags(t *testing.T) {
 	r := newTestRing(t, 4)
 	c := r.Cursor(0)
@@ -207,7 +208,8 @@ func TestSpinning(t *testing.T) {
 	}
 }
 
-// TestBatchEvictedDuringARead: the writer overtakes a reader that has only the first event of a batch.
+// TestBatchEvictedDuringARead: the writer overtakes a reader that has only the first event of a
+// batch.
 func TestBatchEvictedDuringARead(t *testing.T) {
 	r := newTestRing(t, 4)
 	r.pushAll(1, 1)
@@ -222,7 +224,8 @@ func TestBatchEvictedDuringARead(t *testing.T) {
 	wantPoll(t, c, -2, -2, 3, 4, 5, 6)
 }
 
-// TestBlockReplacedDuringARead: only the new block gets further events, so an overtaken reader must move to it.
+// TestBlockReplacedDuringARead: only the new block gets further events, so an overtaken reader must
+// move to it.
 func TestBlockReplacedDuringARead(t *testing.T) {
 	r, err := NewRing(RingOptions{MaxBytes: 2 * change("k", 1).bytes()})
 	if err != nil {
@@ -269,7 +272,8 @@ func TestSkippedEventsAreNotPending(t *testing.T) {
 	}
 }
 
-// TestShortBatchEndsAtTheHead: a batch may have fewer events than its BatchSize, and the next slot is not published.
+// TestShortBatchEndsAtTheHead: a batch may have fewer events than its BatchSize, and the next slot
+// is not published.
 func TestShortBatchEndsAtTheHead(t *testing.T) {
 	r := newTestRing(t, 4)
 	r.Push(batchOf(1, "a", "b")[0])

@@ -123,7 +123,8 @@ func randomDefaults(seed uint64) everything {
 	return e
 }
 
-// shape describes random JSON objects. Each member is a shape, or a string of JSON values that are separated by spaces.
+// shape describes random JSON objects. Each member is a shape, or a string of JSON values that are
+// separated by spaces.
 type shape map[string]any
 
 var (
@@ -142,7 +143,8 @@ var (
 // mapElement matches the keys for which null keeps a default in Decode, but not in encoding/json.
 var mapElement = regexp.MustCompile(`^app\.by\w+\.`)
 
-// generate returns a random JSON value of a shape, and the same value as key=value pairs at or under key.
+// generate returns a random JSON value of a shape, and the same value as key=value pairs at or
+// under key.
 func generate(random *rand.Rand, key string, of any) (value string, pairs []string) {
 	members, isObject := of.(shape)
 	switch {

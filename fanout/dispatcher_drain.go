@@ -12,7 +12,8 @@ const (
 	drainRead    = 256         // events between two checks of that deadline
 )
 
-// closeError returns the error with which watchers close when the context of [Dispatcher.Run] has ended.
+// closeError returns the error with which watchers close when the context of [Dispatcher.Run] has
+// ended.
 func closeError(ctx context.Context) error {
 	if cause := context.Cause(ctx); errors.Is(cause, ErrClosed) {
 		return cause
@@ -20,8 +21,8 @@ func closeError(ctx context.Context) error {
 	return ErrClosed
 }
 
-// drain gives each watcher its changes that have been published so far, or a Lagged event for them. It does not follow a
-// producer that is still running.
+// drain gives each watcher its changes that have been published so far, or a Lagged event for them.
+// It does not follow a producer that is still running.
 func (d *Dispatcher) drain(closed error) {
 	through, deadline := d.ring.Revision(), time.Now().Add(drainTimeout)
 	events := make([]*Event, 0, drainRead)
@@ -40,10 +41,12 @@ func (d *Dispatcher) drain(closed error) {
 	}
 }
 
-// abandon reports the undelivered events up to a revision as lost, but only to the watchers that they match.
+// abandon reports the undelivered events up to a revision as lost, but only to the watchers that
+// they match.
 //
-// It starts with the newest event, so the first match of a watcher is the end of its loss. Closing the watcher then takes it
-// out of the registry, which makes the cost the sum of events and watchers instead of their product.
+// It starts with the newest event, so the first match of a watcher is the end of its loss. Closing
+// the watcher then takes it out of the registry, which makes the cost the sum of events and
+// watchers instead of their product.
 func (d *Dispatcher) abandon(through uint64, closed error) {
 	from := d.cursor.Last() + 1
 	events := d.cursor.Poll(make([]*Event, 0, d.ring.Len()+1))

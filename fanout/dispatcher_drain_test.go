@@ -10,14 +10,16 @@ import (
 	"time"
 )
 
-// runStopped runs a dispatcher whose owner has already stopped it, so that the whole ring is its backlog.
+// runStopped runs a dispatcher whose owner has already stopped it, so that the whole ring is its
+// backlog.
 func (h *harness) runStopped() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	h.dispatcher.Run(ctx)
 }
 
-// wantAccounted checks that w receives each of the revisions from..to or a Lagged event for it, and returns how many it lost.
+// wantAccounted checks that w receives each of the revisions from..to or a Lagged event for it, and
+// returns how many it lost.
 func wantAccounted(t *testing.T, w *Watcher, from, to uint64) (lost uint64) {
 	t.Helper()
 	for e := range w.Events() {
@@ -48,14 +50,16 @@ func TestCloseDeliversTheBacklog(t *testing.T) {
 	})
 }
 
-// slowHarness returns a harness whose dispatcher completes two reads in the time that it has to drain.
+// slowHarness returns a harness whose dispatcher completes two reads in the time that it has to
+// drain.
 func slowHarness(t *testing.T) *harness {
 	h := &harness{ring: newTestRing(t, 4096), registry: newTestRegistry(t, RegistryOptions{Buffer: 4096})}
 	h.newDispatcher(t, DispatcherOptions{Observe: func(Delivery) { time.Sleep(drainTimeout / 2) }})
 	return h
 }
 
-// TestWatchersCloseWithACauseThatWrapsErrClosed covers a watcher whose backlog is abandoned, and a quiet one.
+// TestWatchersCloseWithACauseThatWrapsErrClosed covers a watcher whose backlog is abandoned, and a
+// quiet one.
 func TestWatchersCloseWithACauseThatWrapsErrClosed(t *testing.T) {
 	behind := fmt.Errorf("%w: behind", ErrClosed)
 	for cause, want := range map[error]error{behind: behind, errors.New("shutting down"): ErrClosed} {
@@ -126,7 +130,8 @@ func TestCloseDoesNotFollowTheProducer(t *testing.T) {
 	})
 }
 
-// TestCloseIgnoresUnwatchedChanges: they wrap the ring while the dispatcher is parked, but nobody has lost them.
+// TestCloseIgnoresUnwatchedChanges: they wrap the ring while the dispatcher is parked, but nobody
+// has lost them.
 func TestCloseIgnoresUnwatchedChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bus, err := NewBus(BusOptions{Ring: RingOptions{Slots: 64}})

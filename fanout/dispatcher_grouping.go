@@ -1,7 +1,8 @@
 package fanout
 
-// grouping groups the events of one read by key, so that a key's watchers are looked up, locked and woken once for
-// all its events. Groups are ordered by their first events, and unwatched keys are omitted.
+// grouping groups the events of one read by key, so that a key's watchers are looked up, locked and
+// woken once for all its events. Groups are ordered by their first events, and unwatched keys are
+// omitted.
 //
 // It is a hash table with open addressing. Each slot holds the number of the read that filled it,
 // so the table need not be cleared between reads. Only the dispatcher's goroutine uses it.
@@ -30,9 +31,9 @@ type groupSlot struct {
 	group int32
 }
 
-// split groups the events of watched keys. If first is not nil, split handles only the keys for which it returns
-// true, and leaves the others, watched or not, for splitDeferred. The groups are valid until release, which must
-// be called before the next split.
+// split groups the events of watched keys. If first is not nil, split handles only the keys for
+// which it returns true, and leaves the others, watched or not, for splitDeferred. The groups are
+// valid until release, which must be called before the next split.
 func (g *grouping) split(events []*Event, first func(hash uintptr) bool) []group {
 	if len(events) == 1 {
 		g.groups = append(g.groups, group{events: events, hash: g.hash(events[0].Key)})
@@ -80,8 +81,8 @@ func (g *grouping) release() {
 	g.groups, g.sorted, g.deferred = g.groups[:0], g.sorted[:0], g.deferred[:0]
 }
 
-// prepare returns only as many slots as n events need, so that a small read after a large one touches few cache
-// lines.
+// prepare returns only as many slots as n events need, so that a small read after a large one
+// touches few cache lines.
 func (g *grouping) prepare(n int) []groupSlot {
 	size := 16
 	for size < 2*n {
@@ -97,8 +98,8 @@ func (g *grouping) prepare(n int) []groupSlot {
 	return g.slots[:size]
 }
 
-// chain assigns each event to its key's group and links the events of each group. If first is not nil, the events
-// of keys for which it returns false go to deferred.
+// chain assigns each event to its key's group and links the events of each group. If first is not
+// nil, the events of keys for which it returns false go to deferred.
 func (g *grouping) chain(events []*Event, slots []groupSlot, first func(hash uintptr) bool) {
 	mask := uintptr(len(slots) - 1)
 	for i, e := range events {
@@ -130,8 +131,9 @@ func (of *group) hasKey(hash uintptr, events []*Event, key string) bool {
 	return of.hash == hash && events[of.first].Key == key
 }
 
-// inboxes collects the events for pattern watchers, so that each watcher is locked once for several events and
-// receives its batches whole. Only the dispatcher's goroutine uses the inboxes, which are empty between reads.
+// inboxes collects the events for pattern watchers, so that each watcher is locked once for several
+// events and receives its batches whole. Only the dispatcher's goroutine uses the inboxes, which
+// are empty between reads.
 type inboxes struct {
 	watchers []*watcher // watchers with events in their inbox
 	events   int        // number of events in all inboxes

@@ -134,8 +134,8 @@ func TestGroupingAllocatesNothing(t *testing.T) {
 	}
 }
 
-// TestLargeBatchInInboxes: pattern watchers get a batch whole even if it overfills the inboxes, so a batch that
-// exceeds their buffers is also lost whole.
+// TestLargeBatchInInboxes: pattern watchers get a batch whole even if it overfills the inboxes, so
+// a batch that exceeds their buffers is also lost whole.
 func TestLargeBatchInInboxes(t *testing.T) {
 	t.Parallel()
 	b, err := NewBus(BusOptions{})

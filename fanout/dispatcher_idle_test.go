@@ -64,8 +64,8 @@ func TestIdleDispatcherKeepsHistory(t *testing.T) {
 	})
 }
 
-// TestIdleDispatcherHammer starts and stops watches while the writer publishes at full speed, so that there is
-// often no watcher. Each receives the events above its start, and nothing else.
+// TestIdleDispatcherHammer starts and stops watches while the writer publishes at full speed, so
+// that there is often no watcher. Each receives the events above its start, and nothing else.
 func TestIdleDispatcherHammer(t *testing.T) {
 	eachGOMAXPROCS(t, func(t *testing.T) {
 		h := newHarness(t, 16, RegistryOptions{}).run(t)
@@ -74,8 +74,8 @@ func TestIdleDispatcherHammer(t *testing.T) {
 	})
 }
 
-// watchRepeatedly starts watches of the written key from two goroutines. Each watch stops after two events, which
-// must be the first two above its start.
+// watchRepeatedly starts watches of the written key from two goroutines. Each watch stops after two
+// events, which must be the first two above its start.
 func watchRepeatedly(t *testing.T, watch func(registrar int) *Watcher) {
 	const registrars = 2
 	rounds := long(5000)

@@ -13,9 +13,9 @@ import (
 // gaps holds the ranges of revisions that the dispatcher missed because the ring wrapped around.
 // All watchers lost them. A range stays in the list until every watcher has been notified.
 //
-// A watcher is notified before its next event. To reach watchers that get no next event, the dispatcher walks the
-// roster, notifying gapSlice watchers after each read of the ring. Notifying a million in one pass would take half
-// a second, in which the ring could wrap around again.
+// A watcher is notified before its next event. To reach watchers that get no next event, the
+// dispatcher walks the roster, notifying gapSlice watchers after each read of the ring. Notifying a
+// million in one pass would take half a second, in which the ring could wrap around again.
 //
 // Only the dispatcher's goroutine uses it.
 type gaps struct {
@@ -48,9 +48,9 @@ func (g *gaps) newest() uint64 {
 	return g.list[len(g.list)-1].to
 }
 
-// since returns one range that covers every gap above revision, or 0, 0 if there is none. One range is accurate
-// for a watcher that was notified of all gaps up to revision: it received no event between the later gaps, or it
-// would have been notified before that event.
+// since returns one range that covers every gap above revision, or 0, 0 if there is none. One range
+// is accurate for a watcher that was notified of all gaps up to revision: it received no event
+// between the later gaps, or it would have been notified before that event.
 func (g *gaps) since(revision uint64) (from, to uint64) {
 	for _, gap := range g.list {
 		if gap.to > revision {
@@ -99,7 +99,8 @@ func (d *Dispatcher) reportGaps() {
 	}
 }
 
-// reportGaps notifies the watcher of gaps. It returns an error if the policy requires closing the watcher.
+// reportGaps notifies the watcher of gaps. It returns an error if the policy requires closing the
+// watcher.
 func (w *watcher) reportGaps(gaps *gaps) (cancel error) {
 	w.mu.Lock()
 	if !w.flags.has(ended) {
@@ -128,15 +129,16 @@ func (w *watcher) noteGaps(gaps *gaps) (cancel error) {
 	return nil
 }
 
-// byteLimits bounds the total memory of the events pending for watchers created with [WithBufferBytes] and
-// [DropOldest]. It applies in addition to each buffer's own limit.
+// byteLimits bounds the total memory of the events pending for watchers created with
+// [WithBufferBytes] and [DropOldest]. It applies in addition to each buffer's own limit.
 //
-// Watchers share events: a thousand slow watchers of a key hold one copy of its changes, so the sum of their
-// buffers is meaningless. Instead, a watcher may hold a change only until its limit in bytes of later events has
-// passed through the dispatcher. All these watchers together then hold no more than that.
+// Watchers share events: a thousand slow watchers of a key hold one copy of its changes, so the sum
+// of their buffers is meaningless. Instead, a watcher may hold a change only until its limit in
+// bytes of later events has passed through the dispatcher. All these watchers together then hold no
+// more than that.
 //
-// The dispatcher records its revision after every byteStep bytes, and visits the watchers only then, so deliveries
-// to them cost nothing extra.
+// The dispatcher records its revision after every byteStep bytes, and visits the watchers only
+// then, so deliveries to them cost nothing extra.
 type byteLimits struct {
 	used atomic.Bool // there are such watchers
 
@@ -173,7 +175,8 @@ func (l *byteLimits) remove(w *watcher) {
 	l.used.Store(len(l.watchers) > 0)
 }
 
-// count adds the size of events that the dispatcher has read, and reports whether they completed a step.
+// count adds the size of events that the dispatcher has read, and reports whether they completed a
+// step.
 func (l *byteLimits) count(events []*Event) (step bool) {
 	for _, e := range events {
 		for l.bytes += e.bytes(); l.bytes >= byteStep; l.bytes -= byteStep {
@@ -187,8 +190,8 @@ func (l *byteLimits) count(events []*Event) (step bool) {
 	return step
 }
 
-// limitBytes drops pending changes that too many bytes of later events have followed. Call it with the events of a
-// read, before delivering them.
+// limitBytes drops pending changes that too many bytes of later events have followed. Call it with
+// the events of a read, before delivering them.
 func (d *Dispatcher) limitBytes(events []*Event) {
 	l := &d.registry.byteLimits
 	if !l.used.Load() || !l.count(events) {
@@ -217,9 +220,9 @@ func (w *watcher) dropUpTo(revision uint64) (dropped uint64) {
 
 const reportPeriod = time.Minute // minimum time between log lines about losses
 
-// lossReport logs the watchers' losses, at most once per reportPeriod. If a loss follows a line too soon, a timer
-// makes the dispatcher log it at the end of the period, even if no further event arrives. No timer runs otherwise.
-// Only the dispatcher's goroutine uses it.
+// lossReport logs the watchers' losses, at most once per reportPeriod. If a loss follows a line too
+// soon, a timer makes the dispatcher log it at the end of the period, even if no further event
+// arrives. No timer runs otherwise. Only the dispatcher's goroutine uses it.
 type lossReport struct {
 	last          time.Time
 	dropped, lost uint64 // as of the last line

@@ -20,8 +20,8 @@ import (
 // notified reports whether w was notified of every gap. Only then are its events predictable.
 func (h *harness) notified(w *Watcher) bool { return w.inner.after >= h.dispatcher.gaps.newest() }
 
-// TestGapWalkModel single-steps a dispatcher with more watchers than fit in one slice. At every stage of the walk,
-// gaps open, watchers start, stop and receive, and the state is reset.
+// TestGapWalkModel single-steps a dispatcher with more watchers than fit in one slice. At every
+// stage of the walk, gaps open, watchers start, stop and receive, and the state is reset.
 func TestGapWalkModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const slots, watchers = 4, gapSlice + 100
@@ -143,8 +143,8 @@ func TestResetOnce(t *testing.T) {
 	}
 }
 
-// TestSilentWatchersAreNotified: watchers that get no event after a loss, or none at all, are notified once. A
-// watcher that starts after the loss is not.
+// TestSilentWatchersAreNotified: watchers that get no event after a loss, or none at all, are
+// notified once. A watcher that starts after the loss is not.
 func TestSilentWatchersAreNotified(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHarness(t, 4, RegistryOptions{}).run(t)
@@ -242,8 +242,8 @@ func TestRunEndsUnderLoad(t *testing.T) {
 	}
 }
 
-// TestBufferBytes: slow watchers of different keys together hold no more bytes than their limit, even if some of
-// them get no further change. Other watchers keep their events.
+// TestBufferBytes: slow watchers of different keys together hold no more bytes than their limit,
+// even if some of them get no further change. Other watchers keep their events.
 func TestBufferBytes(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		limited := []WatchOption{WithBuffer(1000), WithPolicy(DropOldest), WithBufferBytes(2 * byteStep)}
@@ -302,8 +302,8 @@ func (l *logged) take() (lines []string) {
 	return lines
 }
 
-// TestLossReport: each period gets one line with the losses since the last one. The line is logged even if no
-// event follows the loss, no watcher is left, or the dispatcher stops.
+// TestLossReport: each period gets one line with the losses since the last one. The line is logged
+// even if no event follows the loss, no watcher is left, or the dispatcher stops.
 func TestLossReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out logged

@@ -102,8 +102,8 @@ func subscribe(t *rapid.T, r *Registry) *subscriber {
 	return s
 }
 
-// TestDispatcherModel applies every possible action to a dispatcher in random order, and predicts each event that
-// each consumer receives.
+// TestDispatcherModel applies every possible action to a dispatcher in random order, and predicts
+// each event that each consumer receives.
 func TestDispatcherModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) { rapid.SyncTest(t, testDispatcherModel) })
 }

@@ -7,12 +7,12 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
-// progress sends [Progress] events to the watchers that requested them. They share one ticker, which runs only
-// while there are such watchers.
+// progress sends [Progress] events to the watchers that requested them. They share one ticker,
+// which runs only while there are such watchers.
 //
-// A Progress event reports the revision that the dispatcher has reached. It is stored outside the watcher's
-// buffer, is received only when the buffer is empty, and is discarded when the watcher gets a new event. It
-// therefore needs no buffer space and cannot overtake a change.
+// A Progress event reports the revision that the dispatcher has reached. It is stored outside the
+// watcher's buffer, is received only when the buffer is empty, and is discarded when the watcher
+// gets a new event. It therefore needs no buffer space and cannot overtake a change.
 type progress struct {
 	requested atomic.Bool // start a round now; see [Registry.requestProgress]
 	ticker    *time.Ticker
@@ -31,8 +31,8 @@ func (r *Registry) requestProgress() {
 	}
 }
 
-// tick starts the ticker when a watcher wants progress and stops it when none does. It starts a round at each
-// tick, and on request.
+// tick starts the ticker when a watcher wants progress and stops it when none does. It starts a
+// round at each tick, and on request.
 func (p *progress) tick(d *Dispatcher) {
 	wanted := d.registry.progressWatchers.Load() > 0
 	switch {
@@ -89,8 +89,8 @@ func (d *Dispatcher) reached() uint64 {
 	return max(quiet, d.cursor.Last())
 }
 
-// wantsProgress reports whether the watcher was created with [WithProgress]. It takes the lock because a consumer
-// may be allocating extra concurrently.
+// wantsProgress reports whether the watcher was created with [WithProgress]. It takes the lock
+// because a consumer may be allocating extra concurrently.
 func (w *watcher) wantsProgress() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

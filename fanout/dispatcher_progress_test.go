@@ -31,7 +31,8 @@ func wantNothing(t *testing.T, w *Watcher) {
 	}
 }
 
-// TestQuietRevisions: revisions without an event advance Progress events, but not past an undelivered event.
+// TestQuietRevisions: revisions without an event advance Progress events, but not past an
+// undelivered event.
 func TestQuietRevisions(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		w := h.watchKey(t, "a", WithProgress())
@@ -50,8 +51,9 @@ func TestQuietRevisions(t *testing.T) {
 	})
 }
 
-// TestProgress: a Progress event arrives when no other event is pending, with the revision up to which everything
-// was delivered. It arrives whether or not the watcher had events, and only if it was requested.
+// TestProgress: a Progress event arrives when no other event is pending, with the revision up to
+// which everything was delivered. It arrives whether or not the watcher had events, and only if it
+// was requested.
 func TestProgress(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		withProgress, pattern, other := h.watchKey(t, "a", WithProgress()), h.watch(t, "*", WithProgress()), h.watchKey(t, "a")
@@ -100,8 +102,8 @@ func TestProgressWakes(t *testing.T) {
 	})
 }
 
-// TestProgressCoversOnlyDeliveredEvents: Progress covers only delivered events, not all published ones. The watcher is
-// notified of earlier losses first, even if the walk has not reached it.
+// TestProgressCoversOnlyDeliveredEvents: Progress covers only delivered events, not all published
+// ones. The watcher is notified of earlier losses first, even if the walk has not reached it.
 func TestProgressCoversOnlyDeliveredEvents(t *testing.T) {
 	h := newHarness(t, 4, RegistryOptions{})
 	d, w := h.dispatcher, h.watchKey(t, "a", WithProgress())
@@ -202,8 +204,8 @@ func TestProgressTickerRunsOnDemand(t *testing.T) {
 	})
 }
 
-// TestProgressWhileCatchingUp: a watcher that is still reading history gets no Progress event for the current
-// revision.
+// TestProgressWhileCatchingUp: a watcher that is still reading history gets no Progress event for
+// the current revision.
 func TestProgressWhileCatchingUp(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		h.put("a", "b", "a")

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// TestStuckWatcher: a watcher without a consumer does not affect the others. When its consumer returns, it
-// immediately learns exactly what it missed.
+// TestStuckWatcher: a watcher without a consumer does not affect the others. When its consumer
+// returns, it immediately learns exactly what it missed.
 func TestStuckWatcher(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		stuck, healthy := h.watchKey(t, "a", WithBuffer(3)), h.watchKey(t, "a", WithBuffer(3))
@@ -28,7 +28,8 @@ func TestStuckWatcher(t *testing.T) {
 	})
 }
 
-// TestLaggedPrecedesNextEvent: when there is room again, the Lagged event comes before the next event.
+// TestLaggedPrecedesNextEvent: when there is room again, the Lagged event comes before the next
+// event.
 func TestLaggedPrecedesNextEvent(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		w := h.watchKey(t, "a", WithBuffer(3))
@@ -44,8 +45,8 @@ func TestLaggedPrecedesNextEvent(t *testing.T) {
 	})
 }
 
-// TestAdjacentLossesAreMerged: a dispatcher gap and a buffer overflow with no event between them are reported by one
-// Lagged event.
+// TestAdjacentLossesAreMerged: a dispatcher gap and a buffer overflow with no event between them
+// are reported by one Lagged event.
 func TestAdjacentLossesAreMerged(t *testing.T) {
 	bubble(t, 4, func(t *testing.T, h *harness) {
 		w := h.watchKey(t, "a", WithBuffer(2))
@@ -99,7 +100,8 @@ func TestOversizedBatch(t *testing.T) {
 	})
 }
 
-// TestDispatcherParks: an idle dispatcher uses no CPU time, so synctest.Wait returns and Flush finds it parked.
+// TestDispatcherParks: an idle dispatcher uses no CPU time, so synctest.Wait returns and Flush
+// finds it parked.
 func TestDispatcherParks(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		w := h.watchKey(t, "b")
@@ -143,8 +145,8 @@ func TestDispatcherOptions(t *testing.T) {
 	}
 }
 
-// TestDispatcherEnd: after the dispatcher stops, consumers can still drain their buffers unless they stop the
-// watcher. New watches are rejected.
+// TestDispatcherEnd: after the dispatcher stops, consumers can still drain their buffers unless
+// they stop the watcher. New watches are rejected.
 func TestDispatcherEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHarness(t, 16, RegistryOptions{}).run(t)
@@ -212,8 +214,9 @@ func TestLossIsReportedBeforeReset(t *testing.T) {
 	}
 }
 
-// TestDroppedResetIsReportedInFull: a snapshot stands for changes that had no events on this node. If its Reset is dropped, the lost
-// range includes those, but nothing that the watcher is known to have.
+// TestDroppedResetIsReportedInFull: a snapshot stands for changes that had no events on this node.
+// If its Reset is dropped, the lost range includes those, but nothing that the watcher is known to
+// have.
 func TestDroppedResetIsReportedInFull(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		h.ring.Replicated()
@@ -249,8 +252,8 @@ func TestDroppedResetIsReportedInFull(t *testing.T) {
 	})
 }
 
-// TestLaggedEndsAtLastLostRevision: if revisions have gaps, a watcher that lost nothing gets no Lagged
-// event.
+// TestLaggedEndsAtLastLostRevision: if revisions have gaps, a watcher that lost nothing gets no
+// Lagged event.
 func TestLaggedEndsAtLastLostRevision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHarness(t, 4, RegistryOptions{})
@@ -296,10 +299,10 @@ func TestWaitingConsumersFirst(t *testing.T) {
 	}
 }
 
-// TestYieldToConsumers: a woken consumer runs before the other watchers are served, even with GOMAXPROCS 1, where
-// no other P could run it. (One time in 61, the scheduler resumes the dispatcher first.) The other watchers are
-// those without a waiting consumer and, if the predictor expects one for another key, those of keys for which it
-// expects none.
+// TestYieldToConsumers: a woken consumer runs before the other watchers are served, even with
+// GOMAXPROCS 1, where no other P could run it. (One time in 61, the scheduler resumes the
+// dispatcher first.) The other watchers are those without a waiting consumer and, if the predictor
+// expects one for another key, those of keys for which it expects none.
 func TestYieldToConsumers(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	for name, predicted := range map[string]bool{"have no waiting consumer": false, "are predicted to have none": true} {
@@ -369,7 +372,8 @@ func TestPostponedIsBounded(t *testing.T) {
 	}
 }
 
-// TestAwaitedFlag: the flag tracks whether a consumer is waiting, for every way to start and stop waiting.
+// TestAwaitedFlag: the flag tracks whether a consumer is waiting, for every way to start and stop
+// waiting.
 func TestAwaitedFlag(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		w := h.watchKey(t, "k")
@@ -426,8 +430,9 @@ func TestAwaitedFlag(t *testing.T) {
 	})
 }
 
-// TestPredictedFirst: a key whose last event had a waiting consumer is served first, regardless of event order.
-// The prediction follows the last event, and each watcher always receives its events in order.
+// TestPredictedFirst: a key whose last event had a waiting consumer is served first, regardless of
+// event order. The prediction follows the last event, and each watcher always receives its events
+// in order.
 func TestPredictedFirst(t *testing.T) {
 	bubble(t, 64, func(t *testing.T, h *harness) {
 		w, stalled := h.watchKey(t, "waiting"), h.watchKey(t, "stalled")

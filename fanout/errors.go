@@ -7,8 +7,9 @@ import (
 	"github.com/watchcast/watchcast/internal/kverr"
 )
 
-// Errors to compare with [errors.Is]. Every error of this package wraps one of them or a [*CompactedError],
-// or originates with the caller: the cause of a context, or what RegistryOptions.Snapshot returned.
+// Errors to compare with [errors.Is]. Every error of this package wraps one of them or a
+// [*CompactedError], or originates with the caller: the cause of a context, or what
+// RegistryOptions.Snapshot returned.
 var (
 	// ErrNotFound means that a key of a [Bus] does not exist. It is the same as in package nats.
 	ErrNotFound = kverr.ErrNotFound
@@ -19,8 +20,8 @@ var (
 	ErrClosed = errors.New("fanout: closed")
 	// ErrLagged means that a watcher with the policy [Cancel] lost events.
 	ErrLagged = errors.New("fanout: lagged")
-	// ErrSnapshot means that RegistryOptions.Snapshot or a function of a watcher's [Snapshot] panicked. It
-	// wraps a [*PanicError].
+	// ErrSnapshot means that RegistryOptions.Snapshot or a function of a watcher's [Snapshot]
+	// panicked. It wraps a [*PanicError].
 	ErrSnapshot = errors.New("fanout: the snapshot failed")
 	// ErrWithinSnapshot is returned by [Watcher.Next] if a function of a [Snapshot] calls it and it
 	// would have to wait for a snapshot that is being read, usually the same one.
@@ -33,8 +34,8 @@ var (
 	ErrKeyTooLong = kverr.New(ErrBadKey.Error()+": too long", errors.Join(ErrBadKey, kverr.ErrTooLarge))
 	// ErrBadPattern means that a pattern is malformed.
 	ErrBadPattern = errors.New("fanout: bad pattern")
-	// ErrBadOption means that an option is out of range or conflicts with another. The message identifies the
-	// option.
+	// ErrBadOption means that an option is out of range or conflicts with another. The message
+	// identifies the option.
 	ErrBadOption = errors.New("fanout: bad option")
 )
 
@@ -63,8 +64,8 @@ type PanicError struct {
 // Error returns the value of the panic, without the stack.
 func (e *PanicError) Error() string { return fmt.Sprintf("panic: %v", e.Value) }
 
-// CompactedError is returned for [FromRevision] if the ring has evicted events that the watch needs. Read the
-// current state and watch from its revision, or use [WithInitial].
+// CompactedError is returned for [FromRevision] if the ring has evicted events that the watch
+// needs. Read the current state and watch from its revision, or use [WithInitial].
 type CompactedError struct {
 	Revision uint64 // the requested revision
 	Oldest   uint64 // the lowest revision that a watch can start from

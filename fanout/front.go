@@ -9,23 +9,24 @@ import (
 // MaxProducers is the maximum number of producers of a [Front].
 const MaxProducers = 1<<16 - 1
 
-// Front lets several producers publish to one [Ring]. It is for an application with several Raft groups, each
-// with its own apply goroutine, that has one registry and one dispatcher for all.
+// Front lets several producers publish to one [Ring]. It is for an application with several Raft
+// groups, each with its own apply goroutine, that has one registry and one dispatcher for all.
 //
-// Watchers receive the events of a producer in the order in which it pushed them, and batches whole. A
-// producer never waits for a watcher or the dispatcher. It may wait for another producer while that one moves
-// its events into the ring, which takes a few nanoseconds per event.
+// Watchers receive the events of a producer in the order in which it pushed them, and batches
+// whole. A producer never waits for a watcher or the dispatcher. It may wait for another producer
+// while that one moves its events into the ring, which takes a few nanoseconds per event.
 //
-// All watchers see the events of different producers in the same order. The front numbers the revisions of all
-// producers from 1, and [Event.Revision] is that number. The package's guarantees apply to it, but it depends on
-// timing in this process and means nothing after a restart or on another node. A registry whose ring has a front
-// therefore rejects [FromRevision] and [WithInitial].
+// All watchers see the events of different producers in the same order. The front numbers the
+// revisions of all producers from 1, and [Event.Revision] is that number. The package's guarantees
+// apply to it, but it depends on timing in this process and means nothing after a restart or on
+// another node. A registry whose ring has a front therefore rejects [FromRevision] and
+// [WithInitial].
 //
-// [Event.SourceRevision] is the producer's own revision. PrevRevision refers to it, within the events of one
-// [Event.Source].
+// [Event.SourceRevision] is the producer's own revision. PrevRevision refers to it, within the
+// events of one [Event.Source].
 //
-// Deprecated: Give each state machine its own [Ring], or use a [Bus] for keys that several goroutines write.
-// A Front keeps working, but its watchers cannot resume or read initial values.
+// Deprecated: Give each state machine its own [Ring], or use a [Bus] for keys that several
+// goroutines write. A Front keeps working, but its watchers cannot resume or read initial values.
 type Front struct {
 	producers atomic.Uint32
 
@@ -55,9 +56,9 @@ func NewFront(ring *Ring) (*Front, error) {
 	return &Front{ring: ring}, nil
 }
 
-// Producer returns a new producer. Use one for each goroutine that makes changes. Producers are numbered from
-// 1, as in [Event.Source], and a number is never reused. The error wraps [ErrBadOption] if there are already
-// [MaxProducers]. Any goroutine may call it.
+// Producer returns a new producer. Use one for each goroutine that makes changes. Producers are
+// numbered from 1, as in [Event.Source], and a number is never reused. The error wraps
+// [ErrBadOption] if there are already [MaxProducers]. Any goroutine may call it.
 func (f *Front) Producer() (*Producer, error) {
 	for {
 		n := f.producers.Load()
@@ -88,12 +89,13 @@ type Producer struct {
 // maxKept is the largest capacity that a producer retains between flushes.
 const maxKept = 1024
 
-// Push stages e. Readers see it after the next [Producer.Flush]. e.Revision is the producer's own revision.
-// As with [Ring.Push], the events of a batch come consecutively, each event is pushed once, and a nil event
-// is ignored. Neither e nor its values are copied, so do not modify them afterwards.
+// Push stages e. Readers see it after the next [Producer.Flush]. e.Revision is the producer's own
+// revision. As with [Ring.Push], the events of a batch come consecutively, each event is pushed
+// once, and a nil event is ignored. Neither e nor its values are copied, so do not modify them
+// afterwards.
 //
-// The front sets Source, SourceRevision and, at any later time, Revision, so do not read these fields after
-// Push.
+// The front sets Source, SourceRevision and, at any later time, Revision, so do not read these
+// fields after Push.
 func (p *Producer) Push(e *Event) {
 	if e == nil {
 		return

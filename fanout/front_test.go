@@ -109,8 +109,8 @@ func TestFrontNumbersItsProducers(t *testing.T) {
 	wantBadOption(t, err, "65535")
 }
 
-// TestFrontRejectsReplay: a front's revisions mean nothing to another process or to a snapshot, so no watch may
-// start from one.
+// TestFrontRejectsReplay: a front's revisions mean nothing to another process or to a snapshot, so
+// no watch may start from one.
 func TestFrontRejectsReplay(t *testing.T) {
 	snapshot := func(Filter) (Snapshot, error) {
 		t.Error("the snapshot function was called")
@@ -167,8 +167,8 @@ func TestFrontKeepsOrder(t *testing.T) {
 	wantOrigins(t, c, "1.1", "1.2", "1.2")
 }
 
-// TestFrontReportsLosses: events that exceed the ring are reported like any loss, and so is a batch that is
-// larger than the ring, in its place.
+// TestFrontReportsLosses: events that exceed the ring are reported like any loss, and so is a batch
+// that is larger than the ring, in its place.
 func TestFrontReportsLosses(t *testing.T) {
 	r := newTestRing(t, 4)
 	f := newTestFront(t, r)
@@ -187,8 +187,8 @@ func TestFrontReportsLosses(t *testing.T) {
 	wantOrigins(t, c, "2.1", "lagged 0.0", "2.3")
 }
 
-// TestFrontIgnoresNil: nil events are ignored. A batch without some of its events, even the first, still has its
-// own revision.
+// TestFrontIgnoresNil: nil events are ignored. A batch without some of its events, even the first,
+// still has its own revision.
 func TestFrontIgnoresNil(t *testing.T) {
 	r := newTestRing(t, 64)
 	p := newTestProducer(t, newTestFront(t, r))
@@ -438,8 +438,8 @@ func hammerFront(t *testing.T, slots int) {
 	}
 }
 
-// sourceOrders checks the events that a reader gets from each producer. A producer's revisions have no gaps, so
-// they must arrive in order, with a Lagged event wherever some are missing.
+// sourceOrders checks the events that a reader gets from each producer. A producer's revisions have
+// no gaps, so they must arrive in order, with a Lagged event wherever some are missing.
 type sourceOrders struct {
 	of      map[uint16]*sourceOrder
 	markers int

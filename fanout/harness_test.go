@@ -18,7 +18,8 @@ import (
 // No test may leave a goroutine behind.
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// long returns a test's number of iterations: times if WATCHCAST_TEST_LONG is set, and otherwise a tenth.
+// long returns a test's number of iterations: times if WATCHCAST_TEST_LONG is set, and otherwise a
+// tenth.
 func long(times int) int {
 	if os.Getenv("WATCHCAST_TEST_LONG") == "" {
 		return times / 10
@@ -201,7 +202,8 @@ func bubble(t *testing.T, slots int, test func(t *testing.T, h *harness)) {
 // hangTimeout ends a test that a bug would otherwise hang. It is not a speed goal.
 const hangTimeout = 30 * time.Second
 
-// eachGOMAXPROCS runs test with GOMAXPROCS set to 1, to 2, and to more than the host may have cores.
+// eachGOMAXPROCS runs test with GOMAXPROCS set to 1, to 2, and to more than the host may have
+// cores.
 func eachGOMAXPROCS(t *testing.T, test func(t *testing.T)) {
 	for _, n := range []int{1, 2, 4} {
 		t.Run(fmt.Sprintf("GOMAXPROCS=%d", n), func(t *testing.T) {

@@ -12,21 +12,21 @@ import (
 )
 
 const (
-	// keyShards is the number of shards, each of which can be written concurrently with the others. It must be a
-	// power of two. The array of shards takes 4 KiB.
+	// keyShards is the number of shards, each of which can be written concurrently with the others.
+	// It must be a power of two. The array of shards takes 4 KiB.
 	keyShards = 64
 	// minBuckets is the size of a shard's smallest table. It must be a power of two.
 	minBuckets = 4
 )
 
-// keyIndex is a hash table with lock-free reads that maps keys to non-nil pointers. Readers also follow those
-// pointers without a lock, so the owner of a value must make that safe.
+// keyIndex is a hash table with lock-free reads that maps keys to non-nil pointers. Readers also
+// follow those pointers without a lock, so the owner of a value must make that safe.
 //
 // # Why it wraps hashmap.Map
 //
-// cornelk/hashmap v1.0.8 keeps all entries in one linked list, sorted by hash, with an index of pointers into the
-// list. Its reads are lock-free and correct, but its writes are not correct. The race detector does not notice,
-// because every access is atomic:
+// cornelk/hashmap v1.0.8 keeps all entries in one linked list, sorted by hash, with an index of
+// pointers into the list. Its reads are lock-free and correct, but its writes are not correct. The
+// race detector does not notice, because every access is atomic:
 //
 //   - Set concurrent with Del loses keys.
 //   - Growth, which is asynchronous, restores keys that Del removes concurrently.
@@ -37,11 +37,11 @@ const (
 //
 // # Why this map
 //
-// Using it is a project requirement, and a lookup takes no lock and allocates nothing. sync.Map has the same
-// properties, is faster and no larger, and could replace it here without changes elsewhere; BenchmarkKeyIndex
-// compares the two. With a read-write lock, every lookup would write to the lock. A copy-on-write map is too slow
-// for a million watchers that register one at a time. (To upgrade cornelk/hashmap, specify a version: the module
-// proxy reports no latest one.)
+// Using it is a project requirement, and a lookup takes no lock and allocates nothing. sync.Map has
+// the same properties, is faster and no larger, and could replace it here without changes
+// elsewhere; BenchmarkKeyIndex compares the two. With a read-write lock, every lookup would write
+// to the lock. A copy-on-write map is too slow for a million watchers that register one at a time.
+// (To upgrade cornelk/hashmap, specify a version: the module proxy reports no latest one.)
 //
 // # Writers and readers
 //
@@ -61,51 +61,56 @@ const (
 //     Neither occurs, so each slot always points to its sentinel.
 //   - Del changes a slot only if the slot points to the deleted entry. Sentinels are never deleted.
 //   - The map grows when more than half of the slots are used. Exactly half are, so it never grows.
-//   - A search starts at a sentinel and ends no later than the next one. The sentinels are inserted from highest
-//     to lowest, so each goes to the front, where the search from the head of the list ends immediately.
+//   - A search starts at a sentinel and ends no later than the next one. The sentinels are inserted
+//     from highest to lowest, so each goes to the front, where the search from the head of the list
+//     ends immediately.
 //
 // # The list stays correct
 //
-// Del marks an entry as deleted. The next goroutine that walks past the entry, even a reader, unlinks it with a
-// compare-and-swap of its predecessor's next pointer. In general, such a list loses an entry that is inserted
-// after one that is being deleted. That cannot happen here, because there is only one writer at a time and its
-// search never stops at a marked entry.
+// Del marks an entry as deleted. The next goroutine that walks past the entry, even a reader,
+// unlinks it with a compare-and-swap of its predecessor's next pointer. In general, such a list
+// loses an entry that is inserted after one that is being deleted. That cannot happen here, because
+// there is only one writer at a time and its search never stops at a marked entry.
 //
-// A reader's compare-and-swap only unlinks a marked entry, and succeeds only while the predecessor still points to
-// it. After each Del, and before it unlocks the mutex, the writer walks past the entry with a Get of the same key.
-// From then on no live entry points to the marked one, and none ever will: entries are not reused, and the garbage
-// collector does not reuse the address while a reader holds it. A late compare-and-swap therefore fails, and
-// cannot undo an insert. The walk also frees the entry with its key and value, which would otherwise linger until
-// the next walk.
+// A reader's compare-and-swap only unlinks a marked entry, and succeeds only while the predecessor
+// still points to it. After each Del, and before it unlocks the mutex, the writer walks past the
+// entry with a Get of the same key. From then on no live entry points to the marked one, and none
+// ever will: entries are not reused, and the garbage collector does not reuse the address while a
+// reader holds it. A late compare-and-swap therefore fails, and cannot undo an insert. The walk
+// also frees the entry with its key and value, which would otherwise linger until the next walk.
 //
-// A reader may be at an entry while it is deleted, and continue from there. It still reaches every live entry that
-// followed the deleted one, because only marked entries are unlinked. It may miss entries that were inserted
-// since, but it reached the entry before the deletion, and so before those inserts: its lookup overlaps them and
-// can be ordered first. The same holds for the value of the deleted entry. Each lookup thus returns what was
-// registered at some moment between its start and its end.
+// A reader may be at an entry while it is deleted, and continue from there. It still reaches every
+// live entry that followed the deleted one, because only marked entries are unlinked. It may miss
+// entries that were inserted since, but it reached the entry before the deletion, and so before
+// those inserts: its lookup overlaps them and can be ordered first. The same holds for the value of
+// the deleted entry. Each lookup thus returns what was registered at some moment between its start
+// and its end.
 //
 // # Replacing tables
 //
-// A shard with 2B keys gets a table of 2B buckets before the next insert, and a shard with fewer than B/4 keys
-// gets one of B/4 buckets. The writer builds the new table under the mutex, so that the old one cannot change, and
-// then swaps the pointer. The new table has about one key per bucket, so the number of keys must double before it
-// grows again, or fall to a quarter before it shrinks: copying n keys is amortized over at least 3n/4 updates.
+// A shard with 2B keys gets a table of 2B buckets before the next insert, and a shard with fewer
+// than B/4 keys gets one of B/4 buckets. The writer builds the new table under the mutex, so that
+// the old one cannot change, and then swaps the pointer. The new table has about one key per
+// bucket, so the number of keys must double before it grows again, or fall to a quarter before it
+// shrinks: copying n keys is amortized over at least 3n/4 updates.
 //
-// The old table is never written again. A reader in the old table loaded the pointer before the swap, so the swap
-// happened during its lookup, and it finds the state at the swap or at an earlier moment of the lookup. A later
-// lookup loads the new table and sees all updates.
+// The old table is never written again. A reader in the old table loaded the pointer before the
+// swap, so the swap happened during its lookup, and it finds the state at the swap or at an earlier
+// moment of the lookup. A later lookup loads the new table and sees all updates.
 //
-// A reader may thus return a pointer that has since been replaced or deleted. That is true of any table, since the
-// reader may be preempted right after it finds the pointer, so callers must handle it. A watcher knows whether it
-// was stopped, and a watch starts only after update has returned, so every later lookup finds it.
+// A reader may thus return a pointer that has since been replaced or deleted. That is true of any
+// table, since the reader may be preempted right after it finds the pointer, so callers must handle
+// it. A watcher knows whether it was stopped, and a watch starts only after update has returned, so
+// every later lookup finds it.
 //
 // # Costs
 //
-// Each key takes 2 to 4 bytes of filter, a 48-byte entry, and 8 bytes for the pointer, because the map stores a
-// pointer to its value. (The map cannot hold a V itself, because Get would return a copy.) Each bucket, with one
-// to two keys, takes 72 bytes for a sentinel and two slots. Replacing a value allocates 8 bytes. A lookup hashes
-// the key twice, once for the shard and once in the map, and allocates nothing. An update that replaces a table
-// takes time proportional to its shard's keys, and delays only other updates of that shard.
+// Each key takes 2 to 4 bytes of filter, a 48-byte entry, and 8 bytes for the pointer, because the
+// map stores a pointer to its value. (The map cannot hold a V itself, because Get would return a
+// copy.) Each bucket, with one to two keys, takes 72 bytes for a sentinel and two slots. Replacing
+// a value allocates 8 bytes. A lookup hashes the key twice, once for the shard and once in the map,
+// and allocates nothing. An update that replaces a table takes time proportional to its shard's
+// keys, and delays only other updates of that shard.
 type keyIndex[V any] struct {
 	shards [keyShards]keyShard[V]
 	hash   func(key string) uintptr // top bit 0, lowest bit 1; see tableHash
@@ -153,8 +158,8 @@ func (x *keyIndex[V]) find(hash uintptr, key string) *V {
 	return v
 }
 
-// mayHave returns false only if no key with that hash has a value. False positives are rare. Any goroutine may
-// call it, and it never blocks. Like find, it sees every update that has returned.
+// mayHave returns false only if no key with that hash has a value. False positives are rare. Any
+// goroutine may call it, and it never blocks. Like find, it sees every update that has returned.
 func (x *keyIndex[V]) mayHave(hash uintptr) bool {
 	filter := x.shard(hash).filter.Load()
 	return filter != nil && filter.mayHave(hash)
@@ -166,10 +171,10 @@ func (x *keyIndex[V]) has(key string) bool {
 	return x.mayHave(hash) && x.find(hash, key) != nil
 }
 
-// update calls f with the value of key, or nil, and stores the result as the new value; nil deletes the key. The
-// index retains key, so it must not be a substring of something large. Any lookup that starts after update returns
-// sees the change. Any goroutine may call update. Updates of the same shard are serialized, so f must be short and
-// must not call update.
+// update calls f with the value of key, or nil, and stores the result as the new value; nil deletes
+// the key. The index retains key, so it must not be a substring of something large. Any lookup that
+// starts after update returns sees the change. Any goroutine may call update. Updates of the same
+// shard are serialized, so f must be short and must not call update.
 //
 // f may modify what old points to and return old. Then the index does not change, and readers may
 // be using the value at the same time. If f panics, nothing changes.
@@ -262,18 +267,19 @@ func newKeyTable[V any](buckets uintptr, hash func(string) uintptr) *hashmap.Map
 	return table
 }
 
-// keyFilter quickly rules out keys that are not in a shard of the index. Most changes in a busy store are to
-// unwatched keys, and an index lookup takes much longer. It is a Bloom filter (1970) with all of a key's bits in
-// one word (Putze, Sanders and Singler, 2007), so a check is a single memory read.
+// keyFilter quickly rules out keys that are not in a shard of the index. Most changes in a busy
+// store are to unwatched keys, and an index lookup takes much longer. It is a Bloom filter (1970)
+// with all of a key's bits in one word (Putze, Sanders and Singler, 2007), so a check is a single
+// memory read.
 //
-// Readers take no lock. The writer holds the shard's mutex and sets a key's bits before it adds the key to the
-// table. Bits are never cleared, so there is no false negative for a key that was inserted before the check
-// started. A shard that has removed many keys rebuilds its filter instead, because a filter that supports removal
-// would take four times the memory.
+// Readers take no lock. The writer holds the shard's mutex and sets a key's bits before it adds the
+// key to the table. Bits are never cleared, so there is no false negative for a key that was
+// inserted before the check started. A shard that has removed many keys rebuilds its filter
+// instead, because a filter that supports removal would take four times the memory.
 type keyFilter struct{ words []atomic.Uint64 }
 
-// newKeyFilter returns an empty filter for a table with the given number of buckets, a power of two. A bucket
-// holds one to two keys, which gives 16 to 32 bits per key.
+// newKeyFilter returns an empty filter for a table with the given number of buckets, a power of
+// two. A bucket holds one to two keys, which gives 16 to 32 bits per key.
 func newKeyFilter(buckets uintptr) *keyFilter {
 	return &keyFilter{make([]atomic.Uint64, max(buckets/2, 1))}
 }
@@ -297,8 +303,9 @@ func (f *keyFilter) mayHave(hash uintptr) bool {
 // patternIndex finds the watchers of patterns. It uses the subject matcher of nats-server, so a
 // pattern means the same in this process and in NATS subscriptions.
 //
-// The matcher calls back with its lock held, so match only collects the watchers, and the dispatcher delivers
-// afterward. The matcher does not validate patterns; callers must check them first.
+// The matcher calls back with its lock held, so match only collects the watchers, and the
+// dispatcher delivers afterward. The matcher does not validate patterns; callers must check them
+// first.
 type patternIndex struct {
 	matcher interface { // a matcher; see keyMatcher for why it is an interface
 		Insert(pattern string, w *watcher) error

@@ -58,8 +58,8 @@ func (x *keyIndex[V]) tables(f func(table *hashmap.Map[string, *V], buckets, key
 	}
 }
 
-// check fails the test if a table violates the invariants of keyIndex, or if the index does not hold n keys. It
-// returns the number of buckets.
+// check fails the test if a table violates the invariants of keyIndex, or if the index does not
+// hold n keys. It returns the number of buckets.
 func (x *keyIndex[V]) check(t interface{ Fatalf(string, ...any) }, n int) (buckets int) {
 	sum := 0
 	x.tables(func(table *hashmap.Map[string, *V], b, keys int) {

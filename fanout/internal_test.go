@@ -9,7 +9,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestStoppedWatcherReleasesItsCallback: the callback refers to the Watcher, and Go never collects a cycle with a finalizer.
+// TestStoppedWatcherReleasesItsCallback: the callback refers to the Watcher, and Go never collects
+// a cycle with a finalizer.
 func TestStoppedWatcherReleasesItsCallback(t *testing.T) {
 	h := newHarness(t, 64, RegistryOptions{}).run(t)
 	var ready <-chan struct{}

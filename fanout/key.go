@@ -7,8 +7,8 @@ import (
 	"unicode/utf8"
 )
 
-// MaxKeyBytes is the maximum length of a key in bytes. It lets an escaped key, its prefix and a reply subject
-// fit in a NATS server's default control line of 4,096 bytes.
+// MaxKeyBytes is the maximum length of a key in bytes. It lets an escaped key, its prefix and a
+// reply subject fit in a NATS server's default control line of 4,096 bytes.
 const MaxKeyBytes = 1024
 
 // CheckKey returns an error that wraps [ErrBadKey] if key is empty or longer than [MaxKeyBytes].
@@ -24,10 +24,10 @@ func CheckKey(key string) error {
 
 // Keys and subjects.
 //
-// A key is any non-empty byte string. A NATS subject consists of non-empty tokens separated by dots and contains
-// no whitespace, and * and > are wildcards. Each key has exactly one subject form, which is the subject that
-// represents it. A key that is a valid subject without wildcards is its own subject form. In other keys, these
-// bytes are percent-encoded:
+// A key is any non-empty byte string. A NATS subject consists of non-empty tokens separated by dots
+// and contains no whitespace, and * and > are wildcards. Each key has exactly one subject form,
+// which is the subject that represents it. A key that is a valid subject without wildcards is its
+// own subject form. In other keys, these bytes are percent-encoded:
 //
 //   - %, so that an escape is unambiguous;
 //   - * and >, so that a key is never a wildcard;
@@ -40,9 +40,9 @@ func CheckKey(key string) error {
 
 const upperHex = "0123456789ABCDEF"
 
-// SubjectForm returns the subject that represents key in NATS. A key that is a valid subject is returned
-// unchanged, without an allocation; otherwise some bytes are percent-encoded. [ParseSubjectForm] is the
-// inverse.
+// SubjectForm returns the subject that represents key in NATS. A key that is a valid subject is
+// returned unchanged, without an allocation; otherwise some bytes are percent-encoded.
+// [ParseSubjectForm] is the inverse.
 func SubjectForm(key string) string {
 	i := firstEscape(key)
 	if i < 0 {
@@ -108,9 +108,9 @@ func plainBytes(key string, i, tokenStart int) int {
 	return size
 }
 
-// ParseSubjectForm returns the key whose subject form is s, with or without [EscapeBlanks]. It accepts no
-// other spelling, so that each key has one subject. The error wraps [ErrBadKey] and shows the correct
-// spelling.
+// ParseSubjectForm returns the key whose subject form is s, with or without [EscapeBlanks]. It
+// accepts no other spelling, so that each key has one subject. The error wraps [ErrBadKey] and
+// shows the correct spelling.
 func ParseSubjectForm(s string) (string, error) {
 	s = PlainBlanks(s)
 	key := s
@@ -129,8 +129,8 @@ func ParseSubjectForm(s string) (string, error) {
 	return key, nil
 }
 
-// spellingAdvice suggests how to correct s. A needless escape is ambiguous, because keys can contain it literally: a
-// typed import stores the name example.org as example%2Eorg.
+// spellingAdvice suggests how to correct s. A needless escape is ambiguous, because keys can
+// contain it literally: a typed import stores the name example.org as example%2Eorg.
 func spellingAdvice(s, canonical string) string {
 	if strings.Count(s, "%") <= strings.Count(canonical, "%") {
 		return fmt.Sprintf("write %q", canonical)
@@ -173,10 +173,11 @@ func unhex(c byte) (byte, bool) {
 	return byte(i), i >= 0
 }
 
-// Non-ASCII whitespace, such as the no-break space, has no special meaning in NATS, but some clients split
-// protocol lines at any whitespace and disconnect when a subject contains it. Such characters are therefore also
-// percent-encoded in subjects and patterns that are sent to NATS. Readers accept both spellings. [SubjectForm]
-// does not encode them, because existing programs read its result in lists.
+// Non-ASCII whitespace, such as the no-break space, has no special meaning in NATS, but some
+// clients split protocol lines at any whitespace and disconnect when a subject contains it. Such
+// characters are therefore also percent-encoded in subjects and patterns that are sent to NATS.
+// Readers accept both spellings. [SubjectForm] does not encode them, because existing programs read
+// its result in lists.
 
 // blanks are the non-ASCII characters that common languages treat as whitespace.
 var blanks = func() (all []rune) {
@@ -203,7 +204,8 @@ var escapeBlanks, plainBlanks = func() (escape, plain *strings.Replacer) {
 	return strings.NewReplacer(toEscaped...), strings.NewReplacer(toPlain...)
 }()
 
-// EscapeBlanks percent-encodes non-ASCII whitespace in a subject form or pattern, as it is sent to NATS.
+// EscapeBlanks percent-encodes non-ASCII whitespace in a subject form or pattern, as it is sent to
+// NATS.
 func EscapeBlanks(form string) string {
 	for i := range len(form) {
 		if form[i] >= utf8.RuneSelf {

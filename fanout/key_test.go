@@ -99,8 +99,8 @@ func FuzzSubjectForm(f *testing.F) {
 	})
 }
 
-// FuzzParseSubjectForm: a key has only one form. So if two texts mean the same key, at least one of them is
-// rejected.
+// FuzzParseSubjectForm: a key has only one form. So if two texts mean the same key, at least one of
+// them is rejected.
 func FuzzParseSubjectForm(f *testing.F) {
 	for _, c := range keyForms {
 		f.Add(c.form)
@@ -180,8 +180,8 @@ func TestSubjectFormAllocates(t *testing.T) {
 	_ = sink
 }
 
-// TestNonASCIIWhitespace: escaped subjects have no whitespace, and both spellings of a key or pattern mean the
-// same.
+// TestNonASCIIWhitespace: escaped subjects have no whitespace, and both spellings of a key or
+// pattern mean the same.
 func TestNonASCIIWhitespace(t *testing.T) {
 	for r := rune(0x80); r < 0x10000; r++ {
 		if !unicode.IsSpace(r) && r != 0xfeff {

@@ -8,8 +8,8 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
-// TestMirrorIgnoresStaleSignal: a loop over a mirror's changes iterates only when there are changes, even if it took
-// the last ones before their signal arrived.
+// TestMirrorIgnoresStaleSignal: a loop over a mirror's changes iterates only when there are
+// changes, even if it took the last ones before their signal arrived.
 func TestMirrorIgnoresStaleSignal(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

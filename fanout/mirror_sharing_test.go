@@ -2,7 +2,8 @@ package fanout
 
 import "testing"
 
-// TestMirrorsShareEvents: an in-process mirror copies no event, so a hundred mirrors of a key store it once.
+// TestMirrorsShareEvents: an in-process mirror copies no event, so a hundred mirrors of a key store
+// it once.
 func TestMirrorsShareEvents(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

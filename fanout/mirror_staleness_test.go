@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// stalenessOf starts a loop over the staleness of m. The result checks what the loop has received since the previous call,
-// without letting any time pass.
+// stalenessOf starts a loop over the staleness of m. The result checks what the loop has received
+// since the previous call, without letting any time pass.
 func stalenessOf(ctx context.Context, t *testing.T, m *fanout.Mirror) (expect func(...string)) {
 	received := make(chan string, 16)
 	go func() {
@@ -130,7 +130,8 @@ func TestStalenessFollowsRelays(t *testing.T) {
 	})
 }
 
-// TestStalenessOutlastsADoubt: a client suspects that its process was suspended, and finds that it was merely slow.
+// TestStalenessOutlastsADoubt: a client suspects that its process was suspended, and finds that it
+// was merely slow.
 func TestStalenessOutlastsADoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, feed := fedMirror(t)

@@ -12,13 +12,13 @@ import (
 // escaped.
 const maxPatternBytes = 3 * MaxKeyBytes
 
-// CheckPattern returns an error that wraps [ErrBadPattern] if pattern is not valid. A pattern is a NATS
-// subject that may have wildcards: * matches one token, and > at the end matches one or more. It matches the
-// subject forms of keys (see [SubjectForm]), so a pattern without wildcards is the subject form of one key.
-// Non-ASCII whitespace may be escaped ([EscapeBlanks]).
+// CheckPattern returns an error that wraps [ErrBadPattern] if pattern is not valid. A pattern is a
+// NATS subject that may have wildcards: * matches one token, and > at the end matches one or more.
+// It matches the subject forms of keys (see [SubjectForm]), so a pattern without wildcards is the
+// subject form of one key. Non-ASCII whitespace may be escaped ([EscapeBlanks]).
 //
-// A pattern that no key can match is also rejected: every match would be longer than [MaxKeyBytes], or the
-// pattern has an escaped dot where subject forms have a plain one.
+// A pattern that no key can match is also rejected: every match would be longer than [MaxKeyBytes],
+// or the pattern has an escaped dot where subject forms have a plain one.
 func CheckPattern(pattern string) error {
 	pattern = PlainBlanks(pattern)
 	if pattern == "" {
@@ -69,9 +69,9 @@ func shortestMatch(pattern string) int {
 	return len(pattern) - len("FF")*strings.Count(pattern, "%")
 }
 
-// checkToken returns an error if no key's subject form can contain this token; last is set for the final token. An
-// escaped dot occurs only at the start of a token or at the end of the key, where a plain one would create an
-// empty token.
+// checkToken returns an error if no key's subject form can contain this token; last is set for the
+// final token. An escaped dot occurs only at the start of a token or at the end of the key, where a
+// plain one would create an empty token.
 func checkToken(token string, last bool) error {
 	raw, err := unescape(token)
 	if err != nil {
@@ -112,8 +112,9 @@ type Filter struct {
 	union   *union     // set only by UnionFilter
 }
 
-// keyMatcher is a [*gsl.SimpleSublist]. It is an interface because Go recompiles the methods of a generic type for
-// every package that can reach the type through struct fields, here those of [Filter].
+// keyMatcher is a [*gsl.SimpleSublist]. It is an interface because Go recompiles the methods of a
+// generic type for every package that can reach the type through struct fields, here those of
+// [Filter].
 type keyMatcher interface {
 	Insert(pattern string, _ struct{}) error
 	HasInterest(subject string) bool
@@ -214,8 +215,8 @@ func (s *union) add(f Filter, matcher keyMatcher) {
 	s.filters = append(s.filters, f)
 }
 
-// Each splits the filter into single-pattern filters that together match the same keys. Only patterns with
-// wildcards can overlap.
+// Each splits the filter into single-pattern filters that together match the same keys. Only
+// patterns with wildcards can overlap.
 func (f Filter) Each() []Filter {
 	if f.union != nil {
 		return f.union.filters
@@ -226,8 +227,9 @@ func (f Filter) Each() []Filter {
 // Key returns the key if the filter matches a single one.
 func (f Filter) Key() (string, bool) { return f.text, !f.pattern && f.text != "" }
 
-// Prefix returns a prefix shared by all matching keys. For a single key it is the key itself. For a pattern
-// it consists of the tokens before the first wildcard, with the dot after them; it may be empty.
+// Prefix returns a prefix shared by all matching keys. For a single key it is the key itself. For a
+// pattern it consists of the tokens before the first wildcard, with the dot after them; it may be
+// empty.
 func (f Filter) Prefix() string {
 	switch {
 	case !f.pattern:

@@ -151,8 +151,8 @@ func widen(t *rapid.T, key string) string {
 	return strings.Join(tokens, ".")
 }
 
-// TestWidenedPatternMatches: a pattern made from a key of any length is valid, and matches the same keys as the
-// reference implementation.
+// TestWidenedPatternMatches: a pattern made from a key of any length is valid, and matches the same
+// keys as the reference implementation.
 func TestWidenedPatternMatches(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key, other := rapid.OneOf(anyKey, longKey).Draw(t, "key"), anyKey.Draw(t, "other")
@@ -173,8 +173,8 @@ func TestWidenedPatternMatches(t *testing.T) {
 	})
 }
 
-// TestUnionFilter: a union matches what one of its patterns matches, and so do its parts together. Only
-// parts with wildcards match the same key.
+// TestUnionFilter: a union matches what one of its patterns matches, and so do its parts together.
+// Only parts with wildcards match the same key.
 func TestUnionFilter(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		some := rapid.SampledFrom([]string{"a", "a.b", "a.b.c", "ab", "b.c", "a%2A", "a.*", "a.>", "*.b", "a.*.c", "*", "b.>", ">"})

@@ -210,8 +210,8 @@ func TestContextEnds(t *testing.T) {
 	})
 }
 
-// TestContextEndsDuringSnapshotRead: a consumer that is stuck in a function of a snapshot does not delay
-// the end of the other watchers of its context.
+// TestContextEndsDuringSnapshotRead: a consumer that is stuck in a function of a snapshot does not
+// delay the end of the other watchers of its context.
 func TestContextEndsDuringSnapshotRead(t *testing.T) {
 	reading, release := make(chan struct{}), make(chan struct{})
 	h := newHarness(t, 16, RegistryOptions{Snapshot: func(Filter) (Snapshot, error) {
@@ -278,8 +278,8 @@ func TestContextEndsWhileRegistering(t *testing.T) {
 	})
 }
 
-// TestContextEndsDuringWatch cancels the context while Watch reads the history, for every policy. It relies
-// on the race detector to find unsynchronized access.
+// TestContextEndsDuringWatch cancels the context while Watch reads the history, for every policy.
+// It relies on the race detector to find unsynchronized access.
 func TestContextEndsDuringWatch(t *testing.T) {
 	t.Parallel()
 	b := newBusWithHistory(t)
@@ -431,8 +431,8 @@ func TestStartHammer(t *testing.T) {
 	})
 }
 
-// TestLossBeforeRun: the ring has lost events before the dispatcher starts. Watchers that exist from the beginning
-// are notified, even if After excludes a part of the range.
+// TestLossBeforeRun: the ring has lost events before the dispatcher starts. Watchers that exist
+// from the beginning are notified, even if After excludes a part of the range.
 func TestLossBeforeRun(t *testing.T) {
 	for _, c := range []struct {
 		after uint64

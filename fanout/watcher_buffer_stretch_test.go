@@ -7,7 +7,8 @@ import (
 	"github.com/watchcast/watchcast/internal/sizes"
 )
 
-// TestLargeBatchStretchesTheBuffer: the stretch is bounded, applies only to a cluster's large batches, and ends with the backlog.
+// TestLargeBatchStretchesTheBuffer: the stretch is bounded, applies only to a cluster's large
+// batches, and ends with the backlog.
 func TestLargeBatchStretchesTheBuffer(t *testing.T) {
 	for _, policy := range []Policy{DropNewest, DropOldest, Cancel} {
 		t.Run(policy.String(), func(t *testing.T) {

@@ -160,8 +160,8 @@ func checkDrained(t rapid.TB, b *buffer) {
 	}
 }
 
-// TestConflateStuck: the buffer of a stuck consumer needs slots only for its keys, whatever happens in the
-// meantime, including losses of the dispatcher.
+// TestConflateStuck: the buffer of a stuck consumer needs slots only for its keys, whatever happens
+// in the meantime, including losses of the dispatcher.
 func TestConflateStuck(t *testing.T) {
 	const keys, rounds = 50, 1000
 	b := &buffer{policy: Conflate}

@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// faults are the ways in which a snapshot function can fail while its watcher is being closed. They occur after
-// the last entry, once release is closed.
+// faults are the ways in which a snapshot function can fail while its watcher is being closed. They
+// occur after the last entry, once release is closed.
 var faults = map[string]func(s *scripted, begun, release chan struct{}){
 	"Snapshot.Next panics": func(s *scripted, begun, release chan struct{}) {
 		s.next = func(int) {
@@ -41,8 +41,8 @@ var faults = map[string]func(s *scripted, begun, release chan struct{}){
 	},
 }
 
-// TestFirstErrorWins: a read that fails after the watcher has closed does not change its error, unless the dispatcher
-// closed it with part of the state still unread.
+// TestFirstErrorWins: a read that fails after the watcher has closed does not change its error,
+// unless the dispatcher closed it with part of the state still unread.
 func TestFirstErrorWins(t *testing.T) {
 	for name, fault := range faults {
 		fails := func(t *testing.T, end func(s *scripted), want error) {
@@ -90,8 +90,8 @@ func TestFirstErrorWins(t *testing.T) {
 	})
 }
 
-// TestFirstErrorWinsHammer: a watcher is ended while reading its snapshot fails. The first of the two
-// errors stays.
+// TestFirstErrorWinsHammer: a watcher is ended while reading its snapshot fails. The first of the
+// two errors stays.
 func TestFirstErrorWinsHammer(t *testing.T) {
 	eachGOMAXPROCS(t, func(t *testing.T) {
 		cause := errors.New("gone")
@@ -130,8 +130,8 @@ func TestFirstErrorWinsHammer(t *testing.T) {
 	})
 }
 
-// TestContextEndsDespiteSlowSnapshotClose: the end of a context ends all its watchers at once, even if the
-// snapshot of one takes long to close.
+// TestContextEndsDespiteSlowSnapshotClose: the end of a context ends all its watchers at once, even
+// if the snapshot of one takes long to close.
 func TestContextEndsDespiteSlowSnapshotClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})

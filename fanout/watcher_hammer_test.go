@@ -59,8 +59,8 @@ func TestStopHammer(t *testing.T) {
 	})
 }
 
-// TestWatcherChurnHammer constantly starts and stops watchers of the same key, or of matching patterns. The watchers
-// that stay miss nothing.
+// TestWatcherChurnHammer constantly starts and stops watchers of the same key, or of matching
+// patterns. The watchers that stay miss nothing.
 func TestWatcherChurnHammer(t *testing.T) {
 	eachGOMAXPROCS(t, func(t *testing.T) {
 		const last = 4000
@@ -311,17 +311,17 @@ func TestConsumersShareSnapshot(t *testing.T) {
 	})
 }
 
-// inReplay returns a watcher that never goes live, because its dispatcher starts above everything that the test
-// writes. A node is in this state while it replays its log at startup.
+// inReplay returns a watcher that never goes live, because its dispatcher starts above everything
+// that the test writes. A node is in this state while it replays its log at startup.
 func inReplay(t *testing.T) (*harness, *Watcher) {
 	h := &harness{ring: newTestRing(t, 1024), registry: newTestRegistry(t, RegistryOptions{})}
 	h.newDispatcher(t, DispatcherOptions{After: 1 << 40, Spin: -1})
 	return h, h.watchKey(t, "a", FromRevision(1))
 }
 
-// TestConsumersShareReplay is TestConsumersShareSnapshot below DispatcherOptions.After, where the consumers take
-// turns waiting for the writer. Each of them notices when the watcher closes. WATCHCAST_TEST_LONG=1 makes the test
-// ten times as long.
+// TestConsumersShareReplay is TestConsumersShareSnapshot below DispatcherOptions.After, where the
+// consumers take turns waiting for the writer. Each of them notices when the watcher closes.
+// WATCHCAST_TEST_LONG=1 makes the test ten times as long.
 func TestConsumersShareReplay(t *testing.T) {
 	eachGOMAXPROCS(t, func(t *testing.T) {
 		for _, ways := range [][]string{{"Next", "Next"}, {"Ready", "Ready"}, {"Ready", "Next", "Next"}, {"Chan", "Next"}} {
@@ -360,9 +360,9 @@ func TestSignalTakenByAnother(t *testing.T) {
 			ctx, cancel := context.WithTimeoutCause(t.Context(), hangTimeout, errors.New("timed out waiting for an event"))
 			defer cancel()
 			wait := share(ctx, t, w, &received, way)
-			// This window lasts only nanoseconds. But a mutex is handed over in FIFO order once a goroutine has
-			// waited a millisecond for it, so other goroutines hold the lock that long, and one of them gets it
-			// just as the consumer is about to release the replay.
+			// This window lasts only nanoseconds. But a mutex is handed over in FIFO order once a
+			// goroutine has waited a millisecond for it, so other goroutines hold the lock that
+			// long, and one of them gets it just as the consumer is about to release the replay.
 			times := long(30)
 			intercepted, want := 0, int64(0) // used with the lock held
 			hold := func() (more bool) {

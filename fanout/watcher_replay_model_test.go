@@ -54,8 +54,9 @@ func (f *follower) take(t *rapid.T) bool {
 	return true
 }
 
-// TestHandOffModel single-steps the writer, dispatcher and consumer, and starts watchers with history or the state
-// at every step. What a watcher receives, plus what is reported as lost, must equal what was written.
+// TestHandOffModel single-steps the writer, dispatcher and consumer, and starts watchers with
+// history or the state at every step. What a watcher receives, plus what is reported as lost, must
+// equal what was written.
 func TestHandOffModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		slots := rapid.SampledFrom([]int{4, 16, 4096}).Draw(t, "slots")
@@ -185,9 +186,9 @@ func TestHandOffModel(t *testing.T) {
 	})
 }
 
-// TestHandOffHammer: consumers switch from history to live events while the writer and the dispatcher run at full
-// speed, and receive every revision once. The writer waits only for a consumer that is about to lose events, which
-// can happen if the host deschedules it.
+// TestHandOffHammer: consumers switch from history to live events while the writer and the
+// dispatcher run at full speed, and receive every revision once. The writer waits only for a
+// consumer that is about to lose events, which can happen if the host deschedules it.
 func TestHandOffHammer(t *testing.T) {
 	eachGOMAXPROCS(t, func(t *testing.T) {
 		const followers, rounds, history, live, buffer = 3, 150, 50, 20, 4096
@@ -262,9 +263,9 @@ func TestHandOffHammer(t *testing.T) {
 	})
 }
 
-// TestConflateReplayModel starts conflating watchers at every step of the writer, dispatcher and consumer.
-// Each receives revisions in order, and the newest change to each key, unless the writer has also overtaken the
-// dispatcher.
+// TestConflateReplayModel starts conflating watchers at every step of the writer, dispatcher and
+// consumer. Each receives revisions in order, and the newest change to each key, unless the writer
+// has also overtaken the dispatcher.
 func TestConflateReplayModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		slots := rapid.SampledFrom([]int{4, 16, 64}).Draw(t, "slots")

@@ -177,8 +177,8 @@ func TestStopBeforeSnapshotIsRead(t *testing.T) {
 	}
 }
 
-// TestBadStartOptionsAreRejected: options that conflict or cannot be satisfied are rejected by name, and no watcher is
-// registered.
+// TestBadStartOptionsAreRejected: options that conflict or cannot be satisfied are rejected by
+// name, and no watcher is registered.
 func TestBadStartOptionsAreRejected(t *testing.T) {
 	h := newHarness(t, 4, RegistryOptions{})
 	unbound := newTestRegistry(t, RegistryOptions{})
@@ -420,8 +420,8 @@ func TestResumeInReplay(t *testing.T) {
 	})
 }
 
-// TestCancelAfterDispatcherStops: a watcher with the policy Cancel that loses events of its history ends
-// with ErrLagged, even if the dispatcher has ended before.
+// TestCancelAfterDispatcherStops: a watcher with the policy Cancel that loses events of its history
+// ends with ErrLagged, even if the dispatcher has ended before.
 func TestCancelAfterDispatcherStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHarness(t, 4, RegistryOptions{})
@@ -439,8 +439,8 @@ func TestCancelAfterDispatcherStops(t *testing.T) {
 	})
 }
 
-// TestLaggedRangeIsAboveStart: a Lagged event never includes revisions at or below the start of the watch, even
-// while the watcher reads history.
+// TestLaggedRangeIsAboveStart: a Lagged event never includes revisions at or below the start of the
+// watch, even while the watcher reads history.
 func TestLaggedRangeIsAboveStart(t *testing.T) {
 	bubble(t, 16, func(t *testing.T, h *harness) {
 		h.put("a", "a")
@@ -501,8 +501,8 @@ func TestConflateLateConsumer(t *testing.T) {
 	}
 }
 
-// TestConflateAfterASlowSnapshot: evictions and resets that happen while the snapshot is being taken are still
-// reported.
+// TestConflateAfterASlowSnapshot: evictions and resets that happen while the snapshot is being
+// taken are still reported.
 func TestConflateAfterASlowSnapshot(t *testing.T) {
 	for name, c := range map[string]struct {
 		meanwhile func(*Ring)

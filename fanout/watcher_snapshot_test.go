@@ -246,8 +246,8 @@ func TestStopWithinSnapshot(t *testing.T) {
 	}
 }
 
-// TestStopDuringSnapshotRead: an entry that blocks delays only the consumer that reads it, not Stop or another
-// consumer whose context ends. The snapshot is closed once it is no longer being read.
+// TestStopDuringSnapshotRead: an entry that blocks delays only the consumer that reads it, not Stop
+// or another consumer whose context ends. The snapshot is closed once it is no longer being read.
 func TestStopDuringSnapshotRead(t *testing.T) {
 	for name, consume := range consumers {
 		t.Run(name, func(t *testing.T) {
@@ -292,8 +292,8 @@ func TestStopDuringSnapshotRead(t *testing.T) {
 	}
 }
 
-// TestChanStopDuringSnapshotRead: if a consumer reads the snapshot, Stop still waits for the goroutine
-// of Chan that is sending an event.
+// TestChanStopDuringSnapshotRead: if a consumer reads the snapshot, Stop still waits for the
+// goroutine of Chan that is sending an event.
 func TestChanStopDuringSnapshotRead(t *testing.T) {
 	for range 200 {
 		s := newScripted(t, 2)

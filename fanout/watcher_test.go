@@ -189,8 +189,8 @@ func TestConsumersForwardTheSignal(t *testing.T) {
 	})
 }
 
-// TestReadyAndNextShareEvents: a consumer in Next and one that uses Ready share the events. Whichever
-// receives the signal, the other one is woken for what is left.
+// TestReadyAndNextShareEvents: a consumer in Next and one that uses Ready share the events.
+// Whichever receives the signal, the other one is woken for what is left.
 func TestReadyAndNextShareEvents(t *testing.T) {
 	bubble(t, 16, func(t *testing.T, h *harness) {
 		w := h.watchKey(t, "a")
@@ -460,8 +460,8 @@ func TestChanContext(t *testing.T) {
 	})
 }
 
-// TestChanContextEndsAfterClose: the context still stops the goroutine if the watcher closed earlier with events that
-// nobody receives.
+// TestChanContextEndsAfterClose: the context still stops the goroutine if the watcher closed
+// earlier with events that nobody receives.
 func TestChanContextEndsAfterClose(t *testing.T) {
 	ends := map[string]struct {
 		end  func(h *harness)
@@ -501,8 +501,8 @@ func TestChanContextEndsAfterClose(t *testing.T) {
 	}
 }
 
-// TestChanStopDuringReplay: Stop also waits for the goroutine while it reads history, which runs no user code
-// that could be waiting for Stop.
+// TestChanStopDuringReplay: Stop also waits for the goroutine while it reads history, which runs no
+// user code that could be waiting for Stop.
 func TestChanStopDuringReplay(t *testing.T) {
 	h := newHarness(t, DefaultSlots, RegistryOptions{}).run(t)
 	for range 30_000 {

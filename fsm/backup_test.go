@@ -55,8 +55,9 @@ func TestBackupRoundTrip(t *testing.T) {
 	}
 }
 
-// wantBackupRejected checks that ReadBackup and CheckBackup refuse b with the same error. It uses the
-// limits of [smallMachine], because with the real ones each reader allocates half a megabyte first.
+// wantBackupRejected checks that ReadBackup and CheckBackup refuse b with the same error. It uses
+// the limits of [smallMachine], because with the real ones each reader allocates half a megabyte
+// first.
 func wantBackupRejected(t *testing.T, what string, b []byte) {
 	t.Helper()
 	_, err := readBackup(bytes.NewReader(b), limits{4, 4})
@@ -66,8 +67,8 @@ func wantBackupRejected(t *testing.T, what string, b []byte) {
 	}
 }
 
-// TestBackupRejectsCorruption: a flipped bit anywhere, any other length, another format and a file that
-// is not a backup are rejected.
+// TestBackupRejectsCorruption: a flipped bit anywhere, any other length, another format and a file
+// that is not a backup are rejected.
 func TestBackupRejectsCorruption(t *testing.T) {
 	t.Parallel()
 	whole := backupOf(t, smallMachine(t).Backup())
@@ -104,7 +105,8 @@ func TestBackupRejectsCorruption(t *testing.T) {
 	wantBackupRejected(t, "two in one file", append(slices.Clone(whole), whole...))
 }
 
-// TestBackupRejectsClusterTimeNearOverflow: a backup whose cluster time is close to the maximum is rejected.
+// TestBackupRejectsClusterTimeNearOverflow: a backup whose cluster time is close to the maximum is
+// rejected.
 func TestBackupRejectsClusterTimeNearOverflow(t *testing.T) {
 	for when, refused := range map[time.Duration]bool{maxTime / 2: false, maxTime/2 + 1: true, maxTime: true} {
 		m := newMachine(t, 8)
@@ -122,8 +124,8 @@ func TestBackupRejectsClusterTimeNearOverflow(t *testing.T) {
 	}
 }
 
-// TestBackupMovesToAnotherCluster moves a backup to another cluster. Its content stays, and the state machines of
-// that cluster can restore it.
+// TestBackupMovesToAnotherCluster moves a backup to another cluster. Its content stays, and the
+// state machines of that cluster can restore it.
 func TestBackupMovesToAnotherCluster(t *testing.T) {
 	b, err := ReadBackup(bytes.NewReader(backupOf(t, smallMachine(t).Backup())))
 	if err != nil {

@@ -17,11 +17,12 @@ func (d deadline) before(other deadline) bool {
 	return cmp.Or(cmp.Compare(d.at, other.at), cmp.Compare(d.key, other.key)) < 0
 }
 
-// deadlines orders the keys that have a TTL by deadline. It holds only existing keys, each with its current
-// deadline, so an outdated deadline can never remove a key. To find a key here, take the deadline from its entry.
+// deadlines orders the keys that have a TTL by deadline. It holds only existing keys, each with its
+// current deadline, so an outdated deadline can never remove a key. To find a key here, take the
+// deadline from its entry.
 //
-// It is an interface to save compile time: Go recompiles a generic type's methods in every package that can reach
-// the type through struct fields, such as those of [FSM].
+// It is an interface to save compile time: Go recompiles a generic type's methods in every package
+// that can reach the type through struct fields, such as those of [FSM].
 type deadlines interface {
 	// move changes the deadline of a key. 0 means that it has none.
 	move(key string, from, to time.Duration)

@@ -17,8 +17,8 @@ var (
 	ErrConflict = kverr.Alias("fsm: conflict", kverr.ErrConflict)
 	// ErrValueTooLarge rejects a value of more than Cluster.MaxValueBytes.
 	ErrValueTooLarge = kverr.New("fsm: value too large", kverr.ErrTooLarge)
-	// ErrBadBatch rejects a batch that is empty, is too large, repeats a key, or sets a field on the batch
-	// that belongs on its operations, or the reverse.
+	// ErrBadBatch rejects a batch that is empty, is too large, repeats a key, or sets a field on
+	// the batch that belongs on its operations, or the reverse.
 	ErrBadBatch = errors.New("fsm: bad batch")
 	// ErrBadTTL rejects a TTL below 0 or above MaxTTL.
 	ErrBadTTL = errors.New("fsm: bad TTL")
@@ -29,13 +29,14 @@ var (
 	// ErrOldFormat rejects a command that requires a newer log format than the cluster's; see
 	// [LatestFormat].
 	ErrOldFormat = errors.New("fsm: the command needs a newer format")
-	// ErrStaleStamp rejects a command whose stamp is from another term than its log entry. The clock of that
-	// term's leader is no longer valid, so the command must be proposed again.
+	// ErrStaleStamp rejects a command whose stamp is from another term than its log entry. The
+	// clock of that term's leader is no longer valid, so the command must be proposed again.
 	ErrStaleStamp = errors.New("fsm: stamp from another term")
-	// ErrBadCommand rejects data that is not a command, or has a version, operation or field that this
-	// version does not support.
+	// ErrBadCommand rejects data that is not a command, or has a version, operation or field that
+	// this version does not support.
 	ErrBadCommand = errors.New("fsm: bad command")
-	// ErrCorruptSnapshot rejects a snapshot that is corrupt or incomplete, or has an unknown format.
+	// ErrCorruptSnapshot rejects a snapshot that is corrupt or incomplete, or has an unknown
+	// format.
 	ErrCorruptSnapshot = errors.New("fsm: corrupt snapshot")
 	// ErrNotInitialized rejects a change before the cluster's Init command.
 	ErrNotInitialized = errors.New("fsm: cluster is not initialized")

@@ -9,8 +9,9 @@ import (
 	"github.com/watchcast/watchcast/internal/keytree"
 )
 
-// prefixOf returns the unit among which the history's budget is shared: the key's first token with its dot.
-// All keys with a single token share the prefix "", or a writer of many such keys would displace everyone else.
+// prefixOf returns the unit among which the history's budget is shared: the key's first token with
+// its dot. All keys with a single token share the prefix "", or a writer of many such keys would
+// displace everyone else.
 func prefixOf(key string) string { return key[:keytree.TokenEnd(key)+1] }
 
 // queueOf returns the name of key's eviction queue. Before [PrefixHistoryFormat] there is only one.
@@ -21,9 +22,9 @@ func (h *history) queueOf(key string) string {
 	return prefixOf(key)
 }
 
-// evict drops the oldest versions of the largest queue until the history fits its budget. All versions that
-// a queue gained at one revision go together, so the result does not depend on the order within a batch,
-// which snapshots do not record.
+// evict drops the oldest versions of the largest queue until the history fits its budget. All
+// versions that a queue gained at one revision go together, so the result does not depend on the
+// order within a batch, which snapshots do not record.
 func (h *history) evict() {
 	for h.bytes > h.limits.MaxBytes {
 		q := h.queues.bySize[0]
@@ -35,7 +36,8 @@ func (h *history) evict() {
 				h.unlink(rest[0])
 				rest = rest[1:]
 			}
-			// A clone does not keep the evicted versions alive. The floor now covers what was truncated.
+			// A clone does not keep the evicted versions alive. The floor now covers what was
+			// truncated.
 			h.set(key, trail{versions: slices.Clone(rest)})
 		}
 		h.raiseFloor(q.prefix, revision)
@@ -45,9 +47,9 @@ func (h *history) evict() {
 // maxFloors is the number of prefixes that can have their own floor. All replicas must agree on it.
 const maxFloors = 4096
 
-// raiseFloor records that the versions of prefix were evicted up to revision. If too many prefixes have a
-// floor, the lower half merges into the common one. That drops no version, but below the common floor the
-// history can no longer tell that a key did not exist.
+// raiseFloor records that the versions of prefix were evicted up to revision. If too many prefixes
+// have a floor, the lower half merges into the common one. That drops no version, but below the
+// common floor the history can no longer tell that a key did not exist.
 func (h *history) raiseFloor(prefix string, revision uint64) {
 	if h.format < PrefixHistoryFormat || revision <= h.floor {
 		h.floor = max(h.floor, revision)
@@ -69,10 +71,12 @@ func (h *history) raiseFloor(prefix string, revision uint64) {
 	}
 }
 
-// floorOf returns the revision from which the history of key is complete, unless its trail is truncated.
+// floorOf returns the revision from which the history of key is complete, unless its trail is
+// truncated.
 func (h *history) floorOf(key string) uint64 { return max(h.floor, h.floors.Get(prefixOf(key))) }
 
-// floorUnder returns a revision from which the history is complete for all keys that begin with start.
+// floorUnder returns a revision from which the history is complete for all keys that begin with
+// start.
 func (h *history) floorUnder(start string) uint64 {
 	if prefixOf(start+"x") != "" { // start includes the whole first token
 		return h.floorOf(start + "x")
@@ -156,8 +160,8 @@ func (s *queues) resize(q *queue, delta int64) {
 	delete(s.byPrefix, q.prefix)
 }
 
-// queueHeap is a [heap.Interface] with the largest queue first. Ties are broken by name, so that all replicas
-// choose the same one.
+// queueHeap is a [heap.Interface] with the largest queue first. Ties are broken by name, so that
+// all replicas choose the same one.
 type queueHeap []*queue
 
 func (h queueHeap) Len() int { return len(h) }

@@ -51,8 +51,8 @@ func TestKeyNeverExpiresEarly(t *testing.T) {
 	}
 }
 
-// TestReplacedDeadlineDoesNotFire: a key that was put again or deleted does not expire at its old deadline, also
-// after a snapshot in between.
+// TestReplacedDeadlineDoesNotFire: a key that was put again or deleted does not expire at its old
+// deadline, also after a snapshot in between.
 func TestReplacedDeadlineDoesNotFire(t *testing.T) {
 	m := newMachine(t, 8)
 	m.init()
@@ -230,8 +230,8 @@ func ticking(t tester, keys int) (tick func()) {
 	}
 }
 
-// fastest returns the shortest time of many calls. Load on the machine does not affect it, as long as one call
-// runs without being preempted.
+// fastest returns the shortest time of many calls. Load on the machine does not affect it, as long
+// as one call runs without being preempted.
 func fastest(f func()) time.Duration {
 	least := time.Duration(math.MaxInt64)
 	for range 200 {

@@ -14,8 +14,8 @@ func renew(key string, ttl time.Duration) Command {
 
 func checkOf(key string) Command { return Command{Op: CommandCheck, Key: key} }
 
-// TestRenew: a renewal moves the deadline of a key. It produces no event, and the key keeps its revision and value. Readers
-// that have the entry already do not see it change.
+// TestRenew: a renewal moves the deadline of a key. It produces no event, and the key keeps its
+// revision and value. Readers that have the entry already do not see it change.
 func TestRenew(t *testing.T) {
 	m := upgraded(t)
 	first := m.do(put("a", "v").ttl(10).when(0)).Revision
@@ -70,7 +70,8 @@ func TestRenew(t *testing.T) {
 	}
 }
 
-// TestCheck: a batch can depend on keys that it does not write. If it writes nothing, it produces no event.
+// TestCheck: a batch can depend on keys that it does not write. If it writes nothing, it produces
+// no event.
 func TestCheck(t *testing.T) {
 	m := upgraded(t)
 	lock := m.do(put("lock", "me")).Revision
@@ -102,8 +103,8 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestFormat: commands that need a newer format are rejected. Until the upgrade its snapshots have the format of
-// the first releases, and an upgrade is permanent.
+// TestFormat: commands that need a newer format are rejected. Until the upgrade its snapshots have
+// the format of the first releases, and an upgrade is permanent.
 func TestFormat(t *testing.T) {
 	m := newInitialized(t)
 	m.do(put("a", "v").ttl(10).when(0))

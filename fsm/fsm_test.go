@@ -72,8 +72,8 @@ func TestNothingBeforeInit(t *testing.T) {
 	}
 }
 
-// TestCommandsOneByOne follows one key through many commands. A command that fails produces no event
-// and leaves the key unchanged.
+// TestCommandsOneByOne follows one key through many commands. A command that fails produces no
+// event and leaves the key unchanged.
 func TestCommandsOneByOne(t *testing.T) {
 	m := newMachine(t, 8)
 	m.init()            // revision 1
@@ -373,8 +373,8 @@ func TestReadersSeeWholeBatches(t *testing.T) {
 	}
 }
 
-// TestProgressWithoutAnEvent: watchers learn that the state has advanced to a revision that changed nothing. Otherwise a
-// mirror would wait for it forever.
+// TestProgressWithoutAnEvent: watchers learn that the state has advanced to a revision that changed
+// nothing. Otherwise a mirror would wait for it forever.
 func TestProgressWithoutAnEvent(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -645,8 +645,8 @@ func startRaftOn(t *testing.T, transport raft.Transport, machine raft.FSM, log *
 	return r
 }
 
-// joinRaft starts a server that knows only the other servers in its log. Use several servers only inside
-// synctest.Test: in real time, a slow disk makes requests between them time out.
+// joinRaft starts a server that knows only the other servers in its log. Use several servers only
+// inside synctest.Test: in real time, a slow disk makes requests between them time out.
 func joinRaft(t *testing.T, id raft.ServerID, transport raft.Transport, machine raft.FSM, log *raft.InmemStore, files raft.SnapshotStore) *raft.Raft {
 	t.Helper()
 	r, err := raft.NewRaft(testConfig(id), machine, log, log, files, transport)

@@ -149,7 +149,8 @@ func TestListAfterAKey(t *testing.T) {
 	}
 }
 
-// TestReplaced: Replaced grows with replaced and deleted entries, not with new keys, whether or not events are enabled.
+// TestReplaced: Replaced grows with replaced and deleted entries, not with new keys, whether or not
+// events are enabled.
 func TestReplaced(t *testing.T) {
 	for name, m := range map[string]*machine{"with a ring": newMachine(t, 8), "without a ring": {FSM: New(Options{})}} {
 		m.init()

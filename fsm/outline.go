@@ -6,8 +6,8 @@ import (
 	"github.com/watchcast/watchcast/internal/keytree"
 )
 
-// Outline is the keys at one revision, arranged as a tree by their tokens. Any goroutine may use it. It keeps
-// the state of its revision in memory, and holds no lock.
+// Outline is the keys at one revision, arranged as a tree by their tokens. Any goroutine may use
+// it. It keeps the state of its revision in memory, and holds no lock.
 type Outline struct {
 	// Revision is the revision of the last command that the outline includes.
 	Revision uint64
@@ -25,16 +25,16 @@ type Branch struct {
 	Entry Entry
 }
 
-// Outline returns the current keys. Any goroutine may call it. It waits only for the batch that is being
-// applied, whatever the number of keys.
+// Outline returns the current keys. Any goroutine may call it. It waits only for the batch that is
+// being applied, whatever the number of keys.
 func (f *FSM) Outline() Outline {
 	f.lock() // locks for writing to copy; see Snapshot
 	defer f.mu.Unlock()
 	return Outline{f.store.revision, f.store.entries.copy()}
 }
 
-// Len returns the number of keys under a prefix, which is "" or that of a [Branch]. Its cost is nearly
-// independent of that number.
+// Len returns the number of keys under a prefix, which is "" or that of a [Branch]. Its cost is
+// nearly independent of that number.
 func (o Outline) Len(prefix string) int {
 	if prefix == "" {
 		return o.keys.Len()
@@ -42,9 +42,9 @@ func (o Outline) Len(prefix string) int {
 	return o.keys.Rank(keytree.EndOf(prefix)) - o.keys.Rank(first(prefix))
 }
 
-// Branches yields the direct children of a prefix, which is "" or that of a [Branch], beginning at the key
-// start, in the order of the first keys. Each branch takes a microsecond or so, whatever the number of its
-// keys.
+// Branches yields the direct children of a prefix, which is "" or that of a [Branch], beginning at
+// the key start, in the order of the first keys. Each branch takes a microsecond or so, whatever
+// the number of its keys.
 func (o Outline) Branches(prefix, start string) iter.Seq[Branch] {
 	return func(yield func(Branch) bool) {
 		for {
@@ -65,8 +65,8 @@ func (o Outline) Branches(prefix, start string) iter.Seq[Branch] {
 	}
 }
 
-// Entries yields the entries under a prefix, which is "" or that of a [Branch], beginning at the key start,
-// in key order. Their values are shared with the store.
+// Entries yields the entries under a prefix, which is "" or that of a [Branch], beginning at the
+// key start, in key order. Their values are shared with the store.
 func (o Outline) Entries(prefix, start string) iter.Seq[*Entry] {
 	return func(yield func(*Entry) bool) {
 		for _, e := range o.keys.All(prefix, max(start, first(prefix)), 0) {
@@ -91,8 +91,8 @@ func (b Branch) End() string {
 	return keytree.EndOf(b.Prefix)
 }
 
-// first returns the lowest possible key under a prefix. The prefix itself does not qualify: in a key such as
-// "a.", the dot belongs to the last token.
+// first returns the lowest possible key under a prefix. The prefix itself does not qualify: in a
+// key such as "a.", the dot belongs to the last token.
 func first(prefix string) string {
 	if prefix == "" {
 		return ""

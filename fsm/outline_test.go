@@ -20,8 +20,8 @@ func outlineOf(keys ...string) Outline {
 	return Outline{keys: all.copy()}
 }
 
-// TestOutlineModel: the branches of an outline together have every key once, and a branch has the keys that its
-// pattern matches. From any branch on, the same ones follow.
+// TestOutlineModel: the branches of an outline together have every key once, and a branch has the
+// keys that its pattern matches. From any branch on, the same ones follow.
 func TestOutlineModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		keys := rapid.SliceOfNDistinct(rapid.StringMatching(`[.ab\-/%]{1,7}`), 1, 60, rapid.ID[string]).Draw(t, "keys")
@@ -69,8 +69,9 @@ func TestOutlineModel(t *testing.T) {
 	})
 }
 
-// TestOutlineOfManyKeys checks that neither the copy of the keys, which blocks commands, nor a page of branches
-// visits every key. If one did, it would take hundreds of times as long with 2,000 times as many keys.
+// TestOutlineOfManyKeys checks that neither the copy of the keys, which blocks commands, nor a page
+// of branches visits every key. If one did, it would take hundreds of times as long with 2,000
+// times as many keys.
 func TestOutlineOfManyKeys(t *testing.T) {
 	const regions = 100
 	measure := func(keys int) (copying, paging time.Duration) {

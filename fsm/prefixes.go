@@ -14,15 +14,17 @@ import (
 	"github.com/watchcast/watchcast/internal/sizes"
 )
 
-// Small keys with a short TTL may exceed a prefix's quota by a margin. Otherwise the owner of a full prefix could neither start a
-// service nor lock the job that cleans up. Other keys that fill this margin soon expire.
+// Small keys with a short TTL may exceed a prefix's quota by a margin. Otherwise the owner of a
+// full prefix could neither start a service nor lock the job that cleans up. Other keys that fill
+// this margin soon expire.
 const (
 	marginValue = 4 << 10 // the largest report
 	marginTTL   = 5 * time.Minute
 )
 
-// prefixLimits is a fixed set of quotas for prefixes; see ADR 54. A prefix covers that key and all keys under it. Like the store's
-// limit, the quotas are not part of the replicated state. A nil set is empty.
+// prefixLimits is a fixed set of quotas for prefixes; see ADR 54. A prefix covers that key and all
+// keys under it. Like the store's limit, the quotas are not part of the replicated state. A nil set
+// is empty.
 type prefixLimits struct {
 	byPrefix map[string]*prefixLimit
 	longest  int // length of the longest prefix, in bytes
@@ -64,7 +66,8 @@ func (l *prefixLimits) usage() (all []census.Quota) {
 	return all
 }
 
-// covering yields the limits that apply to key. A dot at its end belongs to its last token, so "a." is not under "a".
+// covering yields the limits that apply to key. A dot at its end belongs to its last token, so "a."
+// is not under "a".
 func (l *prefixLimits) covering(key string) iter.Seq[*prefixLimit] {
 	return func(yield func(*prefixLimit) bool) {
 		for end := 1; l != nil && end <= min(len(key), l.longest); end++ {
@@ -84,8 +87,9 @@ func (l *prefixLimits) grow(key string, bytes int64) {
 	}
 }
 
-// measure adds up the keys of s under each prefix, and changes nothing. attach makes those sums the current counts, and from then
-// on s keeps them up to date. The caller must hold the FSM's lock for attach.
+// measure adds up the keys of s under each prefix, and changes nothing. attach makes those sums the
+// current counts, and from then on s keeps them up to date. The caller must hold the FSM's lock for
+// attach.
 func (l *prefixLimits) measure(s *entries) (attach func()) {
 	if l == nil {
 		return func() {}

@@ -59,8 +59,8 @@ func TestReserveAllocatesOnce(t *testing.T) {
 	}
 }
 
-// Writes commit, fail and are released in any order, and snapshots replace the store. Nested prefixes stay within their
-// limits, and their counts equal the sums over their keys.
+// Writes commit, fail and are released in any order, and snapshots replace the store. Nested
+// prefixes stay within their limits, and their counts equal the sums over their keys.
 func TestPrefixesNeverOutgrowTheirQuotas(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := newMachine(t, 8)

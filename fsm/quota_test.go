@@ -69,8 +69,8 @@ func TestQuotaCountsEachKeyInFlightOnce(t *testing.T) {
 	reserve("c", nil)
 }
 
-// Writes commit, fail and are released in any order. The store stays within the limit, and Size equals
-// the sum over its keys, also in a replica that loads a snapshot.
+// Writes commit, fail and are released in any order. The store stays within the limit, and Size
+// equals the sum over its keys, also in a replica that loads a snapshot.
 func TestStoreNeverOutgrowsItsQuota(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := newMachine(t, 8)
@@ -158,7 +158,8 @@ func TestQuotaCreditsFreedBytesOnce(t *testing.T) {
 	}
 }
 
-// A batch that deletes one key to make room for another must not share that room with a put of the first key.
+// A batch that deletes one key to make room for another must not share that room with a put of the
+// first key.
 func TestFreedBytesAreSpentOnce(t *testing.T) {
 	m := newMachine(t, 8)
 	m.init()

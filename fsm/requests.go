@@ -16,12 +16,12 @@ import (
 const (
 	// MaxRequestIDBytes is the maximum length of a request ID.
 	MaxRequestIDBytes = 64
-	// RequestLifetime is how long the result of a command with a request ID is kept, by the cluster's time.
-	// The oldest results are dropped earlier if there are more than 131,072.
+	// RequestLifetime is how long the result of a command with a request ID is kept, by the
+	// cluster's time. The oldest results are dropped earlier if there are more than 131,072.
 	RequestLifetime = 5 * time.Minute
 
-	// keptRequests is the maximum number of results kept. All replicas must agree on it, so it is not an
-	// option, and changing it changes the snapshot format.
+	// keptRequests is the maximum number of results kept. All replicas must agree on it, so it is
+	// not an option, and changing it changes the snapshot format.
 	keptRequests = 131_072
 )
 
@@ -33,8 +33,8 @@ type request struct {
 	Result
 }
 
-// checksum returns a checksum of the command without its stamp and author, to recognize a retry, which
-// may come from another process.
+// checksum returns a checksum of the command without its stamp and author, to recognize a retry,
+// which may come from another process.
 func (c Command) checksum() uint32 {
 	c.Stamp, c.Author = Stamp{}, Author{}
 	if c.encodedSize() > maxPooledBytes {
@@ -58,8 +58,8 @@ func (r Result) dependsOnState() bool {
 	return r.Err == nil || ok
 }
 
-// rejection extracts what a snapshot stores of a state-dependent error: the key and, for a conflict, its
-// revision. It returns false for any other error.
+// rejection extracts what a snapshot stores of a state-dependent error: the key and, for a
+// conflict, its revision. It returns false for any other error.
 func rejection(err error) (key string, conflict *uint64, ok bool) {
 	if missing, ok := errors.AsType[*NotFoundError](err); ok {
 		return missing.Key, nil, true
@@ -81,8 +81,8 @@ func newRequests(keep int) requests {
 	return requests{keep: keep, byID: make(map[string]*request)}
 }
 
-// resultFor returns the result for a later command with the same request ID: the stored one if it is a
-// retry, and an error otherwise. revision is the later command's.
+// resultFor returns the result for a later command with the same request ID: the stored one if it
+// is a retry, and an error otherwise. revision is the later command's.
 func (q *request) resultFor(c Command, revision uint64) Result {
 	if q.sum != c.checksum() {
 		return Result{Revision: revision, Err: fmt.Errorf("%w, at revision %d: %q; use a unique ID for each request", ErrRequestReused, q.Revision, q.id)}

@@ -97,8 +97,8 @@ func TestRequestIsForgotten(t *testing.T) {
 	}
 }
 
-// TestInvalidRequestsAreNotRemembered: results that do not depend on the state are not kept, and so do not
-// displace others.
+// TestInvalidRequestsAreNotRemembered: results that do not depend on the state are not kept, and so
+// do not displace others.
 func TestInvalidRequestsAreNotRemembered(t *testing.T) {
 	m := newMachine(t, 1)
 	m.init()

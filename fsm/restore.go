@@ -16,8 +16,9 @@ import (
 	"github.com/watchcast/watchcast/internal/authorname"
 )
 
-// readSnapshot reads and validates a whole snapshot. The error wraps [ErrCorruptSnapshot] or the reader's
-// error. Memory grows with the data actually read, not with the lengths that the data claims.
+// readSnapshot reads and validates a whole snapshot. The error wraps [ErrCorruptSnapshot] or the
+// reader's error. Memory grows with the data actually read, not with the lengths that the data
+// claims.
 func readSnapshot(in io.Reader, keep limits) (*store, error) {
 	return newSnapshotReader(in, keep).readAll()
 }
@@ -153,8 +154,8 @@ func (r *snapshotReader) record() error {
 	return err
 }
 
-// headError returns the error for a truncated or malformed record header. n is protowire's error code, and
-// end is io.EOF if the snapshot ends there.
+// headError returns the error for a truncated or malformed record header. n is protowire's error
+// code, and end is io.EOF if the snapshot ends there.
 func (r *snapshotReader) headError(n int, end error) error {
 	err := protowire.ParseError(n)
 	if err == io.ErrUnexpectedEOF && end == io.EOF {

@@ -238,9 +238,9 @@ func TestRestoreOfAStateBeforeInit(t *testing.T) {
 	}
 }
 
-// TestRollbackPublishesResets: after a restore, the log continues below revisions that the ring has had,
-// because only this node, as a leader, had restored the later state. Watchers receive a Reset for
-// each batch, and the changes themselves when the log has caught up.
+// TestRollbackPublishesResets: after a restore, the log continues below revisions that the ring has
+// had, because only this node, as a leader, had restored the later state. Watchers receive a Reset
+// for each batch, and the changes themselves when the log has caught up.
 func TestRollbackPublishesResets(t *testing.T) {
 	m := newMachine(t, 16)
 	m.init()
@@ -299,7 +299,8 @@ func TestRollbackPublishesResets(t *testing.T) {
 	}
 }
 
-// TestSinceAcrossARestore: if a backup is restored after a long search has begun, the changes are not known any more.
+// TestSinceAcrossARestore: if a backup is restored after a long search has begun, the changes are
+// not known any more.
 func TestSinceAcrossARestore(t *testing.T) {
 	m := newMachine(t, 4)
 	m.init()

@@ -9,9 +9,10 @@ import (
 // rollback keeps the ring's revisions increasing after a snapshot older than the state is restored.
 // Otherwise the ring's readers would discard the following events as already seen.
 //
-// That happens if a leader restores a backup and loses its term before replicating it. As a follower, its log then resumes
-// far below the revisions that its ring has published. Until the log catches up, each batch with a change is published as a
-// [fanout.Reset] at the next higher revision, and watchers reread the state. A restart also ends this.
+// That happens if a leader restores a backup and loses its term before replicating it. As a
+// follower, its log then resumes far below the revisions that its ring has published. Until the log
+// catches up, each batch with a change is published as a [fanout.Reset] at the next higher
+// revision, and watchers reread the state. A restart also ends this.
 //
 // A node avoids that case by staging the backup until it is committed; see [internal.Stage].
 type rollback struct {

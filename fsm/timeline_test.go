@@ -33,7 +33,8 @@ func (m *machine) timeline(t tester, pattern string) Timeline {
 
 var timelineKeys = []string{"a", "a.x", "a.x.1", "a.y", "b.x"}
 
-// randomHistory applies random writes with limits that truncate and evict. It returns the values after each revision.
+// randomHistory applies random writes with limits that truncate and evict. It returns the values
+// after each revision.
 func randomHistory(t *rapid.T) (*machine, map[uint64]map[string]string) {
 	m := withHistory(t, 3, rapid.SampledFrom([]int64{1000, 1 << 20}).Draw(t, "budget"))
 	states := map[uint64]map[string]string{}
@@ -53,7 +54,8 @@ func randomHistory(t *rapid.T) (*machine, map[uint64]map[string]string) {
 	return m, states
 }
 
-// TestScanAllVisitsOnlyTheKeysOfItsRevisions: it visits each of them once, even if its trail has rotated.
+// TestScanAllVisitsOnlyTheKeysOfItsRevisions: it visits each of them once, even if its trail has
+// rotated.
 func TestScanAllVisitsOnlyTheKeysOfItsRevisions(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m, _ := randomHistory(t)
@@ -75,7 +77,8 @@ func TestScanAllVisitsOnlyTheKeysOfItsRevisions(t *testing.T) {
 	})
 }
 
-// TestTimelinePagesHoldEveryVersion: the pages together are the histories of the matching keys, and each keeps its limits.
+// TestTimelinePagesHoldEveryVersion: the pages together are the histories of the matching keys, and
+// each keeps its limits.
 func TestTimelinePagesHoldEveryVersion(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m, _ := randomHistory(t)
@@ -110,7 +113,8 @@ func TestTimelinePagesHoldEveryVersion(t *testing.T) {
 	})
 }
 
-// TestRevisionAtNeverYieldsAnotherState: at the revision for a time, a key has its value of that time, or is reported as gone.
+// TestRevisionAtNeverYieldsAnotherState: at the revision for a time, a key has its value of that
+// time, or is reported as gone.
 func TestRevisionAtNeverYieldsAnotherState(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m, states := randomHistory(t)
@@ -170,7 +174,8 @@ func TestTimelineSearchesInTurns(t *testing.T) {
 	}
 }
 
-// canRevert reports whether a client finds every version that it needs to revert a timeline's keys to a revision.
+// canRevert reports whether a client finds every version that it needs to revert a timeline's keys
+// to a revision.
 func canRevert(m *machine, timeline Timeline, revision uint64) bool {
 	changes, err := m.HistorySince(timeline.filter, revision)
 	if err != nil {
@@ -186,8 +191,8 @@ func canRevert(m *machine, timeline Timeline, revision uint64) bool {
 	return true
 }
 
-// TestLossesPredictReverts: on every page, a revision is marked if a revert to before it would fail. Above the floor, no
-// other is marked.
+// TestLossesPredictReverts: on every page, a revision is marked if a revert to before it would
+// fail. Above the floor, no other is marked.
 func TestLossesPredictReverts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m, _ := randomHistory(t)
@@ -214,7 +219,8 @@ func TestLossesPredictReverts(t *testing.T) {
 	})
 }
 
-// TestRevisionAtInsideAGap: the last change before such a time may have been dropped, so its revision is unknown.
+// TestRevisionAtInsideAGap: the last change before such a time may have been dropped, so its
+// revision is unknown.
 func TestRevisionAtInsideAGap(t *testing.T) {
 	m := withHistory(t, 2, 1<<20)
 	m.must(t, put("app.quiet", "1"))

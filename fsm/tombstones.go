@@ -8,8 +8,8 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// keptTombstones is the number of later deletes after which a tombstone is dropped. All replicas must agree
-// on it, so it is not an option, and changing it changes the snapshot format.
+// keptTombstones is the number of later deletes after which a tombstone is dropped. All replicas
+// must agree on it, so it is not an option, and changing it changes the snapshot format.
 const keptTombstones = 65_536
 
 // tombstone holds the revision at which a key was deleted. It is immutable.
@@ -23,9 +23,9 @@ type tombstone struct {
 	time time.Time
 }
 
-// tombstoneRing holds the tombstones of the most recent deletes, indexed by sequence number. A tombstone is
-// dropped exactly len(slots) deletes later, so the contents depend only on the log. Recreating a key empties
-// its slot, because the new entry takes over the revision.
+// tombstoneRing holds the tombstones of the most recent deletes, indexed by sequence number. A
+// tombstone is dropped exactly len(slots) deletes later, so the contents depend only on the log.
+// Recreating a key empties its slot, because the new entry takes over the revision.
 type tombstoneRing struct {
 	slots   []*tombstone
 	deletes uint64 // number of deletes so far, which is the next sequence number
@@ -67,7 +67,8 @@ func newTombstones(keep int) tombstones {
 	return tombstones{tombstoneRing: tombstoneRing{slots: make([]*tombstone, keep)}}
 }
 
-// add records a delete under the next sequence number. It returns the tombstone that it displaces, or nil.
+// add records a delete under the next sequence number. It returns the tombstone that it displaces,
+// or nil.
 func (t *tombstones) add(ts tombstone) (dropped *tombstone) {
 	if dropped = *t.slot(t.deletes); dropped != nil {
 		t.byKey.Delete(dropped.key)

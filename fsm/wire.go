@@ -85,8 +85,9 @@ var (
 	errNotMinimal = errors.New("a number is not minimally encoded")
 )
 
-// fields decodes a message in the protobuf wire format. It accepts only the canonical form (fields in
-// ascending order, each once, with minimal varints), so re-encoding a message yields the same bytes.
+// fields decodes a message in the protobuf wire format. It accepts only the canonical form (fields
+// in ascending order, each once, with minimal varints), so re-encoding a message yields the same
+// bytes.
 //
 //	for f := readFields(b); f.next(); {
 //		switch f.num {
@@ -187,8 +188,8 @@ func (f *fields) bytes() []byte {
 	return v
 }
 
-// consumed advances past a value of n bytes. It sets an error if the value is not of type typ, or is longer
-// than its minimal encoding of want bytes.
+// consumed advances past a value of n bytes. It sets an error if the value is not of type typ, or
+// is longer than its minimal encoding of want bytes.
 func (f *fields) consumed(typ protowire.Type, n, want int) {
 	switch {
 	case f.typ != typ:
@@ -202,8 +203,8 @@ func (f *fields) consumed(typ protowire.Type, n, want int) {
 	}
 }
 
-// finish returns the message's first error. It also rejects a message that lacks a required field, or
-// contains one that is neither required nor optional.
+// finish returns the message's first error. It also rejects a message that lacks a required field,
+// or contains one that is neither required nor optional.
 func (f *fields) finish(required, optional fieldSet) error {
 	if f.err != nil {
 		return f.err

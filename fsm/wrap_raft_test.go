@@ -201,8 +201,8 @@ func snapshotFiles(t *testing.T) raft.SnapshotStore {
 	return files
 }
 
-// TestWrapSnapshotTwice: Raft sends a snapshot again if the response was lost. Then the second Reset
-// has the revision of the next entry, and watchers still learn of that entry.
+// TestWrapSnapshotTwice: Raft sends a snapshot again if the response was lost. Then the second
+// Reset has the revision of the next entry, and watchers still learn of that entry.
 func TestWrapSnapshotTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, there := raft.NewInmemTransport("")

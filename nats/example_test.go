@@ -1,5 +1,6 @@
-// The examples need a node at 127.0.0.1:4222, and one in this process would make every importer of the client depend on Raft.
-// They therefore have no Output comment. TestSnippets in internal/repotest runs each against a new node, and checks what it prints.
+// The examples need a node at 127.0.0.1:4222, and one in this process would make every importer of
+// the client depend on Raft. They therefore have no Output comment. TestSnippets in
+// internal/repotest runs each against a new node, and checks what it prints.
 package nats_test
 
 import (
@@ -116,7 +117,8 @@ func ExampleClient_Watch() {
 	// delete app.color=
 }
 
-// A consumer that saves its position gets every later change, even those that were made while it was not running.
+// A consumer that saves its position gets every later change, even those that were made while it
+// was not running.
 func ExampleClient_WatchFrom() {
 	ctx := context.Background()
 	client, err := nats.Dial(ctx, "nats://127.0.0.1:4222")
@@ -162,7 +164,8 @@ func ExampleClient_WatchFrom() {
 	// jobs.1=done
 }
 
-// A held key exists for as long as its process runs. If the process dies, the key expires after its TTL.
+// A held key exists for as long as its process runs. If the process dies, the key expires after its
+// TTL.
 func ExampleClient_Register() {
 	ctx := context.Background()
 	client, err := nats.Dial(ctx, "nats://127.0.0.1:4222")

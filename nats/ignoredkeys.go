@@ -25,8 +25,9 @@ const (
 
 // ignoredKeys logs the keys that set no field of a [Settings].
 //
-// Programs share prefixes and run on their defaults on purpose, so the first state gets one line at level Info. A key that
-// appears later is probably meant to have an effect, and gets a warning. All keys under one unknown name count as one.
+// Programs share prefixes and run on their defaults on purpose, so the first state gets one line at
+// level Info. A key that appears later is probably meant to have an effect, and gets a warning. All
+// keys under one unknown name count as one.
 type ignoredKeys struct {
 	applier *applier // for its pattern and logger
 
@@ -52,8 +53,9 @@ func newIgnoredKeys(a *applier) *ignoredKeys {
 	}
 }
 
-// decode calls [fanout.State.Decode], and logs what that ignores. Only one goroutine at a time calls it. The application is
-// starting until it has accepted a state, which can be the cache file's after it has rejected the source's.
+// decode calls [fanout.State.Decode], and logs what that ignores. Only one goroutine at a time
+// calls it. The application is starting until it has accepted a state, which can be the cache
+// file's after it has rejected the source's.
 func (k *ignoredKeys) decode(state *fanout.State, prefix string, target any, starting bool) error {
 	added := make(map[ignoredName]int)
 	var shown []string
@@ -100,8 +102,9 @@ func (n ignoredName) String() string {
 	return fmt.Sprintf("%s at %.200s", fanout.SubjectForm(n.key), n.part)
 }
 
-// firstSetting returns the first key at or under n that belongs to neither a lock nor a rollout report. If there is none, it
-// returns the number of those that do. A mirror knows no TTLs, so it goes by a lock's name and a report's fields.
+// firstSetting returns the first key at or under n that belongs to neither a lock nor a rollout
+// report. If there is none, it returns the number of those that do. A mirror knows no TTLs, so it
+// goes by a lock's name and a report's fields.
 func firstSetting(n *typed.Node, inLock bool) (key string, skipped int) {
 	if n.Exists {
 		isReport := bytes.Contains(n.Value, []byte(`"state"`)) && bytes.Contains(n.Value, []byte(`"digests"`))
@@ -128,7 +131,8 @@ func (k *ignoredKeys) warnAboutTag(key string, tag typed.ForeignTag) {
 	}
 }
 
-// warn logs new names as soon as the limit allows. Dropping them instead would hide a mistake that follows others.
+// warn logs new names as soon as the limit allows. Dropping them instead would hide a mistake that
+// follows others.
 func (k *ignoredKeys) warn(count int, shown []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

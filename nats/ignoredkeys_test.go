@@ -24,7 +24,8 @@ func TestSettingsLogAStartWithoutKeys(t *testing.T) {
 	})
 }
 
-// TestSettingsLogAStartFromTheCacheFile: the stored keys are rejected, so the start has two states, and neither is the defaults.
+// TestSettingsLogAStartFromTheCacheFile: the stored keys are rejected, so the start has two states,
+// and neither is the defaults.
 func TestSettingsLogAStartFromTheCacheFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		earlier, f := newSettingsFixture(t), newSettingsFixture(t)

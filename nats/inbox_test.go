@@ -19,7 +19,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestJWTUserFindsPrivateInbox: in operator mode, the private inbox may be named after the JWT's name or its public key.
+// TestJWTUserFindsPrivateInbox: in operator mode, the private inbox may be named after the JWT's
+// name or its public key.
 func TestJWTUserFindsPrivateInbox(t *testing.T) {
 	t.Parallel()
 	check := func(err error) {
@@ -96,7 +97,8 @@ func (c recordedConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// TestWatchWithPrivateInboxNeedsNoProbes counts subscriptions, because each one of a starting fleet reaches every NATS server.
+// TestWatchWithPrivateInboxNeedsNoProbes counts subscriptions, because each one of a starting fleet
+// reaches every NATS server.
 func TestWatchWithPrivateInboxNeedsNoProbes(t *testing.T) {
 	t.Parallel()
 	may := &server.Permissions{Subscribe: &server.SubjectPermission{Allow: []string{"watch.app.>", "_watch.>", "_INBOX_app.>"}}}

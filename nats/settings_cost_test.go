@@ -7,7 +7,8 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// TestUnknownKeysCostSettingsLittle: the search for foreign tags must not inspect a struct's type again for each value.
+// TestUnknownKeysCostSettingsLittle: the search for foreign tags must not inspect a struct's type
+// again for each value.
 func TestUnknownKeysCostSettingsLittle(t *testing.T) {
 	type config struct {
 		Version int

@@ -18,8 +18,8 @@ func (u *Update) bytes() int {
 	return itemOverhead + len(u.Event.Key) + len(u.Event.Value)
 }
 
-// queuedUpdate is an update with what only a mirror needs. That is not part of [Update], where another field would break
-// programs that list its fields without names.
+// queuedUpdate is an update with what only a mirror needs. That is not part of [Update], where
+// another field would break programs that list its fields without names.
 type queuedUpdate struct {
 	Update
 	cluster string     // of replyApplied: the [fanout.State.ClusterID]
@@ -29,8 +29,8 @@ type queuedUpdate struct {
 // backlog is the queue of updates that wait for the consumer of a watch. It is limited by count
 // and by bytes.
 //
-// It is a list of blocks that all watches recycle, so an initial state produces no garbage however far the consumer is
-// behind, and an empty backlog takes no memory.
+// It is a list of blocks that all watches recycle, so an initial state produces no garbage however
+// far the consumer is behind, and an empty backlog takes no memory.
 type backlog struct {
 	first, last *block // nil if the queue is empty
 	head        int    // index of the oldest update in first
@@ -63,7 +63,8 @@ func (b *backlog) halfEmpty() bool { return b.count <= b.maxItems/2 && b.bytes <
 func (b *backlog) oldest() *queuedUpdate { return &b.first.items[b.head] }
 func (b *backlog) newest() *queuedUpdate { return &b.last.items[(b.head+b.count-1)%blockSize] }
 
-// all yields the queued updates with their positions, oldest first. The queue must not change in the meantime.
+// all yields the queued updates with their positions, oldest first. The queue must not change in
+// the meantime.
 func (b *backlog) all() iter.Seq2[int, *queuedUpdate] {
 	return func(yield func(int, *queuedUpdate) bool) {
 		at := b.first

@@ -8,8 +8,9 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// scanBeacon decodes a beacon from the same leader as last, except for its routes, which only nodes need. It accepts just the
-// form in which a publisher encodes it. If it returns false, use [protocol.DecodeBeacon].
+// scanBeacon decodes a beacon from the same leader as last, except for its routes, which only nodes
+// need. It accepts just the form in which a publisher encodes it. If it returns false, use
+// [protocol.DecodeBeacon].
 //
 // Beacons are most of what an idle client does, and encoding/json would take a third of that time.
 func scanBeacon(data []byte, last *protocol.Beacon) (b protocol.Beacon, ok bool) {
@@ -45,7 +46,8 @@ func scanBeacon(data []byte, last *protocol.Beacon) (b protocol.Beacon, ok bool)
 	return b, !s.failed && string(s.rest) == `}`
 }
 
-// beaconScanner consumes the JSON of a beacon from left to right. After a mismatch, its results mean nothing.
+// beaconScanner consumes the JSON of a beacon from left to right. After a mismatch, its results
+// mean nothing.
 type beaconScanner struct {
 	rest   []byte
 	failed bool

@@ -18,18 +18,18 @@ const (
 	thawedEventsTimeout = time.Second // see [Watch.awaitEvents]
 )
 
-// freezeDetector detects from the times of a client's checks that its process has not been running. Its fields are atomic,
-// because the readers of a mirror take no lock.
+// freezeDetector detects from the times of a client's checks that its process has not been running.
+// Its fields are atomic, because the readers of a mirror take no lock.
 type freezeDetector struct {
 	due   atomic.Pointer[time.Time] // a later check shows that the process was frozen
 	thaws atomic.Uint64             // how often one has
 }
 
-// check records a check, and calls thawed if the process was frozen since the previous one. The times are those of
-// [pauseClock.tick].
+// check records a check, and calls thawed if the process was frozen since the previous one. The
+// times are those of [pauseClock.tick].
 //
-// A check is also late if the process is overloaded, and resyncs would then sustain the overload. It therefore counts only if no
-// other client in the process has run either.
+// A check is also late if the process is overloaded, and resyncs would then sustain the overload.
+// It therefore counts only if no other client in the process has run either.
 func (f *freezeDetector) check(now, resumed time.Time, thawed func()) {
 	due := f.due.Load()
 	if due != nil && resumed.After(*due) {
@@ -48,14 +48,15 @@ func (f *freezeDetector) suspected(now time.Time, known uint64) bool {
 // process is shared by all clients.
 var process pauseClock
 
-// pauseClock detects gaps between the checks of all clients. It uses the wall clock, which also counts the time for which the
-// whole host was suspended.
+// pauseClock detects gaps between the checks of all clients. It uses the wall clock, which also
+// counts the time for which the whole host was suspended.
 type pauseClock struct {
 	mu            sync.Mutex
 	last, resumed time.Time
 }
 
-// tick records a check. It returns the current time, and the end of the last gap that was longer than frozenAfter.
+// tick records a check. It returns the current time, and the end of the last gap that was longer
+// than frozenAfter.
 func (c *pauseClock) tick() (now, resumed time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -78,9 +79,10 @@ func (c *pauseClock) pausedSince(t time.Time) bool {
 	return resumed.After(t)
 }
 
-// awaitEvents keeps the reply that follows a freeze from overtaking the events that have piled up. The reply contains only the
-// last change of each key, so the watch would skip the earlier ones. If an event was lost without a sign, its repair waits
-// until the deadline; see TestThawedWatchSkipsNoEvent. It locks w.mu.
+// awaitEvents keeps the reply that follows a freeze from overtaking the events that have piled up.
+// The reply contains only the last change of each key, so the watch would skip the earlier ones. If
+// an event was lost without a sign, its repair waits until the deadline; see
+// TestThawedWatchSkipsNoEvent. It locks w.mu.
 func (w *Watch) awaitEvents(ctx context.Context, changes []Change, deadline time.Time) {
 	if _, ok := w.mode.(*healingMode); !ok { // a mirror needs only the state
 		return

@@ -11,17 +11,19 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// verifySoon is the delay from a resync to the next verification, a little over two beacon periods. By then the
-// subscription has reached all NATS servers, and a beacon covers everything that was published before it did.
+// verifySoon is the delay from a resync to the next verification, a little over two beacon periods.
+// By then the subscription has reached all NATS servers, and a beacon covers everything that was
+// published before it did.
 const verifySoon = 2*protocol.BeaconPeriod + protocol.BeaconPeriod/4
 
-// healingMode is the [watchMode] of a self-healing watch. It starts with a list, and passes each new event on
-// immediately. When events may be missing, and periodically as a verification, it requests the changes since
-// keys.Floor and passes on those that it had missed.
+// healingMode is the [watchMode] of a self-healing watch. It starts with a list, and passes each
+// new event on immediately. When events may be missing, and periodically as a verification, it
+// requests the changes since keys.Floor and passes on those that it had missed.
 type healingMode struct {
 	w *Watch
-	// awaited holds the changes above the floor that a verification has left to their events: the revision, by key. Such
-	// a change may hide an earlier one of its key, below the floor, whose event was lost.
+	// awaited holds the changes above the floor that a verification has left to their events: the
+	// revision, by key. Such a change may hide an earlier one of its key, below the floor, whose
+	// event was lost.
 	awaited map[string]uint64
 	replied uint64 // the revision up to which the last reply has shown every change, except those that awaited hides
 }
@@ -73,7 +75,8 @@ func (h *healingMode) through() uint64 {
 	return h.w.skipQuiet()
 }
 
-// awaitsEvents reports whether the floor may have passed a change that the consumer lacks; see awaited.
+// awaitsEvents reports whether the floor may have passed a change that the consumer lacks; see
+// awaited.
 func (h *healingMode) awaitsEvents() bool {
 	for key := range h.awaited {
 		if h.w.keys.Revision(key) <= h.w.keys.Floor {
@@ -164,8 +167,8 @@ func (h *healingMode) beginReply(t resyncTask, revision uint64) {
 
 func (h *healingMode) track(t resyncTask, c Change, revision uint64) (isNew bool, previous uint64) {
 	if t.inFlight(c) {
-		// Applying it now would skip earlier changes that are also in flight. If its event is lost, the next
-		// verification finds it.
+		// Applying it now would skip earlier changes that are also in flight. If its event is lost,
+		// the next verification finds it.
 		if h.w.keys.Revision(c.Key) <= t.until {
 			h.awaited[c.Key] = c.Revision
 		}

@@ -9,22 +9,23 @@ import (
 )
 
 const (
-	// maxSilence is how long watches stay fresh without a beacon: longer than one period, because hosts may be busy,
-	// and shorter than two.
+	// maxSilence is how long watches stay fresh without a beacon: longer than one period, because
+	// hosts may be busy, and shorter than two.
 	maxSilence = protocol.BeaconPeriod * 9 / 5
 
-	// restoredAfter is the silence after which a beacon with a lower term or sequence number is accepted, as a sign
-	// that the store was restored from older files. A deposed leader cannot send one that late, because its lease
-	// expired long before.
+	// restoredAfter is the silence after which a beacon with a lower term or sequence number is
+	// accepted, as a sign that the store was restored from older files. A deposed leader cannot
+	// send one that late, because its lease expired long before.
 	restoredAfter = 10 * protocol.BeaconPeriod
 )
 
-// leaderView is what a client concludes about the leader from beacons and reconnects: whether its watches are current, and
-// whether they have to resync. It only decides, and [leaderMonitor] acts. It has no lock, clock or connection, so a test can
-// replay any timeline; see TestTimelines. ADR 39 lists the timers.
+// leaderView is what a client concludes about the leader from beacons and reconnects: whether its
+// watches are current, and whether they have to resync. It only decides, and [leaderMonitor] acts.
+// It has no lock, clock or connection, so a test can replay any timeline; see TestTimelines. ADR 39
+// lists the timers.
 //
-// Views and beacons are passed by pointer. Copies are large enough to double the stacks of the goroutines that handle each
-// beacon, and a process may have thousands of clients.
+// Views and beacons are passed by pointer. Copies are large enough to double the stacks of the
+// goroutines that handle each beacon, and a process may have thousands of clients.
 type leaderView struct {
 	_ [0]sync.Mutex // makes go vet report copies
 
@@ -77,8 +78,8 @@ func (v *leaderView) observe(b *protocol.Beacon, a arrival) (d verdict) {
 	case v.yieldsTo(b, a.at):
 		d.replaced, v.published = true, 0
 	default:
-		// Another cluster or leader uses the same subjects, and the client stays with the first one. Or the beacon was
-		// delayed on a connection that the leader has lost.
+		// Another cluster or leader uses the same subjects, and the client stays with the first
+		// one. Or the beacon was delayed on a connection that the leader has lost.
 		v.mayHaveGap = true
 		return verdict{}
 	}
@@ -102,8 +103,8 @@ func (v *leaderView) follows(b *protocol.Beacon) bool {
 	return last.Cluster == "" || b.Cluster == last.Cluster && (b.Term > last.Term || b.Term == last.Term && b.Seq > last.Seq)
 }
 
-// yieldsTo reports whether the known leader has been silent for so long that the sender of b, which does not follow its
-// beacons, must have replaced it.
+// yieldsTo reports whether the known leader has been silent for so long that the sender of b, which
+// does not follow its beacons, must have replaced it.
 func (v *leaderView) yieldsTo(b *protocol.Beacon, now time.Time) bool {
 	timeout := maxSilence
 	if b.Cluster == v.last.Cluster {
@@ -120,9 +121,10 @@ func (v *leaderView) gapBefore(b *protocol.Beacon, now time.Time) (r suspicion) 
 		r = suspicion{reason: resetAnnounced, loss: true, lostRange: *b.Reset, mayPredate: true}
 	case last.Cluster == "":
 	case b.Term != last.Term:
-		// A new leader republishes what may not have arrived, and announces a reset for what it cannot. If this is
-		// the term's first beacon and the connection has lasted, the watches have missed nothing. Otherwise the
-		// client has missed earlier beacons, and perhaps a reset.
+		// A new leader republishes what may not have arrived, and announces a reset for what it
+		// cannot. If this is the term's first beacon and the connection has lasted, the watches
+		// have missed nothing. Otherwise the client has missed earlier beacons, and perhaps a
+		// reset.
 		lost := b.Resets > 0 || b.After > 0
 		r = suspicion{reason: leaderChanged, loss: lost, canWait: !lost && !v.mayHaveGap, published: b.Published}
 	case b.Resets != last.Resets:
@@ -133,14 +135,16 @@ func (v *leaderView) gapBefore(b *protocol.Beacon, now time.Time) (r suspicion) 
 	case b.After > last.Seq:
 		r = suspicion{reason: beaconMissing, loss: true}
 	}
-	// A late beacon alone is no reason to resync. If it continues the last one, nothing is missing, and on a busy
-	// host the watches' requests would delay the next beacon as well. After a reconnect or an ignored beacon,
-	// however, a restored store's sequence numbers may happen to continue the old ones.
+	// A late beacon alone is no reason to resync. If it continues the last one, nothing is missing,
+	// and on a busy host the watches' requests would delay the next beacon as well. After a
+	// reconnect or an ignored beacon, however, a restored store's sequence numbers may happen to
+	// continue the old ones.
 	if v.silent && v.mayHaveGap && r.reason == noReason {
 		r = suspicion{reason: beaconsResumed}
 	}
-	// The reconnect explains the gap, and has already caused a resync. If that reply comes from this leader's term, and
-	// nothing was reset since, it can lack only events that were sent before this beacon.
+	// The reconnect explains the gap, and has already caused a resync. If that reply comes from
+	// this leader's term, and nothing was reset since, it can lack only events that were sent
+	// before this beacon.
 	noReset := b.Resets == 0 || b.Term == last.Term && b.Resets == last.Resets
 	if v.catchingUp && noReset && termStart(b, now).Before(v.reconnectedAt) {
 		r.upTo = max(b.Sent, b.Published)
@@ -148,8 +152,9 @@ func (v *leaderView) gapBefore(b *protocol.Beacon, now time.Time) (r suspicion) 
 	return r
 }
 
-// lostBefore reports whether beacons before b were lost although the client was connected and subscribed to them. Load alone only
-// delays them, so a route between the NATS servers was down, as when one of those was paused.
+// lostBefore reports whether beacons before b were lost although the client was connected and
+// subscribed to them. Load alone only delays them, so a route between the NATS servers was down, as
+// when one of those was paused.
 func (v *leaderView) lostBefore(b *protocol.Beacon) bool {
 	switch {
 	case v.last.Cluster == "", v.mayHaveGap, v.reconnectedAt.After(v.lastAt):
@@ -161,8 +166,9 @@ func (v *leaderView) lostBefore(b *protocol.Beacon) bool {
 	return b.After > v.last.Seq && b.Age > v.last.Age+uint64(v.slowPeriod.Milliseconds())
 }
 
-// noteLoss records that beacons were lost, and reports whether that starts a run of losses. Only then are pending requests
-// resent early, or a route that keeps failing would cut every attempt short.
+// noteLoss records that beacons were lost, and reports whether that starts a run of losses. Only
+// then are pending requests resent early, or a route that keeps failing would cut every attempt
+// short.
 func (v *leaderView) noteLoss(now time.Time) (first bool) {
 	if first = now.Sub(v.lostAt) > congestion.MaxSlack; first {
 		v.lossBegan = now
@@ -171,8 +177,9 @@ func (v *leaderView) noteLoss(now time.Time) (first bool) {
 	return first
 }
 
-// delayOf returns how much longer b took to arrive than the last beacon, and whether that measures congestion. A long delay
-// counts only if it has made the watches stale, because a longer timeout also keeps the client on a frozen server.
+// delayOf returns how much longer b took to arrive than the last beacon, and whether that measures
+// congestion. A long delay counts only if it has made the watches stale, because a longer timeout
+// also keeps the client on a frozen server.
 func (v *leaderView) delayOf(b *protocol.Beacon, a arrival) (delay time.Duration, counts bool) {
 	if b.Term != v.last.Term || b.Age <= v.last.Age {
 		return 0, false
@@ -198,8 +205,9 @@ func (v *leaderView) notePeriod(b *protocol.Beacon, a arrival) {
 	v.handingOver = a.slow && v.slowPeriod == 0
 }
 
-// noteSilence records that the watches are notified that beacons have stopped. If the connection was lost, the client also
-// returns to ordinary beacons, or its watches would stay stale for up to a slow period.
+// noteSilence records that the watches are notified that beacons have stopped. If the connection
+// was lost, the client also returns to ordinary beacons, or its watches would stay stale for up to
+// a slow period.
 func (v *leaderView) noteSilence(disconnected bool) {
 	v.silent = true
 	if disconnected {
@@ -223,8 +231,8 @@ func (v *leaderView) leads(now time.Time) bool {
 	return !v.reconnectedAt.After(v.lastAt) && !now.After(v.silentAt())
 }
 
-// leaderChanged reports whether the leader of a term has been replaced since the given time. A client that has just
-// reconnected learns late of a leader that was already there.
+// leaderChanged reports whether the leader of a term has been replaced since the given time. A
+// client that has just reconnected learns late of a leader that was already there.
 func (v *leaderView) leaderChanged(term uint64, since time.Time) bool {
 	return term > 0 && v.last.Term > term && !v.termBegan.Before(since)
 }
@@ -234,8 +242,8 @@ func (v *leaderView) silentAt() time.Time {
 	return later(later(v.lastAt, v.slowUntil), v.reconnectedAt).Add(maxSilence)
 }
 
-// nextCheck returns when to check the watches and the connection unless a beacon arrives first. slack is that of the
-// [congestion.Estimator].
+// nextCheck returns when to check the watches and the connection unless a beacon arrives first.
+// slack is that of the [congestion.Estimator].
 func (v *leaderView) nextCheck(now time.Time, slack time.Duration) time.Time {
 	silent := v.silentAt()
 	next := now.Add(protocol.BeaconPeriod)
@@ -246,12 +254,14 @@ func (v *leaderView) nextCheck(now time.Time, slack time.Duration) time.Time {
 	return sooner(now, next, silent.Add(slack)) // to ping the server
 }
 
-// subscriptions returns which beacons the client needs. hasSlow is true if it subscribes to slow ones now.
+// subscriptions returns which beacons the client needs. hasSlow is true if it subscribes to slow
+// ones now.
 //
-// Every connection starts with ordinary beacons, and adds the slow ones while the leader offers them. It drops the ordinary
-// ones only after a slow one has arrived, so it misses nothing if the user may not receive those. If the next one is half a
-// period late, it returns to ordinary beacons before the watches become stale, because the new leader may be of a release
-// without slow beacons. See ADR 48.
+// Every connection starts with ordinary beacons, and adds the slow ones while the leader offers
+// them. It drops the ordinary ones only after a slow one has arrived, so it misses nothing if the
+// user may not receive those. If the next one is half a period late, it returns to ordinary beacons
+// before the watches become stale, because the new leader may be of a release without slow beacons.
+// See ADR 48.
 func (v *leaderView) subscriptions(now time.Time, hasSlow bool) (ordinary, slow bool) {
 	return !v.slowSuffices(now), v.slowPeriod > 0 || v.handingOver && hasSlow
 }
@@ -271,8 +281,8 @@ func termStart(b *protocol.Beacon, arrived time.Time) time.Time {
 	return arrived.Add(-time.Duration(b.Age) * time.Millisecond)
 }
 
-// sooner returns deadline if it lies between now and next, and otherwise next. A deadline that has passed needs no more
-// checks, which would only add to the load that made it pass.
+// sooner returns deadline if it lies between now and next, and otherwise next. A deadline that has
+// passed needs no more checks, which would only add to the load that made it pass.
 func sooner(now, next, deadline time.Time) time.Time {
 	if deadline.After(now) && deadline.Before(next) {
 		return deadline

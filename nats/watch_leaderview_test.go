@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// replay is a client's deciding parts on a clock that the test sets. Times are milliseconds since the first leader's term
-// began.
+// replay is a client's deciding parts on a clock that the test sets. Times are milliseconds since
+// the first leader's term began.
 type replay struct {
 	view    leaderView
 	freezes freezeDetector
@@ -25,7 +25,8 @@ func atMillis(ms int) time.Time { return time.Unix(1e9, 0).Add(time.Duration(ms)
 // happening is something that happens to a client. It returns what the client decides.
 type happening func(*replay, time.Time) string
 
-// beat is beacon number seq of a leader that sends one each second. It defaults to the first leader of cluster c.
+// beat is beacon number seq of a leader that sends one each second. It defaults to the first leader
+// of cluster c.
 type beat struct {
 	cluster           string
 	term, seq, period uint64
@@ -83,7 +84,8 @@ func describe(parts ...string) string {
 	return strings.Join(slices.DeleteFunc(parts, func(s string) bool { return s == "" }), ", ")
 }
 
-// TestTimelines checks what a client decides at each step of a timeline. Each starts with beacon 1 and a check at time 0.
+// TestTimelines checks what a client decides at each step of a timeline. Each starts with beacon 1
+// and a check at time 0.
 func TestTimelines(t *testing.T) {
 	type step struct {
 		at   int
@@ -261,8 +263,8 @@ func TestLeaderMonitor(t *testing.T) {
 	}
 }
 
-// TestBeaconMissedBeforeReconnect checks that a client that missed a beacon while reconnecting waits a whole period
-// for the next one before its watches become stale.
+// TestBeaconMissedBeforeReconnect checks that a client that missed a beacon while reconnecting
+// waits a whole period for the next one before its watches become stale.
 func TestBeaconMissedBeforeReconnect(t *testing.T) {
 	var v leaderView
 	now := time.Now()

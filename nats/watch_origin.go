@@ -7,8 +7,8 @@ import (
 	"github.com/watchcast/watchcast/nats/internal/chain"
 )
 
-// origin is the store that a watch's revisions belong to. Another cluster can replace it, or the same cluster after a
-// restore from older files. It is guarded by Watch.mu.
+// origin is the store that a watch's revisions belong to. Another cluster can replace it, or the
+// same cluster after a restore from older files. It is guarded by Watch.mu.
 type origin struct {
 	cluster string // ID of the cluster; empty until a reply or a beacon arrives
 	newest  uint64 // highest revision of an event from this store
@@ -18,7 +18,8 @@ type origin struct {
 	keepsKeys bool   // the cluster lacks most of those keys, and their deletion is withheld
 }
 
-// clusterOfKeys returns the ID of the cluster, or "" if the consumer also has keys of the former one.
+// clusterOfKeys returns the ID of the cluster, or "" if the consumer also has keys of the former
+// one.
 func (o *origin) clusterOfKeys() string {
 	if o.keepsKeys {
 		return ""
@@ -34,16 +35,16 @@ func (o *origin) judgeList(missing, present int) {
 	}
 }
 
-// ClusterID returns the ID of the cluster that the watch follows, or "" if no node has reported one yet. It changes before
-// [Watch.Next] returns anything from another cluster's replies.
+// ClusterID returns the ID of the cluster that the watch follows, or "" if no node has reported one
+// yet. It changes before [Watch.Next] returns anything from another cluster's replies.
 func (w *Watch) ClusterID() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.origin.cluster
 }
 
-// storeReplaced restarts the watch because a beacon came from a different store, in the same cluster or another one.
-// The watch may already know the other cluster. It locks w.mu.
+// storeReplaced restarts the watch because a beacon came from a different store, in the same
+// cluster or another one. The watch may already know the other cluster. It locks w.mu.
 func (w *Watch) storeReplaced(before, cluster string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -67,8 +68,8 @@ func (w *Watch) switchCluster(cluster string) {
 	w.restart()
 }
 
-// restart forgets all revisions, because a store with different ones has replaced the known store. The caller must
-// hold w.mu.
+// restart forgets all revisions, because a store with different ones has replaced the known store.
+// The caller must hold w.mu.
 func (w *Watch) restart() {
 	w.origin.newest, w.progress = 0, 0
 	w.chain = chain.Follower{}

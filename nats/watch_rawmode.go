@@ -8,14 +8,15 @@ import (
 	"github.com/watchcast/watchcast/nats/internal/keytracker"
 )
 
-// rawMode is the [watchMode] for [WatchOptions.Raw]. It reports losses instead of recovering from them, so its resyncs
-// request only the store's revision: the first shows where the watch starts, and later ones whether the store was replaced.
+// rawMode is the [watchMode] for [WatchOptions.Raw]. It reports losses instead of recovering from
+// them, so its resyncs request only the store's revision: the first shows where the watch starts,
+// and later ones whether the store was replaced.
 type rawMode struct {
 	w              *Watch
 	reportedLost   Range // the last loss that was reported for all keys
 	lossUnreported bool  // the backlog had no room for a change or a loss
-	// excused means that the watch has just started, or reported a loss without a range. A gap needs no report until the
-	// reply shows where the chain continues.
+	// excused means that the watch has just started, or reported a loss without a range. A gap
+	// needs no report until the reply shows where the chain continues.
 	excused bool
 }
 
@@ -59,7 +60,8 @@ func (r *rawMode) handle(e *fanout.Event, l chain.Link) {
 	}
 }
 
-// follow advances the chain to an event, and returns the range of the changes that it skips, or nil.
+// follow advances the chain to an event, and returns the range of the changes that it skips, or
+// nil.
 func (r *rawMode) follow(e *fanout.Event, l chain.Link) (skipped *Range) {
 	w, through := r.w, r.through()
 	switch {

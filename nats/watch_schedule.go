@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// schedule decides when a watch resyncs, and what it requests. A resync is due while one is pending, and at verifyAt.
-// Only its methods change it. It is guarded by Watch.mu.
+// schedule decides when a watch resyncs, and what it requests. A resync is due while one is
+// pending, and at verifyAt. Only its methods change it. It is guarded by Watch.mu.
 type schedule struct {
 	kind     resyncKind  // of the next resync
 	wanted   uint64      // number of reasons to resync so far
@@ -45,7 +45,8 @@ const (
 // pending reports whether there is a reason to resync that no reply has satisfied yet.
 func (s *schedule) pending() bool { return s.wanted != s.done }
 
-// isRoutine reports whether the next verification needs only the recent changes, and follows no failure.
+// isRoutine reports whether the next verification needs only the recent changes, and follows no
+// failure.
 func (s *schedule) isRoutine() bool {
 	return s.urgency == routine && s.kind == fetchChanges && s.failure == nil
 }
@@ -108,7 +109,8 @@ func (s *schedule) expectRevision(revision uint64) { s.mayLack = max(s.mayLack, 
 // verifyNext sets the time of the next verification, or zero for never.
 func (s *schedule) verifyNext(at time.Time) { s.verifyAt = at }
 
-// verifyBy brings the next verification forward, and reports whether it was planned for a later time.
+// verifyBy brings the next verification forward, and reports whether it was planned for a later
+// time.
 func (s *schedule) verifyBy(at time.Time) bool {
 	later := s.verifyAt.After(at)
 	if later {
@@ -117,7 +119,8 @@ func (s *schedule) verifyBy(at time.Time) bool {
 	return later
 }
 
-// requireVerification keeps the next verification from being skipped. If none is planned, next provides its time.
+// requireVerification keeps the next verification from being skipped. If none is planned, next
+// provides its time.
 func (s *schedule) requireVerification(next func() time.Time) {
 	s.urgency = max(s.urgency, required)
 	if s.verifyAt.IsZero() {
@@ -138,8 +141,8 @@ func (s *schedule) dequeue(err error) { s.queued, s.failure = false, err }
 // startPacing reports whether the resync that has just ended was the first. It needs no lock.
 func (s *schedule) startPacing() bool { return !s.paced.Swap(true) }
 
-// settle records that the watch has the state at a revision, and reports whether that is as recent as expected. With list,
-// the next resync is a list again.
+// settle records that the watch has the state at a revision, and reports whether that is as recent
+// as expected. With list, the next resync is a list again.
 func (s *schedule) settle(revision uint64, list bool) (enough bool) {
 	enough, s.mayLack, s.kind = revision >= s.mayLack, 0, fetchChanges
 	if list {

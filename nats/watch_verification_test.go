@@ -7,8 +7,9 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// TestVerificationCoversEventsAheadOfTheBeacon: events can be newer than the last beacon. A follower that replied from the
-// beacon's revision would look like a replaced store, so a shared request requires the newest revision of any of its watches.
+// TestVerificationCoversEventsAheadOfTheBeacon: events can be newer than the last beacon. A
+// follower that replied from the beacon's revision would look like a replaced store, so a shared
+// request requires the newest revision of any of its watches.
 func TestVerificationCoversEventsAheadOfTheBeacon(t *testing.T) {
 	t.Parallel()
 	const listed, published = 10, 20
@@ -37,7 +38,8 @@ func TestVerificationCoversEventsAheadOfTheBeacon(t *testing.T) {
 	}
 }
 
-// TestMirrorVerifiesOnlyWhatLinksLeaveOpen: it requests nothing while linked events arrive, and then only what may follow them.
+// TestMirrorVerifiesOnlyWhatLinksLeaveOpen: it requests nothing while linked events arrive, and
+// then only what may follow them.
 func TestMirrorVerifiesOnlyWhatLinksLeaveOpen(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -66,7 +68,8 @@ func TestMirrorVerifiesOnlyWhatLinksLeaveOpen(t *testing.T) {
 	}
 }
 
-// TestPostponedVerificationAdvancesTheMirror: beacons show that no key has changed since the last event, so no request will follow.
+// TestPostponedVerificationAdvancesTheMirror: beacons show that no key has changed since the last
+// event, so no request will follow.
 func TestPostponedVerificationAdvancesTheMirror(t *testing.T) {
 	t.Parallel()
 	w := linkedWatch(t, "a.>", newMirrorMode)

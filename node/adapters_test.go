@@ -14,8 +14,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestForeignPeerIsDroppedOnLearningCluster: a node of another cluster connects before this one knows its own
-// cluster ID. Learning the ID closes the connection, so that the foreign node cannot replicate its log here.
+// TestForeignPeerIsDroppedOnLearningCluster: a node of another cluster connects before this one
+// knows its own cluster ID. Learning the ID closes the connection, so that the foreign node cannot
+// replicate its log here.
 func TestForeignPeerIsDroppedOnLearningCluster(t *testing.T) {
 	t.Parallel()
 	c, _ := clustertest.Participant(t)
@@ -35,8 +36,8 @@ func TestForeignPeerIsDroppedOnLearningCluster(t *testing.T) {
 	}
 }
 
-// TestJoinerDelaysStaleReads: a new member serves stale reads only once it has everything that was committed
-// when it joined.
+// TestJoinerDelaysStaleReads: a new member serves stale reads only once it has everything that was
+// committed when it joined.
 func TestJoinerDelaysStaleReads(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)

@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// TestLargestEntries: the largest put and the largest batch survive a restart. One more byte is rejected, by
-// the Go API and over NATS, and changes nothing. Only the long run stores the batch.
+// TestLargestEntries: the largest put and the largest batch survive a restart. One more byte is
+// rejected, by the Go API and over NATS, and changes nothing. Only the long run stores the batch.
 func TestLargestEntries(t *testing.T) {
 	t.Parallel()
 	config := single(t)

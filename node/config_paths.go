@@ -13,8 +13,9 @@ func (c *Config) paths() []*string {
 	}
 }
 
-// anchorPaths makes the paths absolute, because an application may change its working directory while the node runs. It follows
-// [Config.check], whose errors must see a path as it was written to recognize a secret in its place.
+// anchorPaths makes the paths absolute, because an application may change its working directory
+// while the node runs. It follows [Config.check], whose errors must see a path as it was written to
+// recognize a secret in its place.
 func (c *Config) anchorPaths() error {
 	if c.ownsProcess {
 		return nil

@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// TestEveryPathIsAnchored fails for a new string field until it is listed here, or in [Config.paths].
+// TestEveryPathIsAnchored fails for a new string field until it is listed here, or in
+// [Config.paths].
 func TestEveryPathIsAnchored(t *testing.T) {
 	others := strings.Fields(`ID NATS NATSURL NATSPublisherURL Routes JoinRoutes ClusterSecret Raft Peers RaftAdvertise Join AutoJoin
 		HTTP HTTPOrigins Subjects Version`)
@@ -35,7 +36,8 @@ func TestEveryPathIsAnchored(t *testing.T) {
 	visit("", reflect.ValueOf(&c).Elem())
 }
 
-// TestNodeOutlastsChdir: a node keeps its data, and follows its files, after the application has changed its directory.
+// TestNodeOutlastsChdir: a node keeps its data, and follows its files, after the application has
+// changed its directory.
 func TestNodeOutlastsChdir(t *testing.T) {
 	dir, elsewhere := t.TempDir(), t.TempDir()
 	t.Chdir(dir)

@@ -21,7 +21,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/inside"
 )
 
-// TestBadConfig: each error wraps ErrConfig, and is one line with the field, its value and the remedy.
+// TestBadConfig: each error wraps ErrConfig, and is one line with the field, its value and the
+// remedy.
 func TestBadConfig(t *testing.T) {
 	peers := map[string]string{DefaultID: "127.0.0.1:7000"}
 	for _, c := range []struct {
@@ -195,8 +196,8 @@ func TestUnreachableNATSHidesCredentials(t *testing.T) {
 
 const longSecret = "sixteen bytes..."
 
-// TestClusterDefaults: an ID, the peers and a secret are enough for a cluster. Configurations that version 0.1
-// accepts keep their meaning.
+// TestClusterDefaults: an ID, the peers and a secret are enough for a cluster. Configurations that
+// version 0.1 accepts keep their meaning.
 func TestClusterDefaults(t *testing.T) {
 	three := map[string]string{"n1": "10.0.0.1", "n2": "n2.example.com", "n3": "fd00::3"}
 	with := func(change func(*Config)) Config {

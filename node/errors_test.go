@@ -15,7 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// TestWireErrors: each error has the right code and a one-line description, because it is sent in a header.
+// TestWireErrors: each error has the right code and a one-line description, because it is sent in a
+// header.
 func TestWireErrors(t *testing.T) {
 	for _, c := range []struct {
 		err  error
@@ -69,7 +70,8 @@ func TestServiceErrorRemoved(t *testing.T) {
 	}
 }
 
-// TestErrorNamesMatchEitherSource: a check keeps working when code moves between a Node and its Client.
+// TestErrorNamesMatchEitherSource: a check keeps working when code moves between a Node and its
+// Client.
 func TestErrorNamesMatchEitherSource(t *testing.T) {
 	outcomes := [][2]error{
 		{fsm.ErrNotFound, nats.ErrNotFound},

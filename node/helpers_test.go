@@ -7,8 +7,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// The unit tests in this package need at most one node, and cannot import package clustertest, which
-// imports this one. Tests of a cluster are in node/test.
+// The unit tests in this package need at most one node, and cannot import package clustertest,
+// which imports this one. Tests of a cluster are in node/test.
 
 // single returns the configuration of a single node on free ports.
 func single(t *testing.T) Config {

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
-// TestWatchMembersSlow: a slow consumer delays no one. Afterwards it receives one value, the newest,
-// however many changes there were.
+// TestWatchMembersSlow: a slow consumer delays no one. Afterwards it receives one value, the
+// newest, however many changes there were.
 func TestWatchMembersSlow(t *testing.T) {
 	n := &Node{members: membership.New(membership.Options{}, nil, nil, lifecycle.New())} // a node in which nothing else changes
 	_, changed := n.members.Roster.Get()

@@ -9,12 +9,13 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// The open-file limit is divided among the kinds of connections and the node itself. Each connection uses a
-// file descriptor, and clients may open any number, but the node must always be able to open its next log
-// segment.
+// The open-file limit is divided among the kinds of connections and the node itself. Each
+// connection uses a file descriptor, and clients may open any number, but the node must always be
+// able to open its next log segment.
 const (
 	minFiles = 128
-	// HTTP, unauthenticated connections to the Raft port, and the node itself each get an eighth of the limit.
+	// HTTP, unauthenticated connections to the Raft port, and the node itself each get an eighth of
+	// the limit.
 	fileShare    = 8
 	ownFiles     = 64  // minimum for the node itself: listeners, log, snapshots, peers, certificates
 	maxAnonymous = 256 // cap on HTTP connections without watches, and on unauthenticated Raft connections
@@ -33,7 +34,8 @@ type fileShares struct {
 	raft    transport.Budget
 }
 
-// streams returns how many HTTP connections may serve a watch. The rest are reserved for other requests.
+// streams returns how many HTTP connections may serve a watch. The rest are reserved for other
+// requests.
 func (s fileShares) streams() int { return httpapi.Requests(s.http) * 3 / 4 }
 
 // fewFiles reports whether a higher open-file limit would allow more HTTP watches.
@@ -53,7 +55,8 @@ func (c *Config) share(files int) (fileShares, error) {
 	// A high limit gives HTTP more connections for watches, but never at the expense of MaxClients.
 	watches := min(maxHTTPWatches, max(0, files-fileShare*maxAnonymous)/4, max(0, rest-c.MaxClients))
 	s.http += watches
-	// These come out of the node's own eighth, like the connections that it would open as a follower.
+	// These come out of the node's own eighth, like the connections that it would open as a
+	// follower.
 	relayed := min(transport.MaxRelayed, max(0, files/fileShare-ownFiles)/2)
 	s.raft.Reserved = min(maxReserved, relayed/2)
 	s.raft.Relayed = relayed - s.raft.Reserved

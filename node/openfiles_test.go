@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestOpenFileShares: under any limit that a node accepts, the connections leave enough files for the node
-// itself.
+// TestOpenFileShares: under any limit that a node accepts, the connections leave enough files for
+// the node itself.
 func TestOpenFileShares(t *testing.T) {
 	for _, c := range []struct {
 		name     string
@@ -42,7 +42,8 @@ func TestOpenFileShares(t *testing.T) {
 	}
 }
 
-// TestAdviceAboutOpenFiles: a node advises raising the open-file limit only if that allows more HTTP watches.
+// TestAdviceAboutOpenFiles: a node advises raising the open-file limit only if that allows more
+// HTTP watches.
 func TestAdviceAboutOpenFiles(t *testing.T) {
 	for _, c := range []Config{{}, {MaxClients: 60_000}} {
 		c.defaults()

@@ -7,7 +7,8 @@ import (
 	"syscall"
 )
 
-// openFiles returns the process's open-file limit. The Go runtime raises it to the hard limit at startup.
+// openFiles returns the process's open-file limit. The Go runtime raises it to the hard limit at
+// startup.
 func openFiles() int {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {

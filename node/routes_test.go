@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// bareBroker runs a NATS server with a node's options, except that it has no users, a lower limit on pending
-// bytes, and a long route ping interval, so that a stalled route stays up.
+// bareBroker runs a NATS server with a node's options, except that it has no users, a lower limit
+// on pending bytes, and a long route ping interval, so that a stalled route stays up.
 func bareBroker(t *testing.T, id string, waiting int64, change func(*node.Config)) *server.Server {
 	t.Helper()
 	c := node.Config{ID: id, NATS: "127.0.0.1:0", Routes: freeport.Address(t), ClusterSecret: "long enough", Logger: wait.Logger(t), MaxPayload: 1 << 20}
@@ -42,8 +42,9 @@ func bareBroker(t *testing.T, id string, waiting int64, change func(*node.Config
 	return s
 }
 
-// TestFullRoute: the route from the leader's NATS server stalls until its pending bytes reach the limit. The
-// route stays up, and a subscriber at the other end receives everything that a beacon reports as published.
+// TestFullRoute: the route from the leader's NATS server stalls until its pending bytes reach the
+// limit. The route stays up, and a subscriber at the other end receives everything that a beacon
+// reports as published.
 func TestFullRoute(t *testing.T) {
 	t.Parallel()
 	const waiting = 8 << 20

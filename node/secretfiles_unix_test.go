@@ -27,8 +27,8 @@ func TestAllSecretFiles(t *testing.T) {
 	}
 }
 
-// TestSecretMounts: Kubernetes and Docker mount secrets world-readable and owned by root, which causes no
-// warning. A world-readable file of the node's own user does.
+// TestSecretMounts: Kubernetes and Docker mount secrets world-readable and owned by root, which
+// causes no warning. A world-readable file of the node's own user does.
 func TestSecretMounts(t *testing.T) {
 	t.Parallel()
 	const root, user, other = 0, 1000, 1001

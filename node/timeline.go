@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// Timeline implements [kvapi.Store]. A follower searches its own history, which keeps the work away from the leader.
+// Timeline implements [kvapi.Store]. A follower searches its own history, which keeps the work away
+// from the leader.
 func (s webKeys) Timeline(ctx context.Context, stale bool) (service.TimelineReader, error) {
 	return s.localState(ctx, stale)
 }

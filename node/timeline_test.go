@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// scriptedStore is a state machine whose log entries are a millisecond apart, however slow the host is.
+// scriptedStore is a state machine whose log entries are a millisecond apart, however slow the host
+// is.
 type scriptedStore struct {
 	*fsm.FSM
 	t    *testing.T
@@ -78,7 +79,8 @@ func (s *scriptedStore) reload() {
 	}
 }
 
-// links returns the field continued of each revision of a page, and the number of turns that the page took.
+// links returns the field continued of each revision of a page, and the number of turns that the
+// page took.
 func (s *scriptedStore) links(pattern string, before uint64) (continued []string, turns int) {
 	turn := func(work func()) error { turns++; work(); return nil }
 	filter, _ := fanout.PatternFilter(pattern)
@@ -170,7 +172,8 @@ func TestBatchesAreLinkedAlsoAfterASnapshot(t *testing.T) {
 	}
 }
 
-// Each import ends with a full batch, so only the keys that the next one writes again show where it ends.
+// Each import ends with a full batch, so only the keys that the next one writes again show where it
+// ends.
 func TestImportsAreSeparatedWhereverAPageStarts(t *testing.T) {
 	t.Parallel()
 	s := newScriptedStore(t)

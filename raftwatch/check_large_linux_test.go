@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// TestSnapshotDoesNotReadLargeValues: all but the first and last page of each value is unreadable memory.
+// TestSnapshotDoesNotReadLargeValues: all but the first and last page of each value is unreadable
+// memory.
 func TestSnapshotDoesNotReadLargeValues(t *testing.T) {
 	t.Parallel()
 	value, err := syscall.Mmap(-1, 0, 2*snapshotBudget, syscall.PROT_READ, syscall.MAP_ANON|syscall.MAP_PRIVATE)

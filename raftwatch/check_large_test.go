@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
-// TestForgottenChangesOfLargeValues: CheckChanges finds every change, and a snapshot all but those deep inside a value that
-// exceeds its budget.
+// TestForgottenChangesOfLargeValues: CheckChanges finds every change, and a snapshot all but those
+// deep inside a value that exceeds its budget.
 func TestForgottenChangesOfLargeValues(t *testing.T) {
 	const size = snapshotBudget * 2 / 3 // only the first of two values is hashed whole
 	for name, c := range map[string]struct {

@@ -137,7 +137,8 @@ func TestOptionalMethods(t *testing.T) {
 	}
 }
 
-// TestStateMayLendItsValues: like a database cursor, State overwrites each value after it has yielded it.
+// TestStateMayLendItsValues: like a database cursor, State overwrites each value after it has
+// yielded it.
 func TestStateMayLendItsValues(t *testing.T) {
 	t.Parallel()
 	s := newServices()

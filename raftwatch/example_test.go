@@ -115,7 +115,8 @@ func Example() {
 	// put service.db 10.0.0.3
 }
 
-// After a restart, Raft replays the log. The watcher starts afterward, so it receives only new changes.
+// After a restart, Raft replays the log. The watcher starts afterward, so it receives only new
+// changes.
 func ExampleMachine_AwaitReplay() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()

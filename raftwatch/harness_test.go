@@ -31,7 +31,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestMain fails if a test leaks a goroutine, except for those that wait for Raft after its shutdown; see barrier.
+// TestMain fails if a test leaks a goroutine, except for those that wait for Raft after its
+// shutdown; see barrier.
 func TestMain(m *testing.M) {
 	longtest.SetParallel(4)
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/raft.(*logFuture).Error"), goleak.IgnoreAnyFunction("github.com/hashicorp/raft.(*deferError).Error"))
@@ -200,8 +201,8 @@ func timeouts(d time.Duration) func(*raft.Config) {
 	}
 }
 
-// makeFirstLeader makes the first node the leader. It stays leader until it is isolated or transfers the
-// leadership, even on a busy host.
+// makeFirstLeader makes the first node the leader. It stays leader until it is isolated or
+// transfers the leadership, even on a busy host.
 func (c *cluster) makeFirstLeader() (leader *node) {
 	for _, n := range c.nodes {
 		n.changed = timeouts(time.Minute)
@@ -222,7 +223,8 @@ func startCluster(t *testing.T, size int) *cluster {
 	return c
 }
 
-// start starts all nodes, and makes the first one stand for election without waiting for its timeout.
+// start starts all nodes, and makes the first one stand for election without waiting for its
+// timeout.
 func (c *cluster) start() {
 	c.t.Helper()
 	for _, n := range c.nodes {

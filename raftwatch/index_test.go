@@ -15,9 +15,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestIndexModel: a list is the state of the machine. The state at a revision, with the changes since then, is the
-// current state. The changes are known unless a snapshot was restored since, or more keys were deleted than are
-// remembered.
+// TestIndexModel: a list is the state of the machine. The state at a revision, with the changes
+// since then, is the current state. The changes are known unless a snapshot was restored since, or
+// more keys were deleted than are remembered.
 func TestIndexModel(t *testing.T) {
 	everything, err := fanout.PatternFilter("service.>")
 	if err != nil {
@@ -116,8 +116,9 @@ func TestIndexModel(t *testing.T) {
 	})
 }
 
-// TestRestoreWhileLeaderStarts: if a snapshot is restored while a new leader waits for earlier terms, the leader
-// waits again. The snapshot may be above what it waited for, which would make its revision too low.
+// TestRestoreWhileLeaderStarts: if a snapshot is restored while a new leader waits for earlier
+// terms, the leader waits again. The snapshot may be above what it waited for, which would make its
+// revision too low.
 func TestRestoreWhileLeaderStarts(t *testing.T) {
 	m, _ := newMachine(t)
 	before := m.index.restoreCount()
@@ -130,8 +131,8 @@ func TestRestoreWhileLeaderStarts(t *testing.T) {
 	}
 }
 
-// TestReadersDuringApply: while entries are applied, readers list the keys and then follow the changes with since
-// requests.
+// TestReadersDuringApply: while entries are applied, readers list the keys and then follow the
+// changes with since requests.
 func TestReadersDuringApply(t *testing.T) {
 	everything, err := fanout.PatternFilter("service.>")
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestPublishWaitsForASlowLogin: both connections are established although each login takes longer than nats.go allows.
+// TestPublishWaitsForASlowLogin: both connections are established although each login takes longer
+// than nats.go allows.
 func TestPublishWaitsForASlowLogin(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -33,7 +34,8 @@ func TestPublishWaitsForASlowLogin(t *testing.T) {
 	c.mirror().equals(n)
 }
 
-// TestSlowLoginDoesNotDelayTheEndOfPublish: once its context has ended, Publish gives a login no extra time.
+// TestSlowLoginDoesNotDelayTheEndOfPublish: once its context has ended, Publish gives a login no
+// extra time.
 func TestSlowLoginDoesNotDelayTheEndOfPublish(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)

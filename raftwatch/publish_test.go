@@ -52,8 +52,8 @@ func TestKilledLeaders(t *testing.T) {
 	m.equals(c.leader())
 }
 
-// TestOldLeader: an isolated leader still believes that it is the leader. Clients get the new leader's state, and
-// miss no change.
+// TestOldLeader: an isolated leader still believes that it is the leader. Clients get the new
+// leader's state, and miss no change.
 func TestOldLeader(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -129,8 +129,8 @@ func TestUnpublishedInASnapshot(t *testing.T) {
 	l.mu.Unlock()
 }
 
-// TestNoDuplicatesAfterSnapshot: a follower installs a snapshot and becomes leader, so it lists keys without knowing
-// their revisions. A self-healing watch reports none of them again.
+// TestNoDuplicatesAfterSnapshot: a follower installs a snapshot and becomes leader, so it lists
+// keys without knowing their revisions. A self-healing watch reports none of them again.
 func TestNoDuplicatesAfterSnapshot(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -163,8 +163,9 @@ func TestNoDuplicatesAfterSnapshot(t *testing.T) {
 	}
 }
 
-// TestOversizedValue: a value that exceeds max_payload makes a mirror stale with an error that names the key. Repeated
-// requests add nothing to the log, and the mirror recovers when the value shrinks.
+// TestOversizedValue: a value that exceeds max_payload makes a mirror stale with an error that
+// names the key. Repeated requests add nothing to the log, and the mirror recovers when the value
+// shrinks.
 func TestOversizedValue(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.MaxPayload = 64 << 10 })
@@ -260,8 +261,8 @@ func TestOperatorRestores(t *testing.T) {
 	m.equals(leader)
 }
 
-// TestSeparateUsers: a node works with the two users whose permissions docs/protocol.md lists, and no client can
-// make the user that serves requests publish an event.
+// TestSeparateUsers: a node works with the two users whose permissions docs/protocol.md lists, and
+// no client can make the user that serves requests publish an event.
 func TestSeparateUsers(t *testing.T) {
 	t.Parallel()
 	events, requests := []string{"watch.>", "_watch.>"}, []string{"kv.>"}
@@ -300,8 +301,8 @@ func TestSeparateUsers(t *testing.T) {
 	l.complete() // fails for a message that is not an event
 }
 
-// TestPublishSurvivesNATSRestart: Publish waits for a NATS server that is not running yet, and continues after a restart
-// of the NATS server.
+// TestPublishSurvivesNATSRestart: Publish waits for a NATS server that is not running yet, and
+// continues after a restart of the NATS server.
 func TestPublishSurvivesNATSRestart(t *testing.T) {
 	t.Parallel()
 	port := freeport.Port(t)
@@ -325,7 +326,8 @@ func TestPublishSurvivesNATSRestart(t *testing.T) {
 	c.waitForBeacons()
 }
 
-// TestPublishLeavesASilentNATSServer: both connections move to the other server, and events arrive again.
+// TestPublishLeavesASilentNATSServer: both connections move to the other server, and events arrive
+// again.
 func TestPublishLeavesASilentNATSServer(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -349,7 +351,8 @@ func TestPublishLeavesASilentNATSServer(t *testing.T) {
 	m.equals(n)
 }
 
-// TestStopWithoutNATSServer: if everything was published, Publish returns immediately, even without a NATS server.
+// TestStopWithoutNATSServer: if everything was published, Publish returns immediately, even without
+// a NATS server.
 func TestStopWithoutNATSServer(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -377,8 +380,8 @@ func TestStopWithoutNATSServer(t *testing.T) {
 	n.published <- nil // for the node's stop, which waits for a result
 }
 
-// TestPublishDrainsOnExit: when Publish returns, the NATS servers have everything that was committed. A second call in the
-// same term continues the beacon numbering.
+// TestPublishDrainsOnExit: when Publish returns, the NATS servers have everything that was
+// committed. A second call in the same term continues the beacon numbering.
 func TestPublishDrainsOnExit(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -454,8 +457,8 @@ func TestSnapshotRestoredAgain(t *testing.T) {
 	}
 }
 
-// TestRollingRestart: nodes are restarted one at a time, each when all nodes have received a beacon. No change is
-// missing, and none is announced as lost.
+// TestRollingRestart: nodes are restarted one at a time, each when all nodes have received a
+// beacon. No change is missing, and none is announced as lost.
 func TestRollingRestart(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -484,9 +487,9 @@ func TestRollingRestart(t *testing.T) {
 	m.equals(c.leader())
 }
 
-// TestFullClusterRestart: all nodes are restarted from their disks, with snapshots, so no node knows what
-// was published. That is announced, and clients get the state again, even if nothing more is
-// written.
+// TestFullClusterRestart: all nodes are restarted from their disks, with snapshots, so no node
+// knows what was published. That is announced, and clients get the state again, even if nothing
+// more is written.
 func TestFullClusterRestart(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -563,8 +566,8 @@ func (n *node) takeOver(others ...*node) {
 	})
 }
 
-// TestFollowersTrackProgress: a follower learns the published revision from progress messages, so that it
-// republishes little when it becomes leader. It ignores leaders of earlier terms.
+// TestFollowersTrackProgress: a follower learns the published revision from progress messages, so
+// that it republishes little when it becomes leader. It ignores leaders of earlier terms.
 func TestFollowersTrackProgress(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -602,8 +605,8 @@ func TestFollowersTrackProgress(t *testing.T) {
 	reaches(41)
 }
 
-// TestOtherClusterIsIgnored: acknowledgements and resets from another cluster on the same subjects are ignored,
-// even if its nodes have the same IDs.
+// TestOtherClusterIsIgnored: acknowledgements and resets from another cluster on the same subjects
+// are ignored, even if its nodes have the same IDs.
 func TestOtherClusterIsIgnored(t *testing.T) {
 	m, _ := newMachine(t)
 	p := &publishing{
@@ -703,8 +706,8 @@ func TestEventsOnly(t *testing.T) {
 	}
 }
 
-// TestPublishRejectsBadOptions: Publish returns immediately for invalid options. The error says what is wrong, and contains
-// no password.
+// TestPublishRejectsBadOptions: Publish returns immediately for invalid options. The error says
+// what is wrong, and contains no password.
 func TestPublishRejectsBadOptions(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
@@ -748,7 +751,8 @@ func TestPublishRejectsBadOptions(t *testing.T) {
 	}
 }
 
-// TestPublishFailsOnRejectedLogin: if the NATS server rejects the login at the start, Publish returns an error.
+// TestPublishFailsOnRejectedLogin: if the NATS server rejects the login at the start, Publish
+// returns an error.
 func TestPublishFailsOnRejectedLogin(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.Username, o.Password = "known", "secret" })

@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// database is a state machine that outlives its Raft, as one on disk does. It skips the entries that it already holds.
+// database is a state machine that outlives its Raft, as one on disk does. It skips the entries
+// that it already holds.
 type database struct {
 	*services
 	applied   uint64
@@ -114,8 +115,9 @@ func (a *restartable) write(t *testing.T, words string) uint64 {
 	return f.Index()
 }
 
-// TestResumeAfterRestart: however an application that starts with keys is restarted, a watcher that resumes receives every later
-// change, or a Reset. One that has handled the last entry receives no Reset, unless that entry is only in a snapshot.
+// TestResumeAfterRestart: however an application that starts with keys is restarted, a watcher that
+// resumes receives every later change, or a Reset. One that has handled the last entry receives no
+// Reset, unless that entry is only in a snapshot.
 func TestResumeAfterRestart(t *testing.T) {
 	t.Parallel()
 	for name, kind := range map[string]restartable{
@@ -193,7 +195,8 @@ func wordsUntil(t *testing.T, w *fanout.Watcher, last string) (words []string, l
 	return words, w == nil
 }
 
-// reopened returns a machine whose database holds db=1 and all entries up to 6. It has skipped the given ones.
+// reopened returns a machine whose database holds db=1 and all entries up to 6. It has skipped the
+// given ones.
 func reopened(t *testing.T, skipped ...uint64) *Machine {
 	t.Helper()
 	db := newDatabase()
@@ -213,8 +216,8 @@ func applyConfiguration(m *Machine, index uint64) {
 	m.FSM().(raft.BatchingFSM).ApplyBatch([]*raft.Log{{Index: index, Type: raft.LogConfiguration}})
 }
 
-// TestSkippedEntriesCountAsLost: only a watcher that resumes from before them receives a Reset, and only one. After the replay,
-// entries without changes add no events.
+// TestSkippedEntriesCountAsLost: only a watcher that resumes from before them receives a Reset, and
+// only one. After the replay, entries without changes add no events.
 func TestSkippedEntriesCountAsLost(t *testing.T) {
 	for name, endReplay := range map[string]func(*Machine){
 		"AwaitReplay": func(m *Machine) { m.index.endReplay(0) },
@@ -237,7 +240,8 @@ func TestSkippedEntriesCountAsLost(t *testing.T) {
 	}
 }
 
-// TestConfigurationAmongSkippedEntries: a change of the members neither hides a loss nor counts as one.
+// TestConfigurationAmongSkippedEntries: a change of the members neither hides a loss nor counts as
+// one.
 func TestConfigurationAmongSkippedEntries(t *testing.T) {
 	m := reopened(t, 3, 4)
 	applyConfiguration(m, 5)
@@ -249,7 +253,8 @@ func TestConfigurationAmongSkippedEntries(t *testing.T) {
 	wantEvents(t, watch(t, m, fanout.FromRevision(7)), change)
 }
 
-// TestSnapshotThatRaftDoesNotRestore: its changes count as lost, and its keys as changed at its index.
+// TestSnapshotThatRaftDoesNotRestore: its changes count as lost, and its keys as changed at its
+// index.
 func TestSnapshotThatRaftDoesNotRestore(t *testing.T) {
 	m := reopened(t)
 	m.index.endReplay(6)
@@ -270,7 +275,8 @@ func TestInitialKeysOfANewCluster(t *testing.T) {
 	wantEvents(t, watch(t, m, fanout.FromRevision(1)), "8 put service.db 2 was 1 of 1")
 }
 
-// TestEntriesWithoutChangesAfterRestore: a machine skips nothing if it started empty, or a snapshot has changed its state.
+// TestEntriesWithoutChangesAfterRestore: a machine skips nothing if it started empty, or a snapshot
+// has changed its state.
 func TestEntriesWithoutChangesAfterRestore(t *testing.T) {
 	empty, _ := newMachine(t)
 	for _, m := range []*Machine{empty, reopened(t)} {

@@ -21,7 +21,8 @@ const retryPause = 100 * time.Millisecond
 // replyTimeout is how long pending replies may take after the context of Publish ends.
 const replyTimeout = time.Second
 
-// term is a Raft term in which this node is the leader. One goroutine publishes, and another serves requests.
+// term is a Raft term in which this node is the leader. One goroutine publishes, and another serves
+// requests.
 type term struct {
 	*publishing
 	number uint64
@@ -35,8 +36,8 @@ type lastTerm struct {
 	beacons uint64 // number of beacons sent in it
 }
 
-// lead starts a term, which runs until ctx ends or [term.end] is called. If it stops for another reason, it sends
-// the error to ended.
+// lead starts a term, which runs until ctx ends or [term.end] is called. If it stops for another
+// reason, it sends the error to ended.
 func (p *publishing) lead(ctx context.Context, number uint64, ended chan<- error) *term {
 	running, cancel := context.WithCancel(ctx)
 	t := &term{publishing: p, number: number, cancel: cancel, done: make(chan struct{})}
@@ -60,8 +61,8 @@ func (t *term) end() {
 	}
 }
 
-// run publishes and serves requests until ctx ends. If publishCtx, the context of Publish, has also ended, run
-// first publishes the committed changes.
+// run publishes and serves requests until ctx ends. If publishCtx, the context of Publish, has also
+// ended, run first publishes the committed changes.
 func (t *term) run(ctx, publishCtx context.Context) error {
 	begin, ok := t.awaitEarlierTerms(ctx)
 	if !ok {
@@ -122,8 +123,8 @@ func (t *term) leading() bool {
 	return isLeader && number == t.number
 }
 
-// awaitEarlierTerms waits until everything from earlier terms has been applied, and returns where to start
-// publishing. It returns false if the term is over.
+// awaitEarlierTerms waits until everything from earlier terms has been applied, and returns where
+// to start publishing. It returns false if the term is over.
 func (t *term) awaitEarlierTerms(ctx context.Context) (begin publishStart, ok bool) {
 	index := t.machine.index
 	for missing := uint64(1); missing > 0; {
@@ -144,9 +145,9 @@ func (t *term) awaitEarlierTerms(ctx context.Context) (begin publishStart, ok bo
 // maxBarriers is the maximum number of barriers at a time.
 const maxBarriers = 1024
 
-// barrier appends the given number of empty entries to the log. It returns when everything before them has been
-// applied, or when ctx ends. If Raft shuts down, it never responds for entries that the state machine has not
-// reached, and the goroutine that waits for the response leaks.
+// barrier appends the given number of empty entries to the log. It returns when everything before
+// them has been applied, or when ctx ends. If Raft shuts down, it never responds for entries that
+// the state machine has not reached, and the goroutine that waits for the response leaks.
 func barrier(ctx context.Context, r *raft.Raft, entries uint64) error {
 	applied := make(chan error, 1)
 	go func() {
@@ -189,8 +190,8 @@ func (t *term) serve(ctx context.Context) {
 	}
 }
 
-// drain publishes the committed changes and notifies the other nodes. Without a NATS server, it waits only if
-// there is something to publish.
+// drain publishes the committed changes and notifies the other nodes. Without a NATS server, it
+// waits only if there is something to publish.
 func (t *term) drain(ctx context.Context, events *publisher.Publisher) {
 	ctx, cancel := context.WithTimeout(ctx, DrainTime)
 	defer cancel()

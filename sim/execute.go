@@ -16,7 +16,8 @@ import (
 	"time"
 )
 
-// stallLimit is how long a run may spin or block within one simulated minute. A healthy one needs up to 5 s of CPU time.
+// stallLimit is how long a run may spin or block within one simulated minute. A healthy one needs
+// up to 5 s of CPU time.
 const stallLimit = 40 * time.Second
 
 var errStalled = errors.New("the simulated clock hardly advances, because something spins or a system call blocks; the log ends with the stacks")
@@ -54,7 +55,8 @@ func execute(ctx context.Context, binary, name string, seed uint64, stall time.D
 	return r
 }
 
-// supervise runs the command, and returns its output without the empty lines, which only report progress.
+// supervise runs the command, and returns its output without the empty lines, which only report
+// progress.
 func supervise(cmd *exec.Cmd, stall time.Duration) (lines []string, failure error) {
 	log, err := os.Create(filepath.Join(cmd.Dir, "log"))
 	if err != nil {
@@ -93,7 +95,8 @@ func supervise(cmd *exec.Cmd, stall time.Duration) (lines []string, failure erro
 	return lines, failure
 }
 
-// watchdog ends a process that makes no progress. Unless the process is asleep, it counts only CPU time, so a busy host is harmless.
+// watchdog ends a process that makes no progress. Unless the process is asleep, it counts only CPU
+// time, so a busy host is harmless.
 type watchdog struct {
 	process         *os.Process
 	limit           time.Duration
@@ -124,7 +127,8 @@ func (w *watchdog) watch() {
 	w.process.Kill()
 }
 
-// inspect returns a process's CPU time, and whether all its threads are asleep. One that waits for a core or a disk is not.
+// inspect returns a process's CPU time, and whether all its threads are asleep. One that waits for
+// a core or a disk is not.
 func inspect(pid int) (used time.Duration, asleep, exists bool) {
 	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
 	asleep = true

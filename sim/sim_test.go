@@ -25,7 +25,8 @@ func mustBuild(t *testing.T, planted ...overlay.Edit) string {
 	return binary
 }
 
-// TestSeedDecidesTheRun: neither the load, nor the directory, nor the environment changes what the clients observe.
+// TestSeedDecidesTheRun: neither the load, nor the directory, nor the environment changes what the
+// clients observe.
 func TestSeedDecidesTheRun(t *testing.T) {
 	binary := mustBuild(t)
 	digests := make(map[uint64][]string)

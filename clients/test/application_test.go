@@ -79,8 +79,8 @@ func (at *site) awaitVerdict(text string) {
 	})
 }
 
-// application is one start of a service, with any client. It uses the keys app.a, app.b and app.c. It fails with the value
-// "bad", and never finishes its start with the value "hang".
+// application is one start of a service, with any client. It uses the keys app.a, app.b and app.c.
+// It fails with the value "bad", and never finishes its start with the value "hang".
 type application struct {
 	*program
 	driver *driver                  // nil with run
@@ -207,7 +207,8 @@ func (a *application) accepted() []values {
 	return *a.starts.Load()
 }
 
-// awaitValues waits until the application runs with a state. A Python or JavaScript mirror must also show it.
+// awaitValues waits until the application runs with a state. A Python or JavaScript mirror must
+// also show it.
 func (a *application) awaitValues(want values) {
 	a.t.Helper()
 	wait.Eventually(a.t, fmt.Sprint("the application runs with ", want), func() bool {
@@ -219,7 +220,8 @@ func (a *application) awaitValues(want values) {
 	})
 }
 
-// awaitStale waits until the application is stale for a reason that contains a text. With run, only the log can say that.
+// awaitStale waits until the application is stale for a reason that contains a text. With run, only
+// the log can say that.
 func (a *application) awaitStale(text string) {
 	a.t.Helper()
 	if a.driver != nil {

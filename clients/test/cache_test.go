@@ -33,7 +33,8 @@ const (
 	startedLog  = "; starting with the keys of revision "
 )
 
-// cacheScenarios cover what lastGoodRules cannot: the options of Python and JavaScript, their parsers, and HTTP.
+// cacheScenarios cover what lastGoodRules cannot: the options of Python and JavaScript, their
+// parsers, and HTTP.
 var cacheScenarios = map[string]func(*testing.T, service){
 	"short timeout":        cacheShortTimeout,
 	"behind a proxy":       cacheBehindProxy,
@@ -202,7 +203,8 @@ func (n *scriptedNode) set(before string, revision uint64, value string) {
 	n.CloseClientConnections()
 }
 
-// cacheShortTimeout: the client's timeout also limits the wait for a node. A missing file causes no warning.
+// cacheShortTimeout: the client's timeout also limits the wait for a node. A missing file causes no
+// warning.
 func cacheShortTimeout(t *testing.T, s service) {
 	d := startDriver(t, s.language, options{"timeout": 0.1}, "http://"+freeport.Address(t))
 	d.fails("Unavailable", "mirror", s.pattern, options{"cache": s.path})
@@ -239,7 +241,8 @@ func cacheBehindProxy(t *testing.T, s service) {
 	s.awaitSaved(current)
 }
 
-// cacheRejectedFile: if the application also rejects the file, the mirror behaves as it does without one.
+// cacheRejectedFile: if the application also rejects the file, the mirror behaves as it does
+// without one.
 func cacheRejectedFile(t *testing.T, s service) {
 	s.save("5f0c2a91", 9, values{"app.a": "bad"})
 	d := startDriver(t, s.language, options{"timeout": 0.1}, "http://"+freeport.Address(t))
@@ -301,7 +304,8 @@ func cacheSlowLoad(t *testing.T, s service) {
 	s.startsFromCluster(slow.URL)
 }
 
-// cacheNoQuorum: a node without a quorum provides the keys only if they are at least as new as the file's.
+// cacheNoQuorum: a node without a quorum provides the keys only if they are at least as new as the
+// file's.
 func cacheNoQuorum(t *testing.T, s service) {
 	nodes := clusterWith(t, "app.a", "node")
 	url := nodes[0].HTTPURL()
@@ -333,7 +337,8 @@ func cacheNoQuorum(t *testing.T, s service) {
 	}
 }
 
-// cacheOlderRevisions: a lower revision replaces the keys only if a leader confirms it, with or without a file.
+// cacheOlderRevisions: a lower revision replaces the keys only if a leader confirms it, with or
+// without a file.
 func cacheOlderRevisions(t *testing.T, s service) {
 	n := newScriptedNode(t, "", 1<<53-1, "new")
 	cached, plain := s.start(n.URL), startDriver(t, s.language, nil, n.URL)
@@ -379,7 +384,8 @@ func cacheUnknownCluster(t *testing.T, s service) {
 	d.awaitState(values{"app.a": "1"})
 }
 
-// cacheWithoutWaiting: a mirror that does not wait for a node still waits until the application has the file's state.
+// cacheWithoutWaiting: a mirror that does not wait for a node still waits until the application has
+// the file's state.
 func cacheWithoutWaiting(t *testing.T, s service) {
 	saved := values{"app.a": "1"}
 	s.save("5f0c2a91", 1, saved)
@@ -414,7 +420,8 @@ func cacheGoldenFile(t *testing.T, s service) {
 	}
 }
 
-// cacheAnyKeyAndValue: Go reads what the language writes, and the language finds no difference when it catches up.
+// cacheAnyKeyAndValue: Go reads what the language writes, and the language finds no difference when
+// it catches up.
 func cacheAnyKeyAndValue(t *testing.T, s service) {
 	s.pattern = ">"
 	n, want := nodetest.Start(t), values{
@@ -506,7 +513,8 @@ func cacheUnusableFile(t *testing.T, s service) {
 	s.prime(values{"app.a": "1"}, newScriptedNode(t, "", 1, "1").URL)
 }
 
-// cacheLinksAndLeftovers: a symbolic link stays even before its target exists, and a killed process's temporary file does not.
+// cacheLinksAndLeftovers: a symbolic link stays even before its target exists, and a killed
+// process's temporary file does not.
 func cacheLinksAndLeftovers(t *testing.T, s service) {
 	dir := filepath.Dir(s.path)
 	link, leftover := newService(t, s.language), filepath.Join(dir, ".keys.0123456789abcdef.tmp")
@@ -527,7 +535,8 @@ func cacheLinksAndLeftovers(t *testing.T, s service) {
 	})
 }
 
-// cacheSavedOnClose: the last state of a burst is in the file when close returns, unless the disk is slow.
+// cacheSavedOnClose: the last state of a burst is in the file when close returns, unless the disk
+// is slow.
 func cacheSavedOnClose(t *testing.T, s service) {
 	const saveTimeout = 2 * time.Second // the shortest of the clients
 	n := nodetest.Start(t)
@@ -548,8 +557,9 @@ func cacheSavedOnClose(t *testing.T, s service) {
 	})
 }
 
-// TestCacheInPreforkServers: workers that share a file start from it during an outage and while a bad value is stored,
-// and catch up. A worker that replaces one during an outage prefers a later file to what it has inherited.
+// TestCacheInPreforkServers: workers that share a file start from it during an outage and while a
+// bad value is stored, and catch up. A worker that replaces one during an outage prefers a later
+// file to what it has inherited.
 func TestCacheInPreforkServers(t *testing.T) {
 	t.Parallel()
 	gunicorn := debianPython + " -m gunicorn --workers 2 --bind ADDRESS "
@@ -599,7 +609,8 @@ func TestCacheInPreforkServers(t *testing.T) {
 			awaitWorkers("1", "503")
 			g.open(t, n)
 			awaitWorkers("1", "was rejected")
-			// A master that loaded its keys any later could replace the file that this test writes below.
+			// A master that loaded its keys any later could replace the file that this test writes
+			// below.
 			mirrors := 3
 			if name == "gunicorn, no preload" {
 				mirrors = 2

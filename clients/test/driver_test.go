@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// driver is a process that uses one client as the test commands. A command is a line such as ["put", "key", "value"],
-// and its reply a line with "result" or "error". Times are in seconds.
+// driver is a process that uses one client as the test commands. A command is a line such as
+// ["put", "key", "value"], and its reply a line with "result" or "error". Times are in seconds.
 //
 //	connect URLS OPTIONS
 //	get KEY, entries PATTERN, put KEY VALUE [TTL], cas KEY REVISION VALUE, delete KEY

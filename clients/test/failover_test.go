@@ -40,7 +40,8 @@ func hang(t *testing.T) http.HandlerFunc {
 	return func(http.ResponseWriter, *http.Request) { <-t.Context().Done() }
 }
 
-// TestResponseNotFromNode: every call is retried after a response that a proxy has made up, whatever that claims.
+// TestResponseNotFromNode: every call is retried after a response that a proxy has made up,
+// whatever that claims.
 func TestResponseNotFromNode(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -86,7 +87,8 @@ func TestResponseNotFromNode(t *testing.T) {
 	})
 }
 
-// TestLastingResponseNotFromNode: the error says whether the proxy rejects the client, and whether a write is in doubt.
+// TestLastingResponseNotFromNode: the error says whether the proxy rejects the client, and whether
+// a write is in doubt.
 func TestLastingResponseNotFromNode(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		for status, want := range map[int]string{401: "Unauthorized", 413: "TooLarge", 500: "UnknownOutcome"} {
@@ -98,7 +100,8 @@ func TestLastingResponseNotFromNode(t *testing.T) {
 	})
 }
 
-// TestRejectedRetry: a write whose response was lost stays in doubt if the login of its retry is rejected, or the node fails.
+// TestRejectedRetry: a write whose response was lost stays in doubt if the login of its retry is
+// rejected, or the node fails.
 func TestRejectedRetry(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		for _, rejection := range []http.HandlerFunc{
@@ -120,7 +123,8 @@ func TestRejectedRetry(t *testing.T) {
 	})
 }
 
-// TestRejectedRenewalsPause: a lock that knows several addresses does not flood a proxy that rejects its renewals.
+// TestRejectedRenewalsPause: a lock that knows several addresses does not flood a proxy that
+// rejects its renewals.
 func TestRejectedRenewalsPause(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -169,8 +173,8 @@ func TestLockThroughProxyErrors(t *testing.T) {
 	})
 }
 
-// TestWatchIsNotCompressed: a client asks proxies not to compress its watch, which would hold events back. A browser
-// cannot, so the node asks too.
+// TestWatchIsNotCompressed: a client asks proxies not to compress its watch, which would hold
+// events back. A browser cannot, so the node asks too.
 func TestWatchIsNotCompressed(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -188,8 +192,8 @@ func TestWatchIsNotCompressed(t *testing.T) {
 	})
 }
 
-// TestNameWithSeveralAddresses: a client leaves an address that accepts connections but is silent, and still sends and
-// verifies the name.
+// TestNameWithSeveralAddresses: a client leaves an address that accepts connections but is silent,
+// and still sends and verifies the name.
 func TestNameWithSeveralAddresses(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -227,8 +231,8 @@ func TestNameWithSeveralAddresses(t *testing.T) {
 	})
 }
 
-// TestUnhealthyNodeIsLeft: writes, watches and mirrors move away from a node that is still running but says that it is
-// stale, whether it rejects writes or never responds to them.
+// TestUnhealthyNodeIsLeft: writes, watches and mirrors move away from a node that is still running
+// but says that it is stale, whether it rejects writes or never responds to them.
 func TestUnhealthyNodeIsLeft(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		for _, writes := range []http.HandlerFunc{hang(t), respond(503, `{"code":"unavailable","error":"the disk does not respond"}`)} {
@@ -251,7 +255,8 @@ func TestUnhealthyNodeIsLeft(t *testing.T) {
 	})
 }
 
-// TestStaleNodeBehindBalancer: a client that has only one address reconnects, so that the balancer can choose again.
+// TestStaleNodeBehindBalancer: a client that has only one address reconnects, so that the balancer
+// can choose again.
 func TestStaleNodeBehindBalancer(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -270,7 +275,8 @@ func TestStaleNodeBehindBalancer(t *testing.T) {
 	})
 }
 
-// turnStale serves a watch without keys. After the fault it reports that it is stale, and sends only keepalives.
+// turnStale serves a watch without keys. After the fault it reports that it is stale, and sends
+// only keepalives.
 func turnStale(t *testing.T, n *node.Node, w http.ResponseWriter, fault <-chan struct{}) {
 	send := func(text string) bool {
 		fmt.Fprint(w, text)

@@ -18,7 +18,8 @@ import (
 
 const uwsgiCommand = "uwsgi --plugin python3 --master --processes 2 --enable-threads --py-call-uwsgi-fork-hooks --http-socket ADDRESS --module "
 
-// TestMirrorAfterAFork: servers for Python load a program once and fork it. The mirror follows the changes in each process.
+// TestMirrorAfterAFork: servers for Python load a program once and fork it. The mirror follows the
+// changes in each process.
 func TestMirrorAfterAFork(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -32,7 +33,8 @@ func TestMirrorAfterAFork(t *testing.T) {
 	}
 }
 
-// TestThreadsImportNothing: a fork during an import leaves the child with a broken module, or with its lock held.
+// TestThreadsImportNothing: a fork during an import leaves the child with a broken module, or with
+// its lock held.
 func TestThreadsImportNothing(t *testing.T) {
 	t.Parallel()
 	if got := start(t, nil, python.script("imports"), nodetest.Start(t).HTTPURL()).line(); got != "[]" {
@@ -40,8 +42,9 @@ func TestThreadsImportNothing(t *testing.T) {
 	}
 }
 
-// TestPreforkServers: every worker follows the store with a mirror that was opened before the fork, and so does a worker
-// that replaces one later. No worker can release the key that the master holds.
+// TestPreforkServers: every worker follows the store with a mirror that was opened before the fork,
+// and so does a worker that replaces one later. No worker can release the key that the master
+// holds.
 func TestPreforkServers(t *testing.T) {
 	t.Parallel()
 	const workers = 2
@@ -100,7 +103,8 @@ func TestPreforkServers(t *testing.T) {
 	}
 }
 
-// TestUWSGIWarnings: the client warns when its threads cannot run between requests, and when they can make a worker hang.
+// TestUWSGIWarnings: the client warns when its threads cannot run between requests, and when they
+// can make a worker hang.
 func TestUWSGIWarnings(t *testing.T) {
 	t.Parallel()
 	env := []string{"NODE_URL=" + nodetest.Start(t).HTTPURL(), "PYTHONPATH=../python:testdata"}

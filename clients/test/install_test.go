@@ -22,7 +22,8 @@ func repository(t *testing.T) string {
 	return dir
 }
 
-// releasePackage makes a release without platforms or an image, and returns the package that matches pattern.
+// releasePackage makes a release without platforms or an image, and returns the package that
+// matches pattern.
 func releasePackage(t *testing.T, repository, pattern string) string {
 	if err := os.Symlink(filepath.Dir(watchcast(t)[0]), filepath.Join(repository, "bin")); err != nil {
 		t.Fatal(err)
@@ -36,7 +37,8 @@ func releasePackage(t *testing.T, repository, pattern string) string {
 	return files[0]
 }
 
-// checkExample runs the first example of a manual page, a watch, in a directory where the package is installed.
+// checkExample runs the first example of a manual page, a watch, in a directory where the package
+// is installed.
 func checkExample(t *testing.T, l language, dir, file string, interpreter ...string) {
 	n := nodetest.Start(t)
 	put(t, n, "app.workers", "4")
@@ -52,7 +54,8 @@ func checkExample(t *testing.T, l language, dir, file string, interpreter ...str
 	}
 }
 
-// TestInstallPython: the package installs from a wheel and from a git URL, and runs the example in the manual.
+// TestInstallPython: the package installs from a wheel and from a git URL, and runs the example in
+// the manual.
 func TestInstallPython(t *testing.T) {
 	t.Parallel()
 	for name, source := range map[string]func(t *testing.T, repository string) string{
@@ -74,8 +77,8 @@ func TestInstallPython(t *testing.T) {
 	}
 }
 
-// TestInstallJavaScript: the package installs from a tarball and from a git URL, and runs the example in the manual.
-// TypeScript finds its declarations.
+// TestInstallJavaScript: the package installs from a tarball and from a git URL, and runs the
+// example in the manual. TypeScript finds its declarations.
 func TestInstallJavaScript(t *testing.T) {
 	t.Parallel()
 	for name, source := range map[string]func(t *testing.T, repository string) string{

@@ -9,7 +9,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestIteratorsSurviveTimeouts: a wait that times out loses no event and ends no iterator, and leaving a loop releases its watch.
+// TestIteratorsSurviveTimeouts: a wait that times out loses no event and ends no iterator, and
+// leaving a loop releases its watch.
 func TestIteratorsSurviveTimeouts(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		if err := start(t, nil, l.script("iterators"), nodetest.Start(t).HTTPURL()).cmd.Wait(); err != nil {
@@ -18,7 +19,8 @@ func TestIteratorsSurviveTimeouts(t *testing.T) {
 	})
 }
 
-// TestMirrorExplainsTrailingSlash: users of etcd and Consul learn why their directory matches nothing.
+// TestMirrorExplainsTrailingSlash: users of etcd and Consul learn why their directory matches
+// nothing.
 func TestMirrorExplainsTrailingSlash(t *testing.T) {
 	eachOf(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -32,7 +34,8 @@ func TestMirrorExplainsTrailingSlash(t *testing.T) {
 	}, golang, python, javascript)
 }
 
-// TestMirrorCommandEscapesLineBreaks: each state is one line, also for readers that split at Unicode line breaks.
+// TestMirrorCommandEscapesLineBreaks: each state is one line, also for readers that split at
+// Unicode line breaks.
 func TestMirrorCommandEscapesLineBreaks(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)

@@ -22,8 +22,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// lastGoodRules are the rules of docs/cache.md. A scenario may branch on the client only for a difference that is listed there, or in
-// docs/rare-cases.md.
+// lastGoodRules are the rules of docs/cache.md. A scenario may branch on the client only for a
+// difference that is listed there, or in docs/rare-cases.md.
 var lastGoodRules = map[string]func(*testing.T, service){
 	"the cluster comes first":                    clusterComesFirst,
 	"starts while the nodes are down":            startsWhileDown,
@@ -58,7 +58,8 @@ var lastGoodRules = map[string]func(*testing.T, service){
 	"a frozen process is stale":                  frozenProcess,
 }
 
-// TestLastGoodSettings runs every rule against every client, with a process for each start of the application.
+// TestLastGoodSettings runs every rule against every client, with a process for each start of the
+// application.
 func TestLastGoodSettings(t *testing.T) {
 	t.Parallel()
 	for rule, scenario := range lastGoodRules {
@@ -151,7 +152,8 @@ func startsWhileDown(t *testing.T, s service) {
 	s.awaitSaved(changed)
 }
 
-// startsWhileFrozen: nothing has changed when the cluster returns, so the application is left alone.
+// startsWhileFrozen: nothing has changed when the cluster returns, so the application is left
+// alone.
 func startsWhileFrozen(t *testing.T, s service) {
 	at := s.newPrimedSite()
 	at.Stall(faultnet.ToClient)
@@ -200,7 +202,8 @@ func startsWithBadValue(t *testing.T, s service) {
 	s.awaitSaved(changed)
 }
 
-// rejectionIsNotSilent: without good keys to fall back on, run and Go do not start, and the others are stale.
+// rejectionIsNotSilent: without good keys to fall back on, run and Go do not start, and the others
+// are stale.
 func rejectionIsNotSilent(t *testing.T, s service) {
 	at := s.newSite(values{"app.a": "bad"})
 	for _, noCache := range []bool{false, true} {
@@ -267,7 +270,8 @@ func leaderReplacesFile(_ *testing.T, s service) {
 	s.awaitSaved(changed)
 }
 
-// emptyCluster: a node was started with the wrong data directory. Its keys count once it has as many as it lacks.
+// emptyCluster: a node was started with the wrong data directory. Its keys count once it has as
+// many as it lacks.
 func emptyCluster(t *testing.T, s service) {
 	at := s.newPrimedSite()
 	id := s.load().Cluster
@@ -291,7 +295,8 @@ func emptyCluster(t *testing.T, s service) {
 	s.awaitSaved(values{"app.a": "new"})
 }
 
-// adoptCluster: the operator deletes the file on purpose, so the process must not write it again as it stops.
+// adoptCluster: the operator deletes the file on purpose, so the process must not write it again as
+// it stops.
 func adoptCluster(_ *testing.T, s service) {
 	many, few := values{"app.a": "old", "app.b": "old", "app.c": "old"}, values{"app.a": "new"}
 	at := s.newSite(many)
@@ -312,7 +317,8 @@ func adoptCluster(_ *testing.T, s service) {
 	s.open(at.url, conditions{}).awaitCurrent(few)
 }
 
-// otherServers: the application has run against production, and now runs against a local node, which is up or down.
+// otherServers: the application has run against production, and now runs against a local node,
+// which is up or down.
 func otherServers(t *testing.T, s service) {
 	production, keys := values{"app.a": "production", "app.b": "production", "app.c": "production"}, values{"app.a": "local"}
 	s.runOnce(s.newSite(production), production)
@@ -347,7 +353,8 @@ func (s service) directURL(at *site) string {
 	return at.NATSURL()
 }
 
-// newAddress: the file gets that address for the next outage, although there are no good keys to save.
+// newAddress: the file gets that address for the next outage, although there are no good keys to
+// save.
 func newAddress(t *testing.T, s service) {
 	at := s.newPrimedSite()
 	at.put("app.a", "bad")
@@ -376,8 +383,8 @@ func newAddressInOutage(_ *testing.T, s service) {
 	s.open(at.url, conditions{}).usesFile(old)
 }
 
-// severalAddresses: one worker connects through a load balancer, and another directly. The last to write must not lock out
-// the other, even if it started before that one had written.
+// severalAddresses: one worker connects through a load balancer, and another directly. The last to
+// write must not lock out the other, even if it started before that one had written.
 func severalAddresses(_ *testing.T, s service) {
 	at := s.newSite(old)
 	direct := s.open(s.directURL(at), conditions{})
@@ -392,7 +399,8 @@ func severalAddresses(_ *testing.T, s service) {
 	s.open(at.url, conditions{}).usesFile(changed)
 }
 
-// otherProtocol: a client cannot compare NATS addresses with HTTP addresses, so it uses such a file, and keeps them.
+// otherProtocol: a client cannot compare NATS addresses with HTTP addresses, so it uses such a
+// file, and keeps them.
 func otherProtocol(t *testing.T, s service) {
 	at, other := s.newPrimedSite(), "http://n1.invalid:8080"
 	if s.language.usesHTTP() {
@@ -435,7 +443,8 @@ func releasedFile(t *testing.T, s service) {
 	s.open(at.url, conditions{}).usesFile(values{"app.a": "from 0.6", "app.b": "größe"})
 }
 
-// onlyProvenKeys: a value gets the whole container killed before the application has finished its start.
+// onlyProvenKeys: a value gets the whole container killed before the application has finished its
+// start.
 func onlyProvenKeys(_ *testing.T, s service) {
 	at := s.newPrimedSite()
 	a := s.open(at.url, conditions{probation: "1h"})
@@ -492,7 +501,8 @@ func deletedFile(t *testing.T, s service) {
 	}
 }
 
-// fileOwner: root leaves the file to the service's user. Any other user replaces a file that it cannot even read.
+// fileOwner: root leaves the file to the service's user. Any other user replaces a file that it
+// cannot even read.
 func fileOwner(t *testing.T, s service) {
 	at, owner := s.newPrimedSite(), os.Geteuid()
 	err := os.Chmod(s.path, 0o060)
@@ -539,7 +549,8 @@ func symbolicLink(t *testing.T, s service) {
 	s.awaitSaved(old)
 }
 
-// foreignLink: the service's user may write its cache directory, but must not make one run as root replace any other file.
+// foreignLink: the service's user may write its cache directory, but must not make one run as root
+// replace any other file.
 func foreignLink(t *testing.T, s service) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can give a link to another user")
@@ -560,7 +571,8 @@ func foreignLink(t *testing.T, s service) {
 	s.awaitSaved(old)
 }
 
-// movedLink: a deploy points current to a release with an older file. Root trusts another user's link only from the start.
+// movedLink: a deploy points current to a release with an older file. Root trusts another user's
+// link only from the start.
 func movedLink(t *testing.T, s service) {
 	const user = 1001
 	root, next := os.Geteuid() == 0, newService(t, s.language)
@@ -593,7 +605,8 @@ func movedLink(t *testing.T, s service) {
 	next.awaitSaved(changed)
 }
 
-// newLinkToSameFile: each release has the deploy user's link to one shared directory, which belongs to root.
+// newLinkToSameFile: each release has the deploy user's link to one shared directory, which belongs
+// to root.
 func newLinkToSameFile(t *testing.T, s service) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can give a link to another user")
@@ -651,7 +664,8 @@ func everyKeyLost(t *testing.T, s service) {
 	}
 }
 
-// frozenProcess: keepalives wait in the socket of a frozen process, whose connection then dies without a sign.
+// frozenProcess: keepalives wait in the socket of a frozen process, whose connection then dies
+// without a sign.
 func frozenProcess(t *testing.T, s service) {
 	const silence = 12 * time.Second // after which a client is stale at the latest
 	at := s.newSite(old)
@@ -668,7 +682,8 @@ func frozenProcess(t *testing.T, s service) {
 		a.signal(syscall.SIGCONT)
 		thawed := time.Now()
 		wait.Eventually(t, "the application logs that it is out of date", func() bool {
-			// Timers need a moment to run. A client that believes the keepalives is current for the whole silence.
+			// Timers need a moment to run. A client that believes the keepalives is current for the
+			// whole silence.
 			if since := time.Since(thawed); a.driver != nil && since > silence/4 && result[mirrored](a.driver, "peek").Stale == "" {
 				t.Fatalf("%v after the thaw, the application is not stale", since)
 			}

@@ -21,7 +21,8 @@ func lockContended(t *testing.T, c cluster, drivers []*driver) {
 	drivers[0].do("put", "count", "0")
 	cli := start(t, nil, watchcast(t), "lock", "job", "--ttl", "10m", "--server", c[0].nats, "--", "sh", "-c", "echo held; read _")
 	cli.line()
-	// A contender that gives up leaves its key to expire if the nodes are silent for too long, as on a busy host.
+	// A contender that gives up leaves its key to expire if the nodes are silent for too long, as
+	// on a busy host.
 	const ttl, maxSilence = 20, 2 * time.Second
 	stalled := false
 	for _, d := range drivers {
@@ -50,8 +51,8 @@ func lockContended(t *testing.T, c cluster, drivers []*driver) {
 	drivers[0].awaitKeys("job.>", 0)
 }
 
-// lockQueue: contenders acquire a lock in order of arrival, whatever is in its name, and one that leaves the queue
-// lets nobody overtake the holder.
+// lockQueue: contenders acquire a lock in order of arrival, whatever is in its name, and one that
+// leaves the queue lets nobody overtake the holder.
 func lockQueue(t *testing.T, c cluster, drivers []*driver) {
 	const name, pattern = "odd *.", "odd%20%2A.%2Elock.*"
 	holder := c.connect(t, golang)
@@ -77,7 +78,8 @@ func lockQueue(t *testing.T, c cluster, drivers []*driver) {
 	}
 }
 
-// lockKeyDeleted: a holder is notified by a watch, long before its next renewal, and fencing rejects its writes.
+// lockKeyDeleted: a holder is notified by a watch, long before its next renewal, and fencing
+// rejects its writes.
 func lockKeyDeleted(t *testing.T, _ cluster, drivers []*driver) {
 	for i, d := range drivers {
 		key := result[string](d, "lock", "job", longTTL)
@@ -88,8 +90,8 @@ func lockKeyDeleted(t *testing.T, _ cluster, drivers []*driver) {
 	}
 }
 
-// lockKeyOverwritten: a release frees the lock, although its key now has another revision and no TTL. A held key that was
-// overwritten belongs to the other writer, and stays.
+// lockKeyOverwritten: a release frees the lock, although its key now has another revision and no
+// TTL. A held key that was overwritten belongs to the other writer, and stays.
 func lockKeyOverwritten(t *testing.T, _ cluster, drivers []*driver) {
 	for i, d := range drivers {
 		other := drivers[(i+1)%len(drivers)]
@@ -105,7 +107,8 @@ func lockKeyOverwritten(t *testing.T, _ cluster, drivers []*driver) {
 	}
 }
 
-// lockHolderPaused: the lock of a paused process passes to the next, and the old holder cannot write under it.
+// lockHolderPaused: the lock of a paused process passes to the next, and the old holder cannot
+// write under it.
 func lockHolderPaused(t *testing.T, c cluster, drivers []*driver) {
 	for _, d := range drivers {
 		d.do("lock", d.key("job"), 3)
@@ -124,7 +127,8 @@ func lockHolderPaused(t *testing.T, c cluster, drivers []*driver) {
 	}
 }
 
-// clusterFrozen: a holder learns of its loss although no node responds, and a contender outlasts the outage.
+// clusterFrozen: a holder learns of its loss although no node responds, and a contender outlasts
+// the outage.
 func clusterFrozen(t *testing.T, c cluster, drivers []*driver) {
 	for _, d := range drivers {
 		d.do("lock", d.key("job"), 3)
@@ -140,7 +144,8 @@ func clusterFrozen(t *testing.T, c cluster, drivers []*driver) {
 	}
 }
 
-// heldKeys: a held key returns after a deletion, yields to another writer, and goes with its holder.
+// heldKeys: a held key returns after a deletion, yields to another writer, and goes with its
+// holder.
 func heldKeys(t *testing.T, c cluster, drivers []*driver) {
 	others := map[language]*driver{}
 	for _, d := range drivers {
@@ -170,8 +175,9 @@ func heldKeys(t *testing.T, c cluster, drivers []*driver) {
 	})
 }
 
-// heldKeysRestored: the backup contains the keys of an earlier run. A holder never overwrites such a copy. It creates its
-// key again once the copy has expired, and gives up if the copy has no TTL or is renewed. A lock stays lost.
+// heldKeysRestored: the backup contains the keys of an earlier run. A holder never overwrites such
+// a copy. It creates its key again once the copy has expired, and gives up if the copy has no TTL
+// or is renewed. A lock stays lost.
 func heldKeysRestored(t *testing.T, c cluster, drivers []*driver) {
 	other, backup := c.connect(t, golang), filepath.Join(t.TempDir(), "backup")
 	earlier := map[string]uint64{}

@@ -13,7 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// examples returns the code blocks of a language in a page, with the URL of a node in place of the default.
+// examples returns the code blocks of a language in a page, with the URL of a node in place of the
+// default.
 func examples(t *testing.T, l language, page, url string) (blocks []string) {
 	text, err := os.ReadFile(filepath.Join("../..", page))
 	if err != nil {
@@ -28,8 +29,9 @@ func examples(t *testing.T, l language, page, url string) (blocks []string) {
 	return blocks
 }
 
-// TestManualExamples runs every example of the clients' pages and the README until it ends or prints a line, with stand-ins
-// for the application around it. An endless loop must print when a key changes.
+// TestManualExamples runs every example of the clients' pages and the README until it ends or
+// prints a line, with stand-ins for the application around it. An endless loop must print when a
+// key changes.
 func TestManualExamples(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n, cache := nodetest.Start(t), t.TempDir()

@@ -22,8 +22,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestMirror: a mirror begins with the keys that exist, and follows each change, whatever bytes are in keys and
-// values.
+// TestMirror: a mirror begins with the keys that exist, and follows each change, whatever bytes are
+// in keys and values.
 func TestMirror(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -89,7 +89,8 @@ func TestMirrorTakesWholeBatches(t *testing.T) {
 	})
 }
 
-// TestMirrorReturns: a mirror that was disconnected continues after its last event, at another node.
+// TestMirrorReturns: a mirror that was disconnected continues after its last event, at another
+// node.
 func TestMirrorReturns(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -128,8 +129,8 @@ func TestMirrorOfRestartedNode(t *testing.T) {
 	})
 }
 
-// TestMirrorOfReplacedState: a mirror becomes equal to the new state, without a step in between, when it was away
-// for too long, and when a backup is restored.
+// TestMirrorOfReplacedState: a mirror becomes equal to the new state, without a step in between,
+// when it was away for too long, and when a backup is restored.
 func TestMirrorOfReplacedState(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t, func(c *node.Config) { c.Ring = fanout.RingOptions{Slots: 16} })
@@ -157,8 +158,9 @@ func TestMirrorOfReplacedState(t *testing.T) {
 	})
 }
 
-// TestMirrorOfAnotherCluster: while another cluster lacks most of the keys, perhaps because a node was started with the
-// wrong data directory, a mirror follows the keys that it has, keeps the others and is stale.
+// TestMirrorOfAnotherCluster: while another cluster lacks most of the keys, perhaps because a node
+// was started with the wrong data directory, a mirror follows the keys that it has, keeps the
+// others and is stale.
 func TestMirrorOfAnotherCluster(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n, other := nodetest.Start(t), nodetest.Start(t)
@@ -182,7 +184,8 @@ func TestMirrorOfAnotherCluster(t *testing.T) {
 	})
 }
 
-// TestMirrorPrefersItsOwnCluster: one node with the wrong data directory changes nothing while another has the keys.
+// TestMirrorPrefersItsOwnCluster: one node with the wrong data directory changes nothing while
+// another has the keys.
 func TestMirrorPrefersItsOwnCluster(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n, wrong := nodetest.Start(t), nodetest.Start(t)
@@ -197,8 +200,8 @@ func TestMirrorPrefersItsOwnCluster(t *testing.T) {
 	})
 }
 
-// TestMirrorLeavesNodeWithoutLeader: a node without a leader may lack changes, so a mirror takes what it has, and uses
-// another node.
+// TestMirrorLeavesNodeWithoutLeader: a node without a leader may lack changes, so a mirror takes
+// what it has, and uses another node.
 func TestMirrorLeavesNodeWithoutLeader(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -215,7 +218,8 @@ func TestMirrorLeavesNodeWithoutLeader(t *testing.T) {
 	})
 }
 
-// TestMirrorWithoutLeader: while the only node that a mirror knows has no leader, the mirror says so.
+// TestMirrorWithoutLeader: while the only node that a mirror knows has no leader, the mirror says
+// so.
 func TestMirrorWithoutLeader(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		nodes := clusterWith(t, "app.a", "1")
@@ -262,7 +266,8 @@ func TestSlowMirror(t *testing.T) {
 	})
 }
 
-// TestMirrorOfSilentNode: a mirror looks for another connection if nothing arrives on the one that it has.
+// TestMirrorOfSilentNode: a mirror looks for another connection if nothing arrives on the one that
+// it has.
 func TestMirrorOfSilentNode(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -312,8 +317,8 @@ func ask(t *testing.T, p *program, command, want string) {
 	}
 }
 
-// TestMirrorSaysHowCurrentItIs: a program reads the state from memory, with its revision and the reason why it may
-// be out of date, and closes the mirror.
+// TestMirrorSaysHowCurrentItIs: a program reads the state from memory, with its revision and the
+// reason why it may be out of date, and closes the mirror.
 func TestMirrorSaysHowCurrentItIs(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -343,7 +348,8 @@ func TestMirrorSaysHowCurrentItIs(t *testing.T) {
 	})
 }
 
-// TestMirrorWithoutNode: a program that waits in vain for a complete mirror gets an error with the reason.
+// TestMirrorWithoutNode: a program that waits in vain for a complete mirror gets an error with the
+// reason.
 func TestMirrorWithoutNode(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		g := newGate(t, nodetest.Start(t))
@@ -356,8 +362,8 @@ func TestMirrorWithoutNode(t *testing.T) {
 	})
 }
 
-// TestMirrorWithToken: a mirror shows its token, and checks the certificate of the node. If the node refuses it, it
-// says why.
+// TestMirrorWithToken: a mirror shows its token, and checks the certificate of the node. If the
+// node refuses it, it says why.
 func TestMirrorWithToken(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		dir := t.TempDir()
@@ -384,7 +390,8 @@ func TestMirrorWithToken(t *testing.T) {
 	})
 }
 
-// TestMirrorOfUser: a mirror logs in as a user of the cluster, who needs no more rights than to read its keys.
+// TestMirrorOfUser: a mirror logs in as a user of the cluster, who needs no more rights than to
+// read its keys.
 func TestMirrorOfUser(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		users := filepath.Join(t.TempDir(), "users.conf")

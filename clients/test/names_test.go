@@ -14,8 +14,9 @@ import (
 	"github.com/watchcast/watchcast/internal/census"
 )
 
-// TestClientsListsEveryLanguage: watchcast clients finds each client's watches, before and after their first change, under
-// its program, host and version, or under the name that the application has set.
+// TestClientsListsEveryLanguage: watchcast clients finds each client's watches, before and after
+// their first change, under its program, host and version, or under the name that the application
+// has set.
 func TestClientsListsEveryLanguage(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)

@@ -31,7 +31,8 @@ func TestMirrorWithHeaders(t *testing.T) {
 	}
 }
 
-// TestCacheOutlastsChdir: a relative path keeps its meaning when the application changes its directory.
+// TestCacheOutlastsChdir: a relative path keeps its meaning when the application changes its
+// directory.
 func TestCacheOutlastsChdir(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n, dir := nodetest.Start(t), t.TempDir()

@@ -9,8 +9,9 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestAddressIsPinnedOnlyAfterATimeout: an address may be out of reach where the name works, as with NO_PROXY or filtered
-// IPv6. Python is not affected, because it uses no proxy, and remembers which addresses work.
+// TestAddressIsPinnedOnlyAfterATimeout: an address may be out of reach where the name works, as
+// with NO_PROXY or filtered IPv6. Python is not affected, because it uses no proxy, and remembers
+// which addresses work.
 func TestAddressIsPinnedOnlyAfterATimeout(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)

@@ -25,8 +25,9 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// proxyKind describes how to run a proxy from Debian with its configuration in docs/proxies.md. The proxy uses only
-// loopback ports and the files in DIR, so it is independent of the service that its package starts.
+// proxyKind describes how to run a proxy from Debian with its configuration in docs/proxies.md. The
+// proxy uses only loopback ports and the files in DIR, so it is independent of the service that its
+// package starts.
 type proxyKind struct {
 	name     string
 	language string // of its code block
@@ -65,7 +66,8 @@ type proxy struct {
 	client *http.Client
 }
 
-// config returns the proxy's configuration from the manual, for a cluster and with the placeholders of proxyKind.
+// config returns the proxy's configuration from the manual, for a cluster and with the placeholders
+// of proxyKind.
 func (k proxyKind) config(t *testing.T, c cluster) string {
 	page, err := os.ReadFile("../../docs/proxies.md")
 	if err != nil {
@@ -113,7 +115,8 @@ func (k proxyKind) start(t *testing.T, c cluster) proxy {
 	return p
 }
 
-// proxyCertificate writes the manual's certificate files for localhost, and returns the file of their CA.
+// proxyCertificate writes the manual's certificate files for localhost, and returns the file of
+// their CA.
 func proxyCertificate(t *testing.T, dir string) string {
 	authority, err := certs.OpenAuthority(dir)
 	if err == nil {
@@ -211,8 +214,8 @@ func TestProxiesPassCommands(t *testing.T) {
 			}
 		}
 
-		// A proxy that prefers idle nodes must still reach the leader. Each new watch changes which nodes those are, and
-		// the other requests change which node gets that watch.
+		// A proxy that prefers idle nodes must still reach the leader. Each new watch changes which
+		// nodes those are, and the other requests change which node gets that watch.
 		for i := range 3 * len(c) {
 			admin("backup", backup, "--force")
 			for range i / len(c) {
@@ -236,7 +239,8 @@ func TestProxiesPassCommands(t *testing.T) {
 	})
 }
 
-// TestProxiesReportAnAbandonedPut: a node can drop a waiting write only if the proxy closes its connection when the client leaves.
+// TestProxiesReportAnAbandonedPut: a node can drop a waiting write only if the proxy closes its
+// connection when the client leaves.
 func TestProxiesReportAnAbandonedPut(t *testing.T) {
 	eachProxy(t, func(t *testing.T, k proxyKind) {
 		leave, noticed := make(chan context.CancelFunc, 1), make(chan bool, 1)
@@ -275,7 +279,8 @@ func TestProxiesReportAnAbandonedPut(t *testing.T) {
 	})
 }
 
-// TestNginxAppliesAccessRulesToUploads: large writes have their own location, which must not bypass an operator's rules.
+// TestNginxAppliesAccessRulesToUploads: large writes have their own location, which must not bypass
+// an operator's rules.
 func TestNginxAppliesAccessRulesToUploads(t *testing.T) {
 	t.Parallel()
 	const first, next = "location /watchcast/ {", "}\n        location = /watchcast/v1/backup"

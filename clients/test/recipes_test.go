@@ -148,7 +148,8 @@ func (s *shop) request(method, id string) (row int) {
 func (s *shop) read(id string) int   { return s.request(http.MethodGet, id) }
 func (s *shop) invalidate(id string) { s.request(http.MethodPost, id) }
 
-// writeElsewhere changes a row as another process would. Its key outlasts the test, so no expiry hides a lost invalidation.
+// writeElsewhere changes a row as another process would. Its key outlasts the test, so no expiry
+// hides a lost invalidation.
 func (s *shop) writeElsewhere(id string) {
 	s.db.update(id)
 	if _, err := s.other.Put(wait.Bounded(s.t), "rows.product."+id, nil, nats.TTL(time.Hour)); err != nil {
@@ -175,8 +176,8 @@ func (s *shop) awaitEvents() {
 	s.awaitCached("marker")
 }
 
-// writeConcurrently has a reader and two writers, one of them in the process, compete for each of several rows. It calls
-// fault when they are half done.
+// writeConcurrently has a reader and two writers, one of them in the process, compete for each of
+// several rows. It calls fault when they are half done.
 func (s *shop) writeConcurrently(fault func()) {
 	const rounds = 20
 	ids, once := []string{"a", "b c", "d.e"}, sync.OnceFunc(fault)
@@ -311,8 +312,8 @@ func TestCacheInvalidationRecipe(t *testing.T) {
 	}, golang, python, javascript)
 }
 
-// TestFeatureFlagRecipe starts a node as docs/recipes.md does, and loads the recipe's page during an outage. The login that
-// the page gives away can read the flags, and do nothing else.
+// TestFeatureFlagRecipe starts a node as docs/recipes.md does, and loads the recipe's page during
+// an outage. The login that the page gives away can read the flags, and do nothing else.
 func TestFeatureFlagRecipe(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../docs/recipes.md")
@@ -382,7 +383,8 @@ func TestFeatureFlagRecipe(t *testing.T) {
 		response.Body.Close()
 		return response
 	}
-	// Node.js ignores CORS. A browser needs the origin allowed in its preflight request, which has no login, and in the watch.
+	// Node.js ignores CORS. A browser needs the origin allowed in its preflight request, which has
+	// no login, and in the watch.
 	for request, login := range map[string][]string{"OPTIONS /v1/watch?match=flags.>": nil, "GET /v1/watch?match=flags.>&initial": login} {
 		response := send(request, "", login)
 		if allowed := response.Header.Get("Access-Control-Allow-Origin"); response.StatusCode/100 != 2 || allowed != origin {

@@ -37,7 +37,8 @@ func (c cluster) verdicts(t *testing.T, flags ...string) values {
 	return all
 }
 
-// awaitVerdicts waits until the verdict on each driver starts with a status, and ends with a detail.
+// awaitVerdicts waits until the verdict on each driver starts with a status, and ends with a
+// detail.
 func (c cluster) awaitVerdicts(t *testing.T, drivers []*driver, status, detail string) {
 	t.Helper()
 	wait.Eventually(t, "every consumer is "+status, func() bool {
@@ -49,8 +50,8 @@ func (c cluster) awaitVerdicts(t *testing.T, drivers []*driver, status, detail s
 	})
 }
 
-// reports: watchcast rollout follows what each client has applied or rejected, also after a deletion, a put of the same
-// value, a failover and a restore.
+// reports: watchcast rollout follows what each client has applied or rejected, also after a
+// deletion, a put of the same value, a failover and a restore.
 func reports(t *testing.T, c cluster, drivers []*driver) {
 	writer, good := drivers[1], values{"app.a": "1", "app.é b": "1"}
 	applied := func(want values) {
@@ -108,7 +109,8 @@ func reportAfterApply(t *testing.T, c cluster, drivers []*driver) {
 	}
 }
 
-// TestRejectedReport: a report that cannot be written delays no change, causes one warning, and is written later.
+// TestRejectedReport: a report that cannot be written delays no change, causes one warning, and is
+// written later.
 func TestRejectedReport(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -136,7 +138,8 @@ func TestRejectedReport(t *testing.T) {
 	})
 }
 
-// TestApplyIsRetried: a consumer recovers from a transient error without another change, and logs its origin once.
+// TestApplyIsRetried: a consumer recovers from a transient error without another change, and logs
+// its origin once.
 func TestApplyIsRetried(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -164,7 +167,8 @@ func TestApplyIsRetried(t *testing.T) {
 	})
 }
 
-// TestReportAtExit: a Python process that exits normally deletes its report, and one that crashes says so in it.
+// TestReportAtExit: a Python process that exits normally deletes its report, and one that crashes
+// says so in it.
 func TestReportAtExit(t *testing.T) {
 	t.Parallel()
 	for ending, want := range map[string]int{
@@ -185,7 +189,8 @@ func TestReportAtExit(t *testing.T) {
 	}
 }
 
-// TestReportsAreBounded: a burst of changes causes at most one write per second, and a long name or reason is cut.
+// TestReportsAreBounded: a burst of changes causes at most one write per second, and a long name or
+// reason is cut.
 func TestReportsAreBounded(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)

@@ -23,7 +23,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// intercept returns the URL of a server that passes each request to handle, along with a proxy to the node.
+// intercept returns the URL of a server that passes each request to handle, along with a proxy to
+// the node.
 func intercept(t *testing.T, n *node.Node, handle func(http.ResponseWriter, *http.Request, http.Handler)) string {
 	return interceptServer(t, n, handle).URL
 }
@@ -42,7 +43,8 @@ func interceptServer(t *testing.T, n *node.Node, handle func(http.ResponseWriter
 	return server
 }
 
-// TestTypedValues: valid JSON means that JSON, anything else is a string, and a string is quoted only where necessary.
+// TestTypedValues: valid JSON means that JSON, anything else is a string, and a string is quoted
+// only where necessary.
 func TestTypedValues(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -145,7 +147,8 @@ func TestFailedRequests(t *testing.T) {
 	})
 }
 
-// TestLanguageFeatures runs the tests of what only one package has, such as forks, asyncio's cancellation and AbortSignal.
+// TestLanguageFeatures runs the tests of what only one package has, such as forks, asyncio's
+// cancellation and AbortSignal.
 func TestLanguageFeatures(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		p := start(t, nil, l.script("api"), nodetest.Start(t).HTTPURL(), "http://"+freeport.Address(t))
@@ -155,7 +158,8 @@ func TestLanguageFeatures(t *testing.T) {
 	})
 }
 
-// TestDeleteAllWithVanishedKey: a key that is deleted between the list and the batch does not save the others.
+// TestDeleteAllWithVanishedKey: a key that is deleted between the list and the batch does not save
+// the others.
 func TestDeleteAllWithVanishedKey(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -173,7 +177,8 @@ func TestDeleteAllWithVanishedKey(t *testing.T) {
 	})
 }
 
-// TestUserRights: a user who is limited to a prefix can lock and fence there, and gets an error elsewhere.
+// TestUserRights: a user who is limited to a prefix can lock and fence there, and gets an error
+// elsewhere.
 func TestUserRights(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		users := filepath.Join(t.TempDir(), "users.conf")
@@ -192,7 +197,8 @@ func TestUserRights(t *testing.T) {
 	})
 }
 
-// TestWaiterWatches: a contender lists the queue when it joins and when its predecessor leaves, and never in between.
+// TestWaiterWatches: a contender lists the queue when it joins and when its predecessor leaves, and
+// never in between.
 func TestWaiterWatches(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -248,7 +254,8 @@ func trickle(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// TestLockOnLaggingNode: a watch on a node that has not yet applied the holder's key does not end the lock.
+// TestLockOnLaggingNode: a watch on a node that has not yet applied the holder's key does not end
+// the lock.
 func TestLockOnLaggingNode(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -268,8 +275,9 @@ func TestLockOnLaggingNode(t *testing.T) {
 	})
 }
 
-// TestBurstInJavaScript: puts beyond the window wait in order, and hold up neither reads nor renewals. Only a burst of over 2,048
-// is paced, and it gets more places only while the process has time for them.
+// TestBurstInJavaScript: puts beyond the window wait in order, and hold up neither reads nor
+// renewals. Only a burst of over 2,048 is paced, and it gets more places only while the process has
+// time for them.
 func TestBurstInJavaScript(t *testing.T) {
 	t.Parallel()
 	if got := start(t, nil, javascript.script("burst")).line(); got != "done" {
@@ -277,7 +285,8 @@ func TestBurstInJavaScript(t *testing.T) {
 	}
 }
 
-// TestSystemCAsAreLoadedOnce: Python loads them again only after a failed verification, which lets it find a new CA.
+// TestSystemCAsAreLoadedOnce: Python loads them again only after a failed verification, which lets
+// it find a new CA.
 func TestSystemCAsAreLoadedOnce(t *testing.T) {
 	t.Parallel()
 	cert, key := certificate(t)

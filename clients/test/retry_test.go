@@ -19,8 +19,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestRejectedClientsSlowDown: whatever a client is doing, its requests per second fall while it is being rejected. The
-// test waits for a long pause, which a busy host can only make longer.
+// TestRejectedClientsSlowDown: whatever a client is doing, its requests per second fall while it is
+// being rejected. The test waits for a long pause, which a busy host can only make longer.
 func TestRejectedClientsSlowDown(t *testing.T) {
 	const (
 		longPause = 1500 * time.Millisecond
@@ -106,7 +106,8 @@ func TestBusyNodeIsNotLeft(t *testing.T) {
 	})
 }
 
-// TestHoldThroughAFullStore: a hold puts its key back once there is room, and logs each change of state once.
+// TestHoldThroughAFullStore: a hold puts its key back once there is room, and logs each change of
+// state once.
 func TestHoldThroughAFullStore(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t, func(c *node.Config) { c.MaxDataBytes = 1_000_000 })
@@ -163,7 +164,8 @@ func TestHoldThroughRemovedRights(t *testing.T) {
 	})
 }
 
-// TestTryLock: the error tells a holder from an outage, and a contender logs an outage that it waits through.
+// TestTryLock: the error tells a holder from an outage, and a contender logs an outage that it
+// waits through.
 func TestTryLock(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -182,8 +184,8 @@ func TestTryLock(t *testing.T) {
 	})
 }
 
-// TestClosedIdleConnections: a connection that the node has closed does not count against the node, even if the close crosses
-// the next request.
+// TestClosedIdleConnections: a connection that the node has closed does not count against the node,
+// even if the close crosses the next request.
 func TestClosedIdleConnections(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -217,8 +219,9 @@ func TestClosedIdleConnections(t *testing.T) {
 	})
 }
 
-// TestClosedConnectionOfDeadNode: a proxy closes the connection and accepts a new one, but its node is silent. The client must
-// still reach the next node within a timeout that is shorter than the silence that it tolerates.
+// TestClosedConnectionOfDeadNode: a proxy closes the connection and accepts a new one, but its node
+// is silent. The client must still reach the next node within a timeout that is shorter than the
+// silence that it tolerates.
 func TestClosedConnectionOfDeadNode(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -246,7 +249,8 @@ func TestClosedConnectionOfDeadNode(t *testing.T) {
 	})
 }
 
-// TestValueFarTooLarge: the client reads the rejection, although the node stops reading the request.
+// TestValueFarTooLarge: the client reads the rejection, although the node stops reading the
+// request.
 func TestValueFarTooLarge(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		cert, key := certificate(t)

@@ -21,8 +21,9 @@ func TestRevisionsCross32Bits(t *testing.T) {
 	wait.Retry(t, func() error { return cross32Bits(t) })
 }
 
-// cross32Bits increments a counter while a new cluster's revision passes 2^32. A client's retry uses up a revision, so there may
-// be gaps. It returns an error only if the counter never had the revision 2^32, whose lower 32 bits mean that a key does not exist.
+// cross32Bits increments a counter while a new cluster's revision passes 2^32. A client's retry
+// uses up a revision, so there may be gaps. It returns an error only if the counter never had the
+// revision 2^32, whose lower 32 bits mean that a key does not exist.
 func cross32Bits(t *testing.T) error {
 	const boundary = 1 << 32
 	must := func(err error) {

@@ -51,8 +51,8 @@ var scenarios = []struct {
 	{"held keys restored", 3, heldKeysRestored, ""},
 }
 
-// TestScenarios runs each scenario against the Go, Python, asyncio and JavaScript clients together, with a process for
-// each node and each client.
+// TestScenarios runs each scenario against the Go, Python, asyncio and JavaScript clients together,
+// with a process for each node and each client.
 func TestScenarios(t *testing.T) {
 	t.Parallel()
 	for _, s := range scenarios {
@@ -95,7 +95,8 @@ func together(t *testing.T, drivers []*driver, f func(*driver)) {
 	}
 }
 
-// leaderFrozen: clients leave a frozen node in time to keep their locks, places in a queue and held keys.
+// leaderFrozen: clients leave a frozen node in time to keep their locks, places in a queue and held
+// keys.
 func leaderFrozen(t *testing.T, c cluster, drivers []*driver) {
 	const ttl = 20
 	waiters := c.connectAll(t)
@@ -283,8 +284,8 @@ func readsAndWrites(t *testing.T, c cluster, drivers []*driver) {
 	}
 }
 
-// prefixQuota: a write that exceeds the quota of a prefix is rejected with the prefix and the remedy. A full prefix still
-// admits locks, held keys and deletes, and affects no other.
+// prefixQuota: a write that exceeds the quota of a prefix is rejected with the prefix and the
+// remedy. A full prefix still admits locks, held keys and deletes, and affects no other.
 func prefixQuota(t *testing.T, _ cluster, drivers []*driver) {
 	for _, d := range drivers {
 		d.do("put", d.key("search.old"), "")
@@ -331,7 +332,8 @@ func deletePrefix(t *testing.T, _ cluster, drivers []*driver) {
 	}
 }
 
-// history: each client sees every version with its author, including values that are too large for one response.
+// history: each client sees every version with its author, including values that are too large for
+// one response.
 func history(t *testing.T, _ cluster, drivers []*driver) {
 	host, err := os.Hostname()
 	if err != nil {

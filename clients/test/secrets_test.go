@@ -23,7 +23,8 @@ const (
 	newlineHint = "the password ends in a newline"
 )
 
-// startWithUsers starts a node that accepts only the users shop, with the password "right", and file, with "right\n".
+// startWithUsers starts a node that accepts only the users shop, with the password "right", and
+// file, with "right\n".
 func startWithUsers(t *testing.T) *node.Node {
 	users := filepath.Join(t.TempDir(), "users.conf")
 	writeFile(t, users, `authorization { users = [{ user: shop, password: right }, { user: file, password: "right\n" }] }`)
@@ -38,8 +39,8 @@ func checkNoSecret(t *testing.T, what, output string) {
 	}
 }
 
-// TestNoOutputContainsASecret passes a secret in every way, malformed or not. It searches the errors with their causes and
-// properties, the descriptions of objects, and the log.
+// TestNoOutputContainsASecret passes a secret in every way, malformed or not. It searches the
+// errors with their causes and properties, the descriptions of objects, and the log.
 func TestNoOutputContainsASecret(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		url, closed := startWithUsers(t).HTTPURL(), freeport.Address(t)
@@ -147,8 +148,8 @@ func TestAtSignInPath(t *testing.T) {
 	})
 }
 
-// TestSealedValuesAreLoggedOnce: a mirror warns about the first sealed value, whether that is in its first state, in a change
-// or in its cache file, and about no others.
+// TestSealedValuesAreLoggedOnce: a mirror warns about the first sealed value, whether that is in
+// its first state, in a change or in its cache file, and about no others.
 func TestSealedValuesAreLoggedOnce(t *testing.T) {
 	const sealed, warning = "watchcast-sealed:YWdl", " is sealed"
 	eachClient(t, func(t *testing.T, l language) {

@@ -19,8 +19,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// fiveNodes returns five URLs of a node, which is enough that a lease's or report's request ends within its first round. The
-// response to a write is sent once delay has returned true.
+// fiveNodes returns five URLs of a node, which is enough that a lease's or report's request ends
+// within its first round. The response to a write is sent once delay has returned true.
 func fiveNodes(t *testing.T, n *node.Node, delay func(*http.Request) bool) (urls []string) {
 	for range 5 {
 		urls = append(urls, intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
@@ -39,8 +39,8 @@ func fiveNodes(t *testing.T, n *node.Node, delay func(*http.Request) bool) (urls
 	return urls
 }
 
-// TestHoldInSlowCluster: a hold recreates its key although responses take over half of its TTL. Once they are fast again, it
-// leaves silent nodes as quickly as before.
+// TestHoldInSlowCluster: a hold recreates its key although responses take over half of its TTL.
+// Once they are fast again, it leaves silent nodes as quickly as before.
 func TestHoldInSlowCluster(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		const fast, slow, flaky = 0, 1, 2
@@ -86,8 +86,8 @@ func TestLockInSlowCluster(t *testing.T) {
 	})
 }
 
-// TestLockInVerySlowCluster: a lock is acquired as long as two responses fit into its lease, also while other URLs fail. The
-// limit on patience in an outage must not apply here.
+// TestLockInVerySlowCluster: a lock is acquired as long as two responses fit into its lease, also
+// while other URLs fail. The limit on patience in an outage must not apply here.
 func TestLockInVerySlowCluster(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		slow := fiveNodes(t, nodetest.Start(t), func(r *http.Request) bool { return timing.Sleep(r.Context(), 2700*time.Millisecond) })
@@ -104,8 +104,8 @@ func TestLockInVerySlowCluster(t *testing.T) {
 	})
 }
 
-// TestOutageDoesNotTeachAHoldToWaitForADeadHost: otherwise that host would use up a whole TTL once the other nodes are back, and
-// the key would expire.
+// TestOutageDoesNotTeachAHoldToWaitForADeadHost: otherwise that host would use up a whole TTL once
+// the other nodes are back, and the key would expire.
 func TestOutageDoesNotTeachAHoldToWaitForADeadHost(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		const ttl = 4 * time.Second
@@ -140,7 +140,8 @@ func TestOutageDoesNotTeachAHoldToWaitForADeadHost(t *testing.T) {
 	})
 }
 
-// TestReportInSlowCluster: a report is confirmed although responses take longer than a node may usually be silent.
+// TestReportInSlowCluster: a report is confirmed although responses take longer than a node may
+// usually be silent.
 func TestReportInSlowCluster(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		urls := fiveNodes(t, nodetest.Start(t), func(r *http.Request) bool { return timing.Sleep(r.Context(), 2500*time.Millisecond) })
@@ -150,13 +151,15 @@ func TestReportInSlowCluster(t *testing.T) {
 	})
 }
 
-// TestLeaseLeavesADegradingNode: a node that gets slower with each response does not teach a lease to wait for it.
+// TestLeaseLeavesADegradingNode: a node that gets slower with each response does not teach a lease
+// to wait for it.
 func TestLeaseLeavesADegradingNode(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
 		var renewals atomic.Int64
 		var left atomic.Bool
-		// The first delay is within an eighth of the TTL, and the second is less than twice the first.
+		// The first delay is within an eighth of the TTL, and the second is less than twice the
+		// first.
 		delays := []time.Duration{400 * time.Millisecond, 700 * time.Millisecond}
 		degrading := intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 			if r.Method != http.MethodPost || timing.Sleep(r.Context(), delays[min(renewals.Add(1)-1, 1)]) {

@@ -41,8 +41,9 @@ func write(t *testing.T, n *node.Node, key, value string) event {
 	return event{"put", key, value, revision}
 }
 
-// watchThroughFailures: a watch receives every change exactly once and in order, while its first node is frozen and its
-// second, the leader, is killed. Go's self-healing watch may skip values that were overwritten, so it takes no part.
+// watchThroughFailures: a watch receives every change exactly once and in order, while its first
+// node is frozen and its second, the leader, is killed. Go's self-healing watch may skip values
+// that were overwritten, so it takes no part.
 func watchThroughFailures(t *testing.T, c cluster, _ []*driver) {
 	writer := c[2:].connect(t, python)
 	var watchers []*driver
@@ -73,7 +74,8 @@ func watchThroughFailures(t *testing.T, c cluster, _ []*driver) {
 	}
 }
 
-// startAtFollower: a new mirror includes the writes before it, and a new watch starts right after them.
+// startAtFollower: a new mirror includes the writes before it, and a new watch starts right after
+// them.
 func startAtFollower(t *testing.T, c cluster, drivers []*driver) {
 	for _, l := range httpClients {
 		d := c[1:2].connect(t, l)
@@ -91,7 +93,8 @@ func startAtFollower(t *testing.T, c cluster, drivers []*driver) {
 	}
 }
 
-// TestWatchStart: a watch starts with the current values or after a revision, and its own revision never splits a batch.
+// TestWatchStart: a watch starts with the current values or after a revision, and its own revision
+// never splits a batch.
 func TestWatchStart(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -122,7 +125,8 @@ func TestWatchStart(t *testing.T) {
 	})
 }
 
-// TestWatchReportsResets: a watch reports a gap that it cannot fill and a restore, and then continues.
+// TestWatchReportsResets: a watch reports a gap that it cannot fill and a restore, and then
+// continues.
 func TestWatchReportsResets(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t, func(c *node.Config) { c.Ring = fanout.RingOptions{Slots: 16} })
@@ -160,8 +164,8 @@ func TestWatchReportsResets(t *testing.T) {
 	})
 }
 
-// TestWatchPosition: a saved position resumes without a gap in its own cluster, and with a reset in another one, even if
-// that has passed its revision.
+// TestWatchPosition: a saved position resumes without a gap in its own cluster, and with a reset in
+// another one, even if that has passed its revision.
 func TestWatchPosition(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		lost, rebuilt := nodetest.Start(t), nodetest.Start(t)
@@ -196,8 +200,8 @@ func TestWatchPosition(t *testing.T) {
 	})
 }
 
-// TestPositionBeforeSyncedCausesReset: a consumer that has discarded its keys gets all of them again, even at a node that could
-// still resume from its earlier position.
+// TestPositionBeforeSyncedCausesReset: a consumer that has discarded its keys gets all of them
+// again, even at a node that could still resume from its earlier position.
 func TestPositionBeforeSyncedCausesReset(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -217,8 +221,8 @@ func TestPositionBeforeSyncedCausesReset(t *testing.T) {
 	})
 }
 
-// TestStaleEvents: a watch that asks for it is told of an outage, and is fresh only after the changes that it has missed.
-// Other watches receive only the changes.
+// TestStaleEvents: a watch that asks for it is told of an outage, and is fresh only after the
+// changes that it has missed. Other watches receive only the changes.
 func TestStaleEvents(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -252,7 +256,8 @@ func TestStaleEventsFromNode(t *testing.T) {
 	})
 }
 
-// TestOutageIsLoggedBriefly: warnings name their pattern, and many streams log little more than one.
+// TestOutageIsLoggedBriefly: warnings name their pattern, and many streams log little more than
+// one.
 func TestOutageIsLoggedBriefly(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		const mirrors = 20
@@ -275,7 +280,8 @@ func TestOutageIsLoggedBriefly(t *testing.T) {
 	})
 }
 
-// TestSlowWatch: a loop that falls behind by more than the node's backlog for a watch still receives every change.
+// TestSlowWatch: a loop that falls behind by more than the node's backlog for a watch still
+// receives every change.
 func TestSlowWatch(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -296,7 +302,8 @@ func TestSlowWatch(t *testing.T) {
 	})
 }
 
-// TestBacklogDoesNotStarveEventLoop: other tasks run while a loop that never pauses works through pending events.
+// TestBacklogDoesNotStarveEventLoop: other tasks run while a loop that never pauses works through
+// pending events.
 func TestBacklogDoesNotStarveEventLoop(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -311,7 +318,8 @@ func TestBacklogDoesNotStarveEventLoop(t *testing.T) {
 	})
 }
 
-// TestBusyEventLoopIsShared: watches with a backlog together get about as much time as the other tasks.
+// TestBusyEventLoopIsShared: watches with a backlog together get about as much time as the other
+// tasks.
 func TestBusyEventLoopIsShared(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -355,7 +363,8 @@ func TestMirrorWithoutWaiting(t *testing.T) {
 	})
 }
 
-// TestMirrorWait: wait returns once the mirror includes a revision, even if that did not change any of its keys.
+// TestMirrorWait: wait returns once the mirror includes a revision, even if that did not change any
+// of its keys.
 func TestMirrorWait(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -374,8 +383,8 @@ func TestMirrorWait(t *testing.T) {
 	})
 }
 
-// TestMirrorWaitAtFrozenNode: wait reconnects to learn the node's revision. The host of a frozen node still accepts
-// connections, and they must not count as signs of life.
+// TestMirrorWaitAtFrozenNode: wait reconnects to learn the node's revision. The host of a frozen
+// node still accepts connections, and they must not count as signs of life.
 func TestMirrorWaitAtFrozenNode(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		var frozen atomic.Bool
@@ -396,7 +405,8 @@ func TestMirrorWaitAtFrozenNode(t *testing.T) {
 	})
 }
 
-// TestMirrorPrefersNodeWithLeader: a new mirror does not settle for the old state of a partitioned node.
+// TestMirrorPrefersNodeWithLeader: a new mirror does not settle for the old state of a partitioned
+// node.
 func TestMirrorPrefersNodeWithLeader(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)
@@ -412,8 +422,8 @@ func TestMirrorPrefersNodeWithLeader(t *testing.T) {
 	})
 }
 
-// TestFrozenWatch: what has waited in the socket of a frozen process does not make its watch current. A consumer that was
-// merely busy for as long keeps its connection.
+// TestFrozenWatch: what has waited in the socket of a frozen process does not make its watch
+// current. A consumer that was merely busy for as long keeps its connection.
 func TestFrozenWatch(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		const pause = 1500 * time.Millisecond
@@ -450,8 +460,8 @@ func TestFrozenWatch(t *testing.T) {
 	})
 }
 
-// TestFreezeCostsNoChange: a watch and a mirror receive the changes that have waited for them, although they cannot
-// reconnect. They are stale until they can.
+// TestFreezeCostsNoChange: a watch and a mirror receive the changes that have waited for them,
+// although they cannot reconnect. They are stale until they can.
 func TestFreezeCostsNoChange(t *testing.T) {
 	eachClient(t, func(t *testing.T, l language) {
 		const silence = 2 * time.Second // after which the client ends a connection
@@ -504,8 +514,9 @@ func TestFreezeCostsNoChange(t *testing.T) {
 	})
 }
 
-// TestThrottledProcessKeepsArrivedChanges: after a freeze, a process with little CPU still reads the changes that have waited
-// for it. That ends after a second, because it might otherwise never reconnect.
+// TestThrottledProcessKeepsArrivedChanges: after a freeze, a process with little CPU still reads
+// the changes that have waited for it. That ends after a second, because it might otherwise never
+// reconnect.
 func TestThrottledProcessKeepsArrivedChanges(t *testing.T) {
 	eachOf(t, func(t *testing.T, l language) {
 		const sent = 30
@@ -539,7 +550,8 @@ func TestThrottledProcessKeepsArrivedChanges(t *testing.T) {
 	}, javascript)
 }
 
-// TestThawedMirrorRecoversUnderLoad: a connection that is never idle does not keep a mirror stale after a freeze.
+// TestThawedMirrorRecoversUnderLoad: a connection that is never idle does not keep a mirror stale
+// after a freeze.
 func TestThawedMirrorRecoversUnderLoad(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := nodetest.Start(t)

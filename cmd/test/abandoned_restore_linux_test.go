@@ -37,7 +37,8 @@ func send(ctx context.Context, method, url, body string) (string, error) {
 	return string(text), err
 }
 
-// watchedKeys sends the key of each value that an HTTP watch receives. Like a browser, it reconnects with its last event ID.
+// watchedKeys sends the key of each value that an HTTP watch receives. Like a browser, it
+// reconnects with its last event ID.
 func watchedKeys(t *testing.T, url string) <-chan string {
 	keys := make(chan string, 100)
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url+"/v1/watch?match=%3E&initial=true", nil)
@@ -55,8 +56,9 @@ func watchedKeys(t *testing.T, url string) <-chan string {
 	return keys
 }
 
-// TestWatchOutlivesAnAbandonedRestore: the followers cannot store the backup, and elect a leader while the old one is paused. A watch at
-// the old leader never gets the key that only the backup has.
+// TestWatchOutlivesAnAbandonedRestore: the followers cannot store the backup, and elect a leader
+// while the old one is paused. A watch at the old leader never gets the key that only the backup
+// has.
 func TestWatchOutlivesAnAbandonedRestore(t *testing.T) {
 	t.Parallel()
 	c := clitest.NewCluster(t, 3, nil)

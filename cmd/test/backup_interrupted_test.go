@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestBackupInterrupted: if the connection breaks or the command exits early, no file has the backup's name.
-// Only a killed command leaves a file behind, and its name ends in .part.
+// TestBackupInterrupted: if the connection breaks or the command exits early, no file has the
+// backup's name. Only a killed command leaves a file behind, and its name ends in .part.
 func TestBackupInterrupted(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
-// machines returns loopback addresses that each stand in for a host, because no other test uses their ports. It
-// needs Linux, where every 127.x.x.x is a loopback address.
+// machines returns loopback addresses that each stand in for a host, because no other test uses
+// their ports. It needs Linux, where every 127.x.x.x is a loopback address.
 func machines() (addresses [3]string) {
 	network := fmt.Sprintf("127.%d.%d", 1+rand.IntN(254), rand.IntN(256))
 	for i := range addresses {
@@ -27,8 +27,8 @@ func onMachine(host string, args ...string) []string {
 	return append(args, "--nats", host+":4222", "--http", host+":8080")
 }
 
-// TestMinimalClusterCommand: one short command per host and a secret are enough for a cluster. On non-loopback
-// addresses it is encrypted. A node with a different secret cannot join.
+// TestMinimalClusterCommand: one short command per host and a secret are enough for a cluster. On
+// non-loopback addresses it is encrypted. A node with a different secret cannot join.
 func TestMinimalClusterCommand(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -100,8 +100,8 @@ func TestMinimalClusterCommand(t *testing.T) {
 	}
 }
 
-// TestMinimalJoinCommand: a new node needs a member's address, and either the same secret or a certificate from
-// the same CA. It uses HTTP only if --join is an HTTP URL.
+// TestMinimalJoinCommand: a new node needs a member's address, and either the same secret or a
+// certificate from the same CA. It uses HTTP only if --join is an HTTP URL.
 func TestMinimalJoinCommand(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests

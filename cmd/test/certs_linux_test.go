@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// TestCertsCommand: the command generates a CA and a directory for each node. It can add nodes later, and never
-// replaces files.
+// TestCertsCommand: the command generates a CA and a directory for each node. It can add nodes
+// later, and never replaces files.
 func TestCertsCommand(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "certs")
@@ -84,8 +84,9 @@ func TestCertsCommand(t *testing.T) {
 	wantFiles(t, dir, "n1", "n2", "n3")
 }
 
-// TestRenewCommand: new certificates replace the old ones, for the same or different addresses. Both old and
-// new ones are valid under both the old and the new CA certificate. A copy of the old ones is left alone.
+// TestRenewCommand: new certificates replace the old ones, for the same or different addresses.
+// Both old and new ones are valid under both the old and the new CA certificate. A copy of the old
+// ones is left alone.
 func TestRenewCommand(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "certs")
@@ -162,8 +163,8 @@ func TestRenewCommand(t *testing.T) {
 	wantFiles(t, empty)
 }
 
-// TestCertsCluster: nodes with certificates need no secret, even on loopback addresses. HTTP requires a
-// certificate or a token. A node with a certificate from another CA cannot join.
+// TestCertsCluster: nodes with certificates need no secret, even on loopback addresses. HTTP
+// requires a certificate or a token. A node with a certificate from another CA cannot join.
 func TestCertsCluster(t *testing.T) {
 	t.Parallel()
 	dns, hosts := startDNS(t), machines()

@@ -105,8 +105,9 @@ func TestCheck(t *testing.T) {
 	})
 }
 
-// TestDocumentedSettings checks the config files in the docs, with loopback addresses in place of the hosts'. The one
-// in docs/production.md needs certificates and users, so it is marked yml, and TestProduction in e2e runs it.
+// TestDocumentedSettings checks the config files in the docs, with loopback addresses in place of
+// the hosts'. The one in docs/production.md needs certificates and users, so it is marked yml, and
+// TestProduction in e2e runs it.
 func TestDocumentedSettings(t *testing.T) {
 	t.Parallel()
 	pages, err := filepath.Glob("../../docs/*.md")
@@ -130,7 +131,8 @@ func TestDocumentedSettings(t *testing.T) {
 	}
 }
 
-// TestCheckPrintsWarnings: warnings about permissions go to stderr, and the configuration stays valid.
+// TestCheckPrintsWarnings: warnings about permissions go to stderr, and the configuration stays
+// valid.
 func TestCheckPrintsWarnings(t *testing.T) {
 	t.Parallel()
 	users := clitest.TempFile(t, "users.conf", `authorization { users = [{user: viewer, password: secret, permissions: {subscribe: "watch.app.>"}}] }`)

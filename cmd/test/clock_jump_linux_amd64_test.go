@@ -38,8 +38,8 @@ func eventOf(t *testing.T, events *natsgo.Subscription, key, op string) *natsgo.
 	}
 }
 
-// expiryOf records when a key's expiry is published, and must be called before it is. A test that waited for
-// several keys in turn could notice an expiry late.
+// expiryOf records when a key's expiry is published, and must be called before it is. A test that
+// waited for several keys in turn could notice an expiry late.
 func expiryOf(t *testing.T, conn *natsgo.Conn, key string) (at func() time.Time) {
 	t.Helper()
 	expired := make(chan time.Time, 1)
@@ -65,9 +65,10 @@ func expiryOf(t *testing.T, conn *natsgo.Conn, key string) (at func() time.Time)
 	}
 }
 
-// TestWallClockJumps moves each node's wall clock days forward or back while the cluster elects leaders. Keys
-// expire, but never early, which a wrong clock would cause by hours. Revisions increase, and no write is lost.
-// The events' timestamps prove that the nodes saw the changed clocks.
+// TestWallClockJumps moves each node's wall clock days forward or back while the cluster elects
+// leaders. Keys expire, but never early, which a wrong clock would cause by hours. Revisions
+// increase, and no write is lost. The events' timestamps prove that the nodes saw the changed
+// clocks.
 func TestWallClockJumps(t *testing.T) {
 	t.Parallel()
 	c := clitest.NewCluster(t, 3, nil)

@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestCommandsReadNodeSettings: on a node's host, the commands need only its config file. Flags and variables
-// override it, and settings that mean something else to a command are ignored.
+// TestCommandsReadNodeSettings: on a node's host, the commands need only its config file. Flags and
+// variables override it, and settings that mean something else to a command are ignored.
 func TestCommandsReadNodeSettings(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -11,8 +11,9 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestCorruptSnapshotPreventsStart: a stopped node's newest snapshot is corrupt, and its log does not reach
-// back to the previous one. The node does not start, prints one line, and changes nothing.
+// TestCorruptSnapshotPreventsStart: a stopped node's newest snapshot is corrupt, and its log does
+// not reach back to the previous one. The node does not start, prints one line, and changes
+// nothing.
 func TestCorruptSnapshotPreventsStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

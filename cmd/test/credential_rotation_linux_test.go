@@ -20,8 +20,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// changeover is a three-host cluster that accepts writes through each of its NATS servers while it switches how
-// its connections are secured.
+// changeover is a three-host cluster that accepts writes through each of its NATS servers while it
+// switches how its connections are secured.
 type changeover struct {
 	*clitest.Cluster
 	secrets [3]string // files
@@ -131,8 +131,8 @@ func (c *changeover) end() {
 
 var allThree = []int{0, 1, 2}
 
-// TestChangeSecurity: a running cluster switches to a new secret, from a secret to certificates, or from
-// certificates to a secret.
+// TestChangeSecurity: a running cluster switches to a new secret, from a secret to certificates, or
+// from certificates to a secret.
 func TestChangeSecurity(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -149,8 +149,8 @@ func TestChangeSecurity(t *testing.T) {
 	}
 }
 
-// changeSecret rotates the secret. One node starts with it in its configuration, and so is restarted once.
-// After that only the files change. In the end the old secret admits no node.
+// changeSecret rotates the secret. One node starts with it in its configuration, and so is
+// restarted once. After that only the files change. In the end the old secret admits no node.
 func changeSecret(t *testing.T) {
 	const before, after = "the first secret of the test", "the second secret of the test"
 	c := startChangeover(t, func(c *changeover, i int) []string {
@@ -179,8 +179,8 @@ func changeSecret(t *testing.T) {
 	c.end()
 }
 
-// secretToCertificates gives the nodes certificates in addition to the secret, and then removes the secret:
-// from one node by a restart, and from the others by changing their files.
+// secretToCertificates gives the nodes certificates in addition to the secret, and then removes the
+// secret: from one node by a restart, and from the others by changing their files.
 func secretToCertificates(t *testing.T) {
 	certs := threeCertificates(t)
 	c := startChangeover(t, func(c *changeover, i int) []string {
@@ -219,8 +219,8 @@ func threeCertificates(t *testing.T) (settings func(i int) []string) {
 	return func(i int) []string { return []string{"--certs", filepath.Join(dir, fmt.Sprintf("n%d", i+1))} }
 }
 
-// TestRenewCertificates: a running cluster's certificates are renewed, and then its CA is replaced. Only files
-// change. The nodes are restarted to make them reconnect to all the others.
+// TestRenewCertificates: a running cluster's certificates are renewed, and then its CA is replaced.
+// Only files change. The nodes are restarted to make them reconnect to all the others.
 func TestRenewCertificates(t *testing.T) {
 	t.Parallel()
 	ours, others := t.TempDir(), t.TempDir()

@@ -32,7 +32,8 @@ func startAndStop(t *testing.T, data string) {
 	p.Stop()
 }
 
-// TestBackupOfAnUnreadableFile: a node with a bad sector advises backup --data, so that command must give the next step.
+// TestBackupOfAnUnreadableFile: a node with a bad sector advises backup --data, so that command
+// must give the next step.
 func TestBackupOfAnUnreadableFile(t *testing.T) {
 	data := t.TempDir()
 	startAndStop(t, data)
@@ -43,7 +44,8 @@ func TestBackupOfAnUnreadableFile(t *testing.T) {
 	}
 }
 
-// TestWriteErrorAtStartIsNotCorruption: the operator must not be told to replace a node whose next start succeeds.
+// TestWriteErrorAtStartIsNotCorruption: the operator must not be told to replace a node whose next
+// start succeeds.
 func TestWriteErrorAtStartIsNotCorruption(t *testing.T) {
 	for _, c := range []struct {
 		calls, file string

@@ -22,9 +22,9 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestDiskFull: a node whose log does not fit on the disk reports that and exits with a distinct code. It
-// acknowledges no write that it has not stored. Once there is space, it starts with all acknowledged writes,
-// even if the last write was torn.
+// TestDiskFull: a node whose log does not fit on the disk reports that and exits with a distinct
+// code. It acknowledges no write that it has not stored. Once there is space, it starts with all
+// acknowledged writes, even if the last write was torn.
 func TestDiskFull(t *testing.T) {
 	t.Parallel()
 	const size = 30_000 // bytes of a value
@@ -86,8 +86,8 @@ func wantValues(t *testing.T, conn *natsgo.Conn, acknowledged map[string]uint64,
 	t.Logf("%d acknowledged writes are there", len(acknowledged))
 }
 
-// TestNoRoomToStart: a node that cannot start because the disk is full reports that. It does not report its log as
-// corrupt, and does not change it.
+// TestNoRoomToStart: a node that cannot start because the disk is full reports that. It does not
+// report its log as corrupt, and does not change it.
 func TestNoRoomToStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -118,8 +118,8 @@ func TestNoRoomToStart(t *testing.T) {
 	}
 }
 
-// TestLeaderDiskFull: in a cluster of three, the leader's disk fills up. The leader exits and the others
-// continue. No acknowledged write is lost, even after the node rejoins.
+// TestLeaderDiskFull: in a cluster of three, the leader's disk fills up. The leader exits and the
+// others continue. No acknowledged write is lost, even after the node rejoins.
 func TestLeaderDiskFull(t *testing.T) {
 	t.Parallel()
 	c := clitest.StartCluster(t, 3, nil)
@@ -155,8 +155,8 @@ func segmentUsed(t *testing.T, dir string) uint64 {
 	return uint64(len(bytes.TrimRight(start, "\x00")))
 }
 
-// TestVoteDoesNotFit: a node that cannot store its vote or term grants no vote, and exits like one that cannot
-// store an entry.
+// TestVoteDoesNotFit: a node that cannot store its vote or term grants no vote, and exits like one
+// that cannot store an entry.
 func TestVoteDoesNotFit(t *testing.T) {
 	t.Parallel()
 	c := clitest.StartCluster(t, 3, nil)

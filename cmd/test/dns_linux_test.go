@@ -11,9 +11,9 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestNameDoesNotResolve: while a node's name does not resolve, the others continue, and log that at most a few
-// times in ten seconds. They reach the node as soon as its name resolves, and again when its address changes.
-// The test needs Linux, where every 127.x.x.x is a loopback address.
+// TestNameDoesNotResolve: while a node's name does not resolve, the others continue, and log that
+// at most a few times in ten seconds. They reach the node as soon as its name resolves, and again
+// when its address changes. The test needs Linux, where every 127.x.x.x is a loopback address.
 func TestNameDoesNotResolve(t *testing.T) {
 	t.Parallel()
 	const name, late = "n3.watchcast.test", 2
@@ -42,7 +42,8 @@ func TestNameDoesNotResolve(t *testing.T) {
 	for i := range late {
 		c.Nodes[i].AwaitReady()
 	}
-	// Started last so that it does not become the leader, which it could because it can reach the others.
+	// Started last so that it does not become the leader, which it could because it can reach the
+	// others.
 	c.Nodes[late] = clitest.StartProcess(t, c.Env, c.Args[late]...)
 	leader := c.Leader()
 	c.Nodes[leader].AwaitStderr(name + `.*no such host`)

@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestFailoverWithoutDNS: if DNS goes silent as the leader dies, the others elect a leader and forward requests to it.
+// TestFailoverWithoutDNS: if DNS goes silent as the leader dies, the others elect a leader and
+// forward requests to it.
 func TestFailoverWithoutDNS(t *testing.T) {
 	t.Parallel()
 	name := func(i int) string { return fmt.Sprintf("n%d.watchcast.test", i+1) }
@@ -72,7 +73,8 @@ func putOverHTTP(t *testing.T, p *clitest.Process) bool {
 	return resp.StatusCode/100 == 2
 }
 
-// TestRoutesReconnectWithoutDNS: a route between NATS servers that breaks while DNS is silent is reestablished.
+// TestRoutesReconnectWithoutDNS: a route between NATS servers that breaks while DNS is silent is
+// reestablished.
 func TestRoutesReconnectWithoutDNS(t *testing.T) {
 	t.Parallel()
 	const name = "n1.watchcast.test"
@@ -98,7 +100,8 @@ func TestRoutesReconnectWithoutDNS(t *testing.T) {
 	awaitRoute("during.outage")
 }
 
-// TestExternalNATSFailoverWithoutDNS: a node whose NATS server fails together with DNS moves to another that it knows by name.
+// TestExternalNATSFailoverWithoutDNS: a node whose NATS server fails together with DNS moves to
+// another that it knows by name.
 func TestExternalNATSFailoverWithoutDNS(t *testing.T) {
 	t.Parallel()
 	dns := startDNS(t)

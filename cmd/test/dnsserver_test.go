@@ -11,7 +11,8 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 )
 
-// dnsVariable is the environment variable that selects the DNS server for a child process of the test binary.
+// dnsVariable is the environment variable that selects the DNS server for a child process of the
+// test binary.
 const dnsVariable = "WATCHCAST_TEST_DNS"
 
 // useTestDNS makes the process use the server in dnsVariable.

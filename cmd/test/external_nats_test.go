@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestExternalNATSOutlivesNode: with --nats-url the node uses an existing server, and leaves it running when it
-// exits.
+// TestExternalNATSOutlivesNode: with --nats-url the node uses an existing server, and leaves it
+// running when it exits.
 func TestExternalNATSOutlivesNode(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.Serve(t, &server.Options{})
@@ -43,8 +43,8 @@ func TestExternalNATSOutlivesNode(t *testing.T) {
 	}
 }
 
-// TestExitOnPermanentlyClosedConnection: if the server closes the node's connection because of a message, and
-// nats.go does not reconnect, the node exits with code 3 and a one-line error.
+// TestExitOnPermanentlyClosedConnection: if the server closes the node's connection because of a
+// message, and nats.go does not reconnect, the node exits with code 3 and a one-line error.
 func TestExitOnPermanentlyClosedConnection(t *testing.T) {
 	t.Parallel()
 	const longest = 1024

@@ -15,8 +15,8 @@ import (
 // nobody is the user ID for the node if the tests run as root, to whom permissions do not apply.
 const nobody = 65534
 
-// publicDir returns a directory owned by the user nobody. Unlike with t.TempDir, that user can also enter its
-// parents.
+// publicDir returns a directory owned by the user nobody. Unlike with t.TempDir, that user can also
+// enter its parents.
 func publicDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "watchcast-test")
@@ -47,8 +47,9 @@ func startAsNobody(t *testing.T, args ...string) *clitest.Process {
 	return clitest.StartCommand(t, cmd, nil)
 }
 
-// TestForbiddenDirectory: if the node may not read or write its data directory, it identifies the directory and
-// says what to check. It does not report corruption. Once the permissions are fixed, its data is intact.
+// TestForbiddenDirectory: if the node may not read or write its data directory, it identifies the
+// directory and says what to check. It does not report corruption. Once the permissions are fixed,
+// its data is intact.
 func TestForbiddenDirectory(t *testing.T) {
 	t.Parallel()
 	chmod := func(name string, mode os.FileMode) func(t *testing.T, dir string) {

@@ -31,8 +31,9 @@ func TestHelpAndVersion(t *testing.T) {
 	}
 }
 
-// TestBadInput: each error gets one line that identifies it, and an exit code. Cases with environment variables
-// run in their own process, which also shows that the process exits with that code.
+// TestBadInput: each error gets one line that identifies it, and an exit code. Cases with
+// environment variables run in their own process, which also shows that the process exits with that
+// code.
 func TestBadInput(t *testing.T) {
 	t.Parallel()
 	busy, err := net.Listen("tcp", "127.0.0.1:0")
@@ -130,8 +131,8 @@ func TestBadInput(t *testing.T) {
 	}
 }
 
-// TestSettingsPrecedence: a flag overrides the environment, which overrides the file. An empty variable counts
-// as unset.
+// TestSettingsPrecedence: a flag overrides the environment, which overrides the file. An empty
+// variable counts as unset.
 func TestSettingsPrecedence(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "config.yaml")
@@ -165,8 +166,8 @@ func TestSettingsPrecedence(t *testing.T) {
 	}
 }
 
-// TestMisspeltVariable: the node warns about variables that are almost its own, but not about other commands'
-// variables, or those that Kubernetes sets for a service called watchcast.
+// TestMisspeltVariable: the node warns about variables that are almost its own, but not about other
+// commands' variables, or those that Kubernetes sets for a service called watchcast.
 func TestMisspeltVariable(t *testing.T) {
 	t.Parallel()
 	p := clitest.StartProcess(t, []string{

@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestHealth queries a running node, using flags and environment variables. The node may listen on all
-// addresses.
+// TestHealth queries a running node, using flags and environment variables. The node may listen on
+// all addresses.
 func TestHealth(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)

@@ -23,10 +23,10 @@ func withFlag(args []string, flag, value string) []string {
 	return args
 }
 
-// TestOtherClustersDirectory starts a node with the data directory of the node with the same ID in another
-// cluster. That directory has a longer log and a higher term, so Raft alone would overwrite the data of all the
-// others. The node is rejected, logs the reason, and exits, while the others continue. With its own directory it
-// rejoins.
+// TestOtherClustersDirectory starts a node with the data directory of the node with the same ID in
+// another cluster. That directory has a longer log and a higher term, so Raft alone would overwrite
+// the data of all the others. The node is rejected, logs the reason, and exits, while the others
+// continue. With its own directory it rejoins.
 func TestOtherClustersDirectory(t *testing.T) {
 	t.Parallel()
 	other := clitest.StartCluster(t, 3, nil)
@@ -93,8 +93,8 @@ func TestOtherClustersDirectory(t *testing.T) {
 	}
 }
 
-// TestSameID starts a second process with a running node's ID, but with its own directory and addresses. It is
-// rejected, and the cluster continues, even while the first process is stopped.
+// TestSameID starts a second process with a running node's ID, but with its own directory and
+// addresses. It is rejected, and the cluster continues, even while the first process is stopped.
 func TestSameID(t *testing.T) {
 	t.Parallel()
 	c := clitest.StartCluster(t, 3, nil)
@@ -121,9 +121,10 @@ func TestSameID(t *testing.T) {
 	c.WantAll(acknowledged)
 }
 
-// TestClonedDataDirectory starts a copy of the leader's data directory on other addresses, as after its host
-// was cloned. The copy is rejected, and never becomes the leader. Each reports where the other is. Once the
-// original is gone the copy takes its place, and from then on the original is rejected.
+// TestClonedDataDirectory starts a copy of the leader's data directory on other addresses, as after
+// its host was cloned. The copy is rejected, and never becomes the leader. Each reports where the
+// other is. Once the original is gone the copy takes its place, and from then on the original is
+// rejected.
 func TestClonedDataDirectory(t *testing.T) {
 	t.Parallel()
 	c := clitest.StartCluster(t, 3, nil)
@@ -167,8 +168,8 @@ func TestClonedDataDirectory(t *testing.T) {
 	c.WantAll(acknowledged)
 }
 
-// TestDirectoryOfAnotherNode: a node rejects another node's data directory, with which one directory could vote
-// twice.
+// TestDirectoryOfAnotherNode: a node rejects another node's data directory, with which one
+// directory could vote twice.
 func TestDirectoryOfAnotherNode(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -184,8 +185,9 @@ func TestDirectoryOfAnotherNode(t *testing.T) {
 	clitest.StartProcess(t, nil, clitest.NodeArgs(dir, "--id", "n1")...).AwaitReady()
 }
 
-// TestJoinWithOtherClustersDirectory: a joining node's directory holds a cluster that it bootstrapped alone
-// before it crashed. The node is rejected with a one-line error, and neither cluster changes.
+// TestJoinWithOtherClustersDirectory: a joining node's directory holds a cluster that it
+// bootstrapped alone before it crashed. The node is rejected with a one-line error, and neither
+// cluster changes.
 func TestJoinWithOtherClustersDirectory(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -218,8 +220,8 @@ func TestJoinWithOtherClustersDirectory(t *testing.T) {
 	wantKey(t, clitest.Dial(t, again.NATSURL()), "k", "of another cluster", theirs)
 }
 
-// TestSecondProcess: only one process can use a directory. The second is rejected, and does not disturb the
-// first.
+// TestSecondProcess: only one process can use a directory. The second is rejected, and does not
+// disturb the first.
 func TestSecondProcess(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -51,8 +51,8 @@ func (l *ledger) addUnknown(values map[string]string) {
 	}
 }
 
-// checkStore checks that the store has the last acknowledged write of every key. Only a write with an unknown outcome
-// may have replaced it. The writers must have stopped.
+// checkStore checks that the store has the last acknowledged write of every key. Only a write with
+// an unknown outcome may have replaced it. The writers must have stopped.
 func (l *ledger) checkStore(t *testing.T, store map[string]nats.Change) {
 	t.Helper()
 	last := make(map[string]uint64)
@@ -75,8 +75,8 @@ func (l *ledger) checkStore(t *testing.T, store map[string]nats.Change) {
 	}
 }
 
-// load writes until stop is closed: puts, deletes, keys that are created again, and batches. Each writer has its own
-// keys. Some are written only once, so that no later write can hide their loss.
+// load writes until stop is closed: puts, deletes, keys that are created again, and batches. Each
+// writer has its own keys. Some are written only once, so that no later write can hide their loss.
 func load(t *testing.T, client *nats.Client, writer int, l *ledger, stop <-chan struct{}) {
 	const keys = 200
 	ctx, cancel := context.WithCancel(context.Background())
@@ -128,11 +128,12 @@ func load(t *testing.T, client *nats.Client, writer int, l *ledger, stop <-chan 
 	}
 }
 
-// TestKilledLeaders shows that no acknowledged write is lost when the leader is killed. It sends SIGKILL to one leader
-// after another during writes, and then compares the acknowledged writes with the store.
+// TestKilledLeaders shows that no acknowledged write is lost when the leader is killed. It sends
+// SIGKILL to one leader after another during writes, and then compares the acknowledged writes with
+// the store.
 //
-// It also checks delivery: plain subscribers on surviving NATS servers miss nothing and get no false reports of losses,
-// and self-healing watches through any server end up equal to the store.
+// It also checks delivery: plain subscribers on surviving NATS servers miss nothing and get no
+// false reports of losses, and self-healing watches through any server end up equal to the store.
 func TestKilledLeaders(t *testing.T) {
 	t.Parallel()
 	kills := 2

@@ -37,8 +37,9 @@ type rawWatcher struct {
 	when   time.Time // time of the last event
 }
 
-// awaitAllEvents waits until a node acknowledges that its NATS server receives every event. At that moment, it
-// disconnects the subscribers that came earlier. There must have been an event, or no acknowledgement shows it.
+// awaitAllEvents waits until a node acknowledges that its NATS server receives every event. At that
+// moment, it disconnects the subscribers that came earlier. There must have been an event, or no
+// acknowledgement shows it.
 func awaitAllEvents(t *testing.T, node, url string) {
 	t.Helper()
 	conn := clitest.ConnectSoon(t, url, natsgo.IgnoreDiscoveredServers())
@@ -58,7 +59,8 @@ func awaitAllEvents(t *testing.T, node, url string) {
 	}
 }
 
-// startRawWatcher subscribes on the NATS server of the node with this name, and returns once events arrive.
+// startRawWatcher subscribes on the NATS server of the node with this name, and returns once events
+// arrive.
 func startRawWatcher(t *testing.T, name, url string, writer *nats.Client) *rawWatcher {
 	t.Helper()
 	awaitAllEvents(t, name, url)
@@ -138,8 +140,8 @@ func (t *tally) add(more tally) {
 	t.Breaks += more.Breaks
 }
 
-// end stops the watch, and checks that it received every acknowledged change or a report that it may have
-// missed it.
+// end stops the watch, and checks that it received every acknowledged change or a report that it
+// may have missed it.
 func (p *rawWatcher) end(l *ledger) tally {
 	p.t.Helper()
 	p.watch.Stop()

@@ -25,8 +25,8 @@ func TestMain(m *testing.M) {
 // exitFailed is the exit code of a node that has shut down because it cannot continue.
 const exitFailed = 3
 
-// call runs a command in-process, and returns its exit code and output. That is much cheaper than starting a
-// process, but does not work for commands that need environment variables or signals.
+// call runs a command in-process, and returns its exit code and output. That is much cheaper than
+// starting a process, but does not work for commands that need environment variables or signals.
 func call(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer

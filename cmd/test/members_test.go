@@ -31,8 +31,8 @@ func awaitMembers(t *testing.T, addr, pattern string) {
 	})
 }
 
-// TestMembersCommands: two processes join a third one, one of them as a non-voter. The commands list
-// and change the members, through any node.
+// TestMembersCommands: two processes join a third one, one of them as a non-voter. The commands
+// list and change the members, through any node.
 func TestMembersCommands(t *testing.T) {
 	t.Parallel()
 	first := clitest.StartProcess(t, nil, clitest.MemberArgs(t, "n1")...)
@@ -90,8 +90,9 @@ func TestMembersCommands(t *testing.T) {
 	awaitMembers(t, second.HTTPAddr(), `^ID.*\nn2 .* leader *\n$`)
 }
 
-// TestAddRemovedWhileStopped: a node was removed while it was stopped, and shuts down its Raft once it learns
-// that. The command that adds it back says that it needs a restart, after which the node participates again.
+// TestAddRemovedWhileStopped: a node was removed while it was stopped, and shuts down its Raft once
+// it learns that. The command that adds it back says that it needs a restart, after which the node
+// participates again.
 func TestAddRemovedWhileStopped(t *testing.T) {
 	t.Parallel()
 	first := clitest.StartProcess(t, nil, clitest.MemberArgs(t, "n1")...)
@@ -173,8 +174,8 @@ func TestMembersCommandsRejected(t *testing.T) {
 	}
 }
 
-// TestMembersCommandsInterrupted: if the command is interrupted or times out, it says that the change
-// may have been made.
+// TestMembersCommandsInterrupted: if the command is interrupted or times out, it says that the
+// change may have been made.
 func TestMembersCommandsInterrupted(t *testing.T) {
 	t.Parallel()
 	mute, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections, but never responds

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 )
 
-// TestStoppedBeforeReady: a node that shuts down before it is ready reports why, in a few lines. Here the end of
-// its log was written by a newer version.
+// TestStoppedBeforeReady: a node that shuts down before it is ready reports why, in a few lines.
+// Here the end of its log was written by a newer version.
 func TestStoppedBeforeReady(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

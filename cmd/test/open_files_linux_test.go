@@ -29,9 +29,9 @@ func withFiles(t *testing.T, files int, args ...string) *clitest.Process {
 	return clitest.StartAs(t, []string{"sh", "-c", fmt.Sprintf(`ulimit -n %d; exec "$0" "$@"`, files), os.Args[0]}, nil, args...)
 }
 
-// TestMoreClientsThanFiles: if more NATS and HTTP clients connect than the open-file limit allows, the surplus
-// is refused with a message. The node remains the leader, starts new log segments, takes snapshots, and is
-// ready.
+// TestMoreClientsThanFiles: if more NATS and HTTP clients connect than the open-file limit allows,
+// the surplus is refused with a message. The node remains the leader, starts new log segments,
+// takes snapshots, and is ready.
 func TestMoreClientsThanFiles(t *testing.T) {
 	t.Parallel()
 	const files = 256
@@ -110,8 +110,8 @@ func TestMoreClientsThanFiles(t *testing.T) {
 	putKey(t, clitest.ConnectSoon(t, p.NATSURL()), "last", "v")
 }
 
-// saysFirst connects without sending anything, and returns what the server sends until it closes the
-// connection.
+// saysFirst connects without sending anything, and returns what the server sends until it closes
+// the connection.
 func saysFirst(t *testing.T, addr string) string {
 	t.Helper()
 	conn, err := net.Dial("tcp", addr)
@@ -168,8 +168,8 @@ func statusOf(t *testing.T, p *clitest.Process) (s node.Status) {
 	return s
 }
 
-// TestTooFewFiles: a node whose open-file limit leaves no room for clients does not start, and says in one line
-// how many files it needs.
+// TestTooFewFiles: a node whose open-file limit leaves no room for clients does not start, and says
+// in one line how many files it needs.
 func TestTooFewFiles(t *testing.T) {
 	t.Parallel()
 	p := withFiles(t, 60, clitest.NodeArgs(t.TempDir())...)
@@ -184,8 +184,8 @@ func TestTooFewFiles(t *testing.T) {
 	p.WantErrorLine(`--max-clients is 250, .*\n$`)
 }
 
-// TestTemporaryFileExhaustion: more connections are briefly accepted than stay open, so the node has no
-// descriptor for its next log segment. It waits for one and continues.
+// TestTemporaryFileExhaustion: more connections are briefly accepted than stay open, so the node
+// has no descriptor for its next log segment. It waits for one and continues.
 func TestTemporaryFileExhaustion(t *testing.T) {
 	t.Parallel()
 	p := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)

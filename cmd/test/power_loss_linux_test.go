@@ -68,8 +68,8 @@ func (v volume) losePower(t *testing.T, p *clitest.Process) {
 	system(t, "mount", "-o", "loop", v.image, v.dir)
 }
 
-// TestPowerLoss cuts the power of a node that still waits for its peers, and then repeatedly of all nodes, during writes
-// and snapshots. They restart unaided, with every acknowledged write.
+// TestPowerLoss cuts the power of a node that still waits for its peers, and then repeatedly of all
+// nodes, during writes and snapshots. They restart unaided, with every acknowledged write.
 func TestPowerLoss(t *testing.T) {
 	t.Logf("-power.seed %d", *powerSeed)
 	random := rand.New(rand.NewPCG(*powerSeed, 0))
@@ -116,8 +116,8 @@ func TestPowerLoss(t *testing.T) {
 	c.WantAll(acknowledged)
 }
 
-// TestRestartAfterFailedSync: a thinly provisioned volume briefly runs out of space, and Linux keeps the pages of the
-// failed write in its cache. The restarted node must not append after them.
+// TestRestartAfterFailedSync: a thinly provisioned volume briefly runs out of space, and Linux
+// keeps the pages of the failed write in its cache. The restarted node must not append after them.
 func TestRestartAfterFailedSync(t *testing.T) {
 	pool := t.TempDir()
 	system(t, "mount", "-t", "tmpfs", "-o", "size=410m", "pool", pool)
@@ -130,8 +130,9 @@ func TestRestartAfterFailedSync(t *testing.T) {
 	conn := c.Dial()
 	acknowledged := clitest.PutSome(t, conn, "before", 5)
 
-	// A loop device hides an error in the middle of a request, so the failing write has to start a block. The padding is
-	// large, so that the log has not zeroed that block yet, which would allocate it.
+	// A loop device hides an error in the middle of a request, so the failing write has to start a
+	// block. The padding is large, so that the log has not zeroed that block yet, which would
+	// allocate it.
 	length := func() int {
 		data, err := os.ReadFile(filepath.Join(v.dir, "raft", "00000000000000000001-0000000000000000.wal"))
 		if err != nil {
@@ -161,8 +162,9 @@ func TestRestartAfterFailedSync(t *testing.T) {
 	c.WantAll(acknowledged)
 }
 
-// TestDirectoriesAreSynced traces a node's syncs. Power cuts on ext4 do not reveal most missing syncs of a directory,
-// because it stores a new file's name with its content. Other file systems need not.
+// TestDirectoriesAreSynced traces a node's syncs. Power cuts on ext4 do not reveal most missing
+// syncs of a directory, because it stores a new file's name with its content. Other file systems
+// need not.
 func TestDirectoriesAreSynced(t *testing.T) {
 	data, trace := filepath.Join(t.TempDir(), "parent", "data"), filepath.Join(t.TempDir(), "trace")
 	start := func() *clitest.Process {

@@ -59,8 +59,8 @@ func certificates(t *testing.T) []string {
 	}
 }
 
-// TestRaftTLS: nodes with certificates from one CA form a cluster. A node that restarts with a certificate from
-// another CA cannot rejoin.
+// TestRaftTLS: nodes with certificates from one CA form a cluster. A node that restarts with a
+// certificate from another CA cannot rejoin.
 func TestRaftTLS(t *testing.T) {
 	t.Parallel()
 	ours, theirs := certificates(t), certificates(t)

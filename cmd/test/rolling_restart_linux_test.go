@@ -19,8 +19,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// TestPositionSurvivesRollingRestart: a consumer is down while a snapshot covers its changes and every node restarts. It then
-// receives each change once, in Go and from each node over HTTP.
+// TestPositionSurvivesRollingRestart: a consumer is down while a snapshot covers its changes and
+// every node restarts. It then receives each change once, in Go and from each node over HTTP.
 func TestPositionSurvivesRollingRestart(t *testing.T) {
 	t.Parallel()
 	c := clitest.NewCluster(t, 3, nil)
@@ -79,7 +79,8 @@ func TestPositionSurvivesRollingRestart(t *testing.T) {
 	}
 }
 
-// restartInTurn runs the command restart for all nodes simultaneously. Each asks the test to restart its node, through a file.
+// restartInTurn runs the command restart for all nodes simultaneously. Each asks the test to
+// restart its node, through a file.
 func restartInTurn(t *testing.T, c *clitest.Cluster, addrs []string) {
 	t.Helper()
 	var commands []*clitest.Process

@@ -41,8 +41,8 @@ func TestStop(t *testing.T) {
 	}
 }
 
-// TestNodeSurvivesClosedLogPipe: if the process that reads the node's log exits, the node keeps running, and a
-// signal still stops it.
+// TestNodeSurvivesClosedLogPipe: if the process that reads the node's log exits, the node keeps
+// running, and a signal still stops it.
 func TestNodeSurvivesClosedLogPipe(t *testing.T) {
 	t.Parallel()
 	read, write, err := os.Pipe()

@@ -17,9 +17,10 @@ import (
 
 const mib = 1 << 20
 
-// TestSmallDisk fills a node's file system, which has no reserved space. As in TestDiskFull, the node reports
-// that and exits. It does not start without free space, and says so. Once there is space, it has all
-// acknowledged writes. Package raftstore uses short segments to test running out of space for the next segment.
+// TestSmallDisk fills a node's file system, which has no reserved space. As in TestDiskFull, the
+// node reports that and exits. It does not start without free space, and says so. Once there is
+// space, it has all acknowledged writes. Package raftstore uses short segments to test running out
+// of space for the next segment.
 func TestSmallDisk(t *testing.T) {
 	t.Parallel()
 	const size = 100_000             // bytes of a value
@@ -63,8 +64,8 @@ func segmentOf(t *testing.T, dir string) string {
 	return segments[0]
 }
 
-// TestBackupOnFullDisk: a backup that does not fit leaves no file, and does not change the one that it would
-// have replaced.
+// TestBackupOnFullDisk: a backup that does not fit leaves no file, and does not change the one that
+// it would have replaced.
 func TestBackupOnFullDisk(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()

@@ -16,7 +16,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// socketDir returns a temporary directory for a Unix socket. On macOS, t.TempDir leaves too few of the path's 104 bytes.
+// socketDir returns a temporary directory for a Unix socket. On macOS, t.TempDir leaves too few of
+// the path's 104 bytes.
 func socketDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "")
@@ -27,8 +28,8 @@ func socketDir(t *testing.T) string {
 	return dir
 }
 
-// TestSystemdIsNotified: a node notifies systemd that it has started, even while it waits for the other initial
-// members, which systemd may start later.
+// TestSystemdIsNotified: a node notifies systemd that it has started, even while it waits for the
+// other initial members, which systemd may start later.
 func TestSystemdIsNotified(t *testing.T) {
 	t.Parallel()
 	socket := filepath.Join(socketDir(t), "s")
@@ -52,8 +53,8 @@ func TestSystemdIsNotified(t *testing.T) {
 	}
 }
 
-// TestServiceRestartsOnlyAfterCrash: the unit restarts a node that crashed, but not one with an invalid
-// configuration. Go programs crash with exit code 2.
+// TestServiceRestartsOnlyAfterCrash: the unit restarts a node that crashed, but not one with an
+// invalid configuration. Go programs crash with exit code 2.
 func TestServiceRestartsOnlyAfterCrash(t *testing.T) {
 	t.Parallel()
 	unit, err := os.ReadFile("../../deploy/watchcast.service")
@@ -78,8 +79,8 @@ func TestServiceRestartsOnlyAfterCrash(t *testing.T) {
 	}
 }
 
-// TestServiceRetriesWithLateClock: a certificate that is not valid yet does not end the unit's restarts, because the clock
-// may be set after boot. An expired one does.
+// TestServiceRetriesWithLateClock: a certificate that is not valid yet does not end the unit's
+// restarts, because the clock may be set after boot. An expired one does.
 func TestServiceRetriesWithLateClock(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestTerminalCloses: a node that was started in a terminal stops when the terminal is closed. SIGHUP
-// alone does not stop it.
+// TestTerminalCloses: a node that was started in a terminal stops when the terminal is closed.
+// SIGHUP alone does not stop it.
 func TestTerminalCloses(t *testing.T) {
 	t.Parallel()
 	window, inside := clitest.OpenTerminal(t)

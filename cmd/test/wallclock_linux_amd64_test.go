@@ -16,18 +16,19 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// wallClock changes the wall clock that one process sees. No namespace does that, and the host's clock must not change.
-// A process reads clocks through the vDSO, code that the kernel maps into it. With ptrace the test replaces this code
-// with its own, which calls the kernel and adds some hours to the time of day. Timers and the monotonic clock do not
-// change, as when a real clock is set.
+// wallClock changes the wall clock that one process sees. No namespace does that, and the host's
+// clock must not change. A process reads clocks through the vDSO, code that the kernel maps into
+// it. With ptrace the test replaces this code with its own, which calls the kernel and adds some
+// hours to the time of day. Timers and the monotonic clock do not change, as when a real clock is
+// set.
 type wallClock struct {
 	t     *testing.T
 	mem   string // path of the process's memory
 	hours int64  // address of the byte with the hours
 }
 
-// clockCode replaces __vdso_clock_gettime(edi clock, rsi *timespec). The byte after it holds the offset in hours,
-// because a single byte can be written atomically.
+// clockCode replaces __vdso_clock_gettime(edi clock, rsi *timespec). The byte after it holds the
+// offset in hours, because a single byte can be written atomically.
 var clockCode = []byte{
 	0xb8, 0xe4, 0, 0, 0, // mov $228, %eax: clock_gettime
 	0x0f, 0x05, // syscall

@@ -19,7 +19,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// colorServer prints its color, creates a file of that name, and keeps running unless the color is "bad".
+// colorServer prints its color, creates a file of that name, and keeps running unless the color is
+// "bad".
 const colorServer = `echo "$COLOR"; : > "$COLOR"; test "$COLOR" != bad || exit 3; exec sleep 1000`
 
 // cachingHost is a host with a cache file for app.>, and the cluster whose first node it uses.
@@ -64,8 +65,8 @@ func (h *cachingHost) start(command string, args ...string) *clitest.Process {
 	return clitest.StartProcess(h.t, nil, args...)
 }
 
-// run runs a shell script with the cache file, and reports under status. Unless the flags set another probation, it is so short
-// that keys are proven after a second.
+// run runs a shell script with the cache file, and reports under status. Unless the flags set
+// another probation, it is so short that keys are proven after a second.
 func (h *cachingHost) run(script string, flags ...string) *clitest.Process {
 	if !slices.Contains(flags, "--probation") {
 		flags = append(flags, "--probation", "1ms")
@@ -124,7 +125,8 @@ func (h *cachingHost) terminate(p *clitest.Process, want string) {
 	}
 }
 
-// TestRunOnceStartsWithoutNodes: --wait shortens the wait for a node. clients/test covers the rules that all clients share.
+// TestRunOnceStartsWithoutNodes: --wait shortens the wait for a node. clients/test covers the rules
+// that all clients share.
 func TestRunOnceStartsWithoutNodes(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 1)
@@ -136,8 +138,8 @@ func TestRunOnceStartsWithoutNodes(t *testing.T) {
 	}
 }
 
-// TestRunStartsDuringBadPush: keys that cannot be variables, or with which the program fails, are reported and never
-// replace the last good ones, whether run is starting or running.
+// TestRunStartsDuringBadPush: keys that cannot be variables, or with which the program fails, are
+// reported and never replace the last good ones, whether run is starting or running.
 func TestRunStartsDuringBadPush(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -177,8 +179,9 @@ func TestRunStartsDuringBadPush(t *testing.T) {
 	}
 }
 
-// TestRunSavesOnlyProvenKeys: new keys with which the program seems to work do not replace the file during their probation, so
-// it does not matter that run is killed together with the program. Only a first file is written early.
+// TestRunSavesOnlyProvenKeys: new keys with which the program seems to work do not replace the file
+// during their probation, so it does not matter that run is killed together with the program. Only
+// a first file is written early.
 func TestRunSavesOnlyProvenKeys(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 1)
@@ -252,8 +255,8 @@ func TestProbationWithoutCacheWarns(t *testing.T) {
 	}
 }
 
-// TestRunDoesNotBlameKeysForSignal: if a forwarded signal kills the program during its probation, run exits as it does
-// without a cache.
+// TestRunDoesNotBlameKeysForSignal: if a forwarded signal kills the program during its probation,
+// run exits as it does without a cache.
 func TestRunDoesNotBlameKeysForSignal(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 1)
@@ -266,8 +269,8 @@ func TestRunDoesNotBlameKeysForSignal(t *testing.T) {
 	}
 }
 
-// TestRunWithSignalRejectsDeletion: with --signal, a child that was started with keys that have since been deleted does
-// not count as current.
+// TestRunWithSignalRejectsDeletion: with --signal, a child that was started with keys that have
+// since been deleted does not count as current.
 func TestRunWithSignalRejectsDeletion(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 1)
@@ -280,7 +283,8 @@ func TestRunWithSignalRejectsDeletion(t *testing.T) {
 	h.terminate(p, "blue\n")
 }
 
-// TestStartWithoutQuorum: with --stale, run and sync start from the remaining node, but its keys never replace newer ones.
+// TestStartWithoutQuorum: with --stale, run and sync start from the remaining node, but its keys
+// never replace newer ones.
 func TestStartWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 3)

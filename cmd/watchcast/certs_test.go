@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestCertsForClients: a NATS server can use the certificates of watchcast certs, and the commands can
-// log in with them.
+// TestCertsForClients: a NATS server can use the certificates of watchcast certs, and the commands
+// can log in with them.
 func TestCertsForClients(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
 	typed := func(code int, args string) (out, said string) {

@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// watchRuns starts a watch of the key k, in its own process, that runs a shell command in dir at each
-// change. The command runs for the first time.
+// watchRuns starts a watch of the key k, in its own process, that runs a shell command in dir at
+// each change. The command runs for the first time.
 func watchRuns(t *testing.T, url, dir, command string, how func(*exec.Cmd)) *clitest.Spawned {
 	t.Helper()
 	set(t, url, "first")
@@ -39,8 +39,8 @@ func wrote(dir, name, text string) func() bool {
 	}
 }
 
-// running returns the processes with a value in a field of /proc/PID/stat, counting the state as field 0.
-// Exited processes that have not been reaped count only if zombies is true.
+// running returns the processes with a value in a field of /proc/PID/stat, counting the state as
+// field 0. Exited processes that have not been reaped count only if zombies is true.
 func running(t *testing.T, field, value int, zombies bool) (pids []int) {
 	t.Helper()
 	files, err := filepath.Glob("/proc/[0-9]*/stat")
@@ -65,8 +65,9 @@ func running(t *testing.T, field, value int, zombies bool) (pids []int) {
 
 const parent, group, session = 1, 2, 3 // fields of /proc/PID/stat
 
-// TestCommandEndsWithItsWatch: none of the command's processes outlives a stopped watch, even if the command
-// ignores the signal. A second signal, which this command sends itself, kills it immediately.
+// TestCommandEndsWithItsWatch: none of the command's processes outlives a stopped watch, even if
+// the command ignores the signal. A second signal, which this command sends itself, kills it
+// immediately.
 func TestCommandEndsWithItsWatch(t *testing.T) {
 	url, dir := startNode(t), t.TempDir()
 	for name, stop := range map[string]syscall.Signal{"stopped": syscall.SIGTERM, "hung up": syscall.SIGHUP} {
@@ -98,8 +99,8 @@ func TestCommandEndsWithItsWatch(t *testing.T) {
 	}
 }
 
-// TestWatchAsFirstProcess: as PID 1 in a container, the watch reaps the processes that its commands leave
-// behind, whenever they exit.
+// TestWatchAsFirstProcess: as PID 1 in a container, the watch reaps the processes that its commands
+// leave behind, whenever they exit.
 func TestWatchAsFirstProcess(t *testing.T) {
 	watch := watchRuns(t, startNode(t), t.TempDir(), `sleep 1000 &`, asFirstProcess)
 	killOrphan(t, watch.Process.Pid)
@@ -114,8 +115,8 @@ func asFirstProcess(cmd *exec.Cmd) {
 	}
 }
 
-// killOrphan waits until a process has adopted a sleep command, and kills that command. A shell's background process
-// is named sh until it calls exec, which can be after its parent has exited.
+// killOrphan waits until a process has adopted a sleep command, and kills that command. A shell's
+// background process is named sh until it calls exec, which can be after its parent has exited.
 func killOrphan(t *testing.T, adopter int) {
 	t.Helper()
 	orphan := 0
@@ -132,8 +133,8 @@ func killOrphan(t *testing.T, adopter int) {
 	}
 }
 
-// TestWatchSurvivesClosedOutput: when nothing reads its output any longer, the watch and its commands keep
-// running, even though both print something on each change.
+// TestWatchSurvivesClosedOutput: when nothing reads its output any longer, the watch and its
+// commands keep running, even though both print something on each change.
 func TestWatchSurvivesClosedOutput(t *testing.T) {
 	url, dir := startNode(t), t.TempDir()
 	r, w, err := os.Pipe()
@@ -150,8 +151,8 @@ func TestWatchSurvivesClosedOutput(t *testing.T) {
 	}
 }
 
-// TestCommandPromptsOnTerminal: the command of a foreground watch can prompt on the terminal, as sudo does, and
-// Ctrl-C stops both.
+// TestCommandPromptsOnTerminal: the command of a foreground watch can prompt on the terminal, as
+// sudo does, and Ctrl-C stops both.
 func TestCommandPromptsOnTerminal(t *testing.T) {
 	url, dir := startNode(t), t.TempDir()
 	keyboard, terminal := clitest.OpenTerminal(t)

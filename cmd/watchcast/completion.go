@@ -27,9 +27,9 @@ var shells = []string{"bash", "zsh", "fish"}
 //go:embed completion
 var scripts embed.FS
 
-// completion prints a shell's completion script. The script calls "watchcast completion words" with the words
-// between the program name and the cursor, the last of which may be empty. The output lists the candidates for
-// that word, one per line.
+// completion prints a shell's completion script. The script calls "watchcast completion words" with
+// the words between the program name and the cursor, the last of which may be empty. The output
+// lists the candidates for that word, one per line.
 func completion(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	switch {
 	case len(args) > 0 && args[0] == "words":

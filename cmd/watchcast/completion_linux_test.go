@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
-// TestCompletionInBash runs the script in bash, and completes lines as bash does when Tab is pressed.
-// The tests of the Debian package cover zsh and fish.
+// TestCompletionInBash runs the script in bash, and completes lines as bash does when Tab is
+// pressed. The tests of the Debian package cover zsh and fish.
 func TestCompletionInBash(t *testing.T) {
 	t.Parallel()
 	self, err := os.Executable()

@@ -18,7 +18,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// startScript runs a shell script in dir, in which the command watchcast is this binary and uses the server at url.
+// startScript runs a shell script in dir, in which the command watchcast is this binary and uses
+// the server at url.
 func startScript(t *testing.T, dir, url, script string, env ...string) *clitest.Process {
 	t.Helper()
 	bin := t.TempDir()
@@ -40,8 +41,8 @@ func mustRunScript(t *testing.T, dir, url, script string, env ...string) (stdout
 	return strings.TrimSpace(p.Stdout.String())
 }
 
-// TestCheckWithoutTemporaryDirectory: the copy is then next to the files, private and hidden, and the next start removes it
-// after a crash.
+// TestCheckWithoutTemporaryDirectory: the copy is then next to the files, private and hidden, and
+// the next start removes it after a crash.
 func TestCheckWithoutTemporaryDirectory(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -63,7 +64,8 @@ func TestCheckWithoutTemporaryDirectory(t *testing.T) {
 	}
 }
 
-// TestCheckFromLinkedDirectory: the target is a relative link out of a release, which the shell has entered through a link.
+// TestCheckFromLinkedDirectory: the target is a relative link out of a release, which the shell has
+// entered through a link.
 func TestCheckFromLinkedDirectory(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -74,7 +76,8 @@ func TestCheckFromLinkedDirectory(t *testing.T) {
 		TMPDIR=missing watchcast sync k conf/k.env --once --check 'test -s {}'`)
 }
 
-// TestSyncDirectoryAdmitsReaders: the umask does not lock out those who may read the files, but still limits who may write.
+// TestSyncDirectoryAdmitsReaders: the umask does not lock out those who may read the files, but
+// still limits who may write.
 func TestSyncDirectoryAdmitsReaders(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -88,7 +91,8 @@ func TestSyncDirectoryAdmitsReaders(t *testing.T) {
 	}
 }
 
-// TestSyncNotifiesSystemd: the main process is ready once it has files, and before its command, which may wait for that.
+// TestSyncNotifiesSystemd: the main process is ready once it has files, and before its command,
+// which may wait for that.
 func TestSyncNotifiesSystemd(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -129,7 +133,8 @@ func TestSyncNotifiesSystemd(t *testing.T) {
 	}
 }
 
-// TestRevertRejectsLocalTimeInUnknownZone: Go would silently read it as UTC. An accepted time is in the future.
+// TestRevertRejectsLocalTimeInUnknownZone: Go would silently read it as UTC. An accepted time is in
+// the future.
 func TestRevertRejectsLocalTimeInUnknownZone(t *testing.T) {
 	t.Parallel()
 	const accepted, rejected = "in the future", "as in 2999-01-02T10:00:00+01:00"

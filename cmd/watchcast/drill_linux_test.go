@@ -57,8 +57,9 @@ func (n drilled) before(t *testing.T, moment time.Time) (file string) {
 	return file
 }
 
-// TestRecoverDeletedPrefix follows the scenario in docs/backup.md: nodes take scheduled backups, the leader
-// crashes, someone deletes app.>, and another node's backup restores it while other clients write and watch.
+// TestRecoverDeletedPrefix follows the scenario in docs/backup.md: nodes take scheduled backups,
+// the leader crashes, someone deletes app.>, and another node's backup restores it while other
+// clients write and watch.
 func TestRecoverDeletedPrefix(t *testing.T) {
 	t.Parallel()
 	nodes := drill(t)

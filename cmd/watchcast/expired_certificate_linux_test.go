@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestRunOutlivesAnExpiredCertificate: run starts from its cache file, warns once, and catches up after the renewal. Without a
-// file, commands fail.
+// TestRunOutlivesAnExpiredCertificate: run starts from its cache file, warns once, and catches up
+// after the renewal. Without a file, commands fail.
 func TestRunOutlivesAnExpiredCertificate(t *testing.T) {
 	t.Parallel()
 	n, dir := newTLSNode(t), t.TempDir()

@@ -15,10 +15,12 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// stubbornJob is a script whose child notes SIGTERM and keeps running. The script itself dies of SIGTERM.
+// stubbornJob is a script whose child notes SIGTERM and keeps running. The script itself dies of
+// SIGTERM.
 const stubbornJob = `sh -c 'trap "echo TERM >> out" TERM; echo $PPID. > job; while :; do sleep 0.05; done' 2>/dev/null; true`
 
-// jobOf waits until a job has written its process group and a dot to the file job, and returns the group.
+// jobOf waits until a job has written its process group and a dot to the file job, and returns the
+// group.
 func jobOf(t *testing.T, dir string) (id int) {
 	t.Helper()
 	wait.Eventually(t, "the job starts", wrote(dir, "job", "."))
@@ -66,7 +68,8 @@ func withAndWithoutTerminal(t *testing.T, test func(*testing.T, func(*exec.Cmd))
 	})
 }
 
-// TestJobDiesWithItsSupervisor: after kill -9 of any command, the children of its script get SIGTERM and then SIGKILL.
+// TestJobDiesWithItsSupervisor: after kill -9 of any command, the children of its script get
+// SIGTERM and then SIGKILL.
 func TestJobDiesWithItsSupervisor(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -85,8 +88,8 @@ func TestJobDiesWithItsSupervisor(t *testing.T) {
 	}
 }
 
-// TestLostLockKillsTheWholeJob: the children of a script are dead before the next holder starts, even if SIGTERM has
-// already given them a later deadline.
+// TestLostLockKillsTheWholeJob: the children of a script are dead before the next holder starts,
+// even if SIGTERM has already given them a later deadline.
 func TestLostLockKillsTheWholeJob(t *testing.T) {
 	t.Parallel()
 	withAndWithoutTerminal(t, func(t *testing.T, how func(*exec.Cmd)) {
@@ -110,7 +113,8 @@ func TestLostLockKillsTheWholeJob(t *testing.T) {
 	})
 }
 
-// TestLockCoversBackgroundProcesses: what a script leaves in its group is stopped before the lock is released. A daemon stays.
+// TestLockCoversBackgroundProcesses: what a script leaves in its group is stopped before the lock
+// is released. A daemon stays.
 func TestLockCoversBackgroundProcesses(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -128,8 +132,8 @@ func TestLockCoversBackgroundProcesses(t *testing.T) {
 	wait.Eventually(t, "the daemon responds", wrote(dir, "out", "alive"))
 }
 
-// detachedWorkers are scripts whose worker leaves their process group. The worker writes its group to the file job, and
-// notes SIGTERM.
+// detachedWorkers are scripts whose worker leaves their process group. The worker writes its group
+// to the file job, and notes SIGTERM.
 var detachedWorkers = map[string]string{
 	"timeout":           `timeout 1000 sh -c "$WORKER"; true`,
 	"orphaned":          `(timeout 1000 sh -c "$WORKER" &); sleep 1000`,
@@ -140,8 +144,9 @@ func withWorker(cmd *exec.Cmd) {
 	cmd.Env = append(cmd.Environ(), `WORKER=trap "echo TERM >> out" TERM; echo $PPID. > job; while :; do sleep 0.05; done`)
 }
 
-// TestJobIncludesOtherProcessGroups: timeout(1) moves into a process group of its own. Its worker still gets SIGTERM and
-// then SIGKILL, from the supervisor before that exits, or from the watchdog. Other jobs in the session keep running.
+// TestJobIncludesOtherProcessGroups: timeout(1) moves into a process group of its own. Its worker
+// still gets SIGTERM and then SIGKILL, from the supervisor before that exits, or from the watchdog.
+// Other jobs in the session keep running.
 func TestJobIncludesOtherProcessGroups(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -176,8 +181,9 @@ func TestJobIncludesOtherProcessGroups(t *testing.T) {
 	}
 }
 
-// TestWrappedServerIsLeftToItsWrapper: like tini, the wrapper starts its server in another process group and forwards
-// the request to stop, here as USR1 so that the sender is known. A worker that it forgets gets SIGTERM once it has exited.
+// TestWrappedServerIsLeftToItsWrapper: like tini, the wrapper starts its server in another process
+// group and forwards the request to stop, here as USR1 so that the sender is known. A worker that
+// it forgets gets SIGTERM once it has exited.
 func TestWrappedServerIsLeftToItsWrapper(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -230,8 +236,8 @@ func TestForgottenWorkerGetsSIGTERM(t *testing.T) {
 	}
 }
 
-// TestStepUnderTimeoutIsStopped: a shell runs its trap only after the current step, so the step cannot wait for the shell
-// to exit. A step that the trap starts is not interrupted.
+// TestStepUnderTimeoutIsStopped: a shell runs its trap only after the current step, so the step
+// cannot wait for the shell to exit. A step that the trap starts is not interrupted.
 func TestStepUnderTimeoutIsStopped(t *testing.T) {
 	t.Parallel()
 	p := startRun(t, startNode(t), `trap 'timeout 1000 sleep 0.3; exit $?' TERM
@@ -241,7 +247,8 @@ func TestStepUnderTimeoutIsStopped(t *testing.T) {
 	p.exits(0)
 }
 
-// TestLeftoverOfNestedJobGetsSIGTERM: run --once leaves its background processes to the enclosing lock.
+// TestLeftoverOfNestedJobGetsSIGTERM: run --once leaves its background processes to the enclosing
+// lock.
 func TestLeftoverOfNestedJobGetsSIGTERM(t *testing.T) {
 	t.Parallel()
 	url, dir := startNode(t), t.TempDir()
@@ -256,11 +263,12 @@ func TestLeftoverOfNestedJobGetsSIGTERM(t *testing.T) {
 	}
 }
 
-// self is this binary's path for shell scripts. Its real path is in TMPDIR, which may contain a space.
+// self is this binary's path for shell scripts. Its real path is in TMPDIR, which may contain a
+// space.
 var self = fmt.Sprintf("/proc/%d/exe", os.Getpid())
 
-// TestJobInheritsOnlyWhatMeansTheSame: a variable that configured a command applies to the commands in its job only if it
-// has the same meaning for them. Scripts can still read it.
+// TestJobInheritsOnlyWhatMeansTheSame: a variable that configured a command applies to the commands
+// in its job only if it has the same meaning for them. Scripts can still read it.
 func TestJobInheritsOnlyWhatMeansTheSame(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -307,7 +315,8 @@ func TestJobInheritsOnlyWhatMeansTheSame(t *testing.T) {
 	}
 }
 
-// TestLockCoversOtherProcessGroups: a script that exits on its own leaves nothing behind for the next holder to run into.
+// TestLockCoversOtherProcessGroups: a script that exits on its own leaves nothing behind for the
+// next holder to run into.
 func TestLockCoversOtherProcessGroups(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -321,16 +330,16 @@ func TestLockCoversOtherProcessGroups(t *testing.T) {
 	}
 }
 
-// TestNestedJobIsLeftToItsSupervisor: under run, hold still drains before its program gets SIGTERM. The outer deadline
-// applies to both.
+// TestNestedJobIsLeftToItsSupervisor: under run, hold still drains before its program gets SIGTERM.
+// The outer deadline applies to both.
 func TestNestedJobIsLeftToItsSupervisor(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
 	server := `exec 2>/dev/null; trap "echo TERM >> out" TERM; echo $$. > job; while :; do sleep 0.05; done`
 	p := startRun(t, url, fmt.Sprintf("exec %s hold svc v --drain 1h --server %s -- sh -c '%s'", self, url, server), nil, "--kill-after", "2s")
 	job := jobOf(t, p.dir)
-	// At the deadline, run may kill hold just before the server, and hold's watchdog then sends a harmless SIGTERM. With that
-	// watchdog paused, only run or hold can signal the server.
+	// At the deadline, run may kill hold just before the server, and hold's watchdog then sends a
+	// harmless SIGTERM. With that watchdog paused, only run or hold can signal the server.
 	children := running(t, parent, p.Process.Pid, false)
 	hold := children[slices.IndexFunc(children, func(pid int) bool { return slices.Contains(running(t, parent, pid, false), job) })]
 	pauseWatchdog(t, hold, job)
@@ -350,7 +359,8 @@ func TestKilledSupervisorCausesOneSIGTERM(t *testing.T) {
 		trap 'echo TERM >> out' TERM; trap 'echo WINCH >> out' WINCH
 		echo $$. > job; while :; do sleep 0.05; done 2>/dev/null`)
 	job := jobOf(t, dir)
-	// Signals that arrive together are merged, so hold the watchdog back until the job has handled any others.
+	// Signals that arrive together are merged, so hold the watchdog back until the job has handled
+	// any others.
 	watchdog := pauseWatchdog(t, p.Process.Pid, job)
 	p.Process.Kill()
 	wait.Eventually(t, "the supervisor is gone", func() bool { return len(running(t, parent, p.Process.Pid, true)) == 0 })
@@ -363,7 +373,8 @@ func TestKilledSupervisorCausesOneSIGTERM(t *testing.T) {
 	}
 }
 
-// TestRestartWaitsForTheWholeJob: a server under a shell has all of --kill-after, and is gone before the next one starts.
+// TestRestartWaitsForTheWholeJob: a server under a shell has all of --kill-after, and is gone
+// before the next one starts.
 func TestRestartWaitsForTheWholeJob(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -395,7 +406,8 @@ func TestJobControlSignalsAreForwarded(t *testing.T) {
 	})
 }
 
-// atShell types a line into an interactive shell, in which $W is this binary. It returns a function that types more.
+// atShell types a line into an interactive shell, in which $W is this binary. It returns a function
+// that types more.
 func atShell(t *testing.T, url, dir, line string) (press func(string)) {
 	t.Helper()
 	keyboard, terminal := clitest.OpenTerminal(t)
@@ -418,8 +430,8 @@ func atShell(t *testing.T, url, dir, line string) (press func(string)) {
 	return press
 }
 
-// TestSuspendAndResume: Ctrl-Z pauses the job and returns to the shell, fg gives the job the terminal again, and Ctrl-C
-// ends it all.
+// TestSuspendAndResume: Ctrl-Z pauses the job and returns to the shell, fg gives the job the
+// terminal again, and Ctrl-C ends it all.
 func TestSuspendAndResume(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -463,7 +475,8 @@ func TestTerminalIsTakenBack(t *testing.T) {
 	wait.Eventually(t, "the script reads the terminal", wrote(dir, "out", "got it"))
 }
 
-// TestSuspendedJobLosesItsLock: a job whose lease expired during Ctrl-Z is killed without running again.
+// TestSuspendedJobLosesItsLock: a job whose lease expired during Ctrl-Z is killed without running
+// again.
 func TestSuspendedJobLosesItsLock(t *testing.T) {
 	t.Parallel()
 	url, dir := startNode(t), t.TempDir()

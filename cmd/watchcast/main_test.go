@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestSession runs the commands on the README's first screen, and invalid ones. Each error has its exit code,
-// and one line that says what is wrong.
+// TestSession runs the commands on the README's first screen, and invalid ones. Each error has its
+// exit code, and one line that says what is wrong.
 func TestSession(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir()) // a directory without contexts
 	t.Setenv("NATS_URL", startNode(t))

@@ -12,8 +12,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestNestedCheckReportsNoOpenedValue: a command under run --identity inherits the opened values, which its check may print. If
-// run has opened none, as on a host that passes --identity to all its services, the report still gives the check's reason.
+// TestNestedCheckReportsNoOpenedValue: a command under run --identity inherits the opened values,
+// which its check may print. If run has opened none, as on a host that passes --identity to all its
+// services, the report still gives the check's reason.
 func TestNestedCheckReportsNoOpenedValue(t *testing.T) {
 	t.Parallel()
 	v := newVault(t)

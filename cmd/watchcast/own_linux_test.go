@@ -25,12 +25,12 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// shortTTL is for tests in which a lease has to be renewed or to expire. A program that loses its lock has an eighth of it
-// to handle SIGTERM.
+// shortTTL is for tests in which a lease has to be renewed or to expire. A program that loses its
+// lock has an eighth of it to handle SIGTERM.
 const shortTTL = "--ttl=10s"
 
-// startOwner starts watchcast hold or lock with a shell command. Unless args set a TTL, it is too long to
-// expire.
+// startOwner starts watchcast hold or lock with a shell command. Unless args set a TTL, it is too
+// long to expire.
 func startOwner(t *testing.T, dir, url string, args ...string) *runner {
 	t.Helper()
 	last := len(args) - 1
@@ -48,8 +48,8 @@ func dial(t *testing.T, url string) *nats.Client {
 	return c
 }
 
-// TestHold: a key exists for as long as the program runs, even if a signal stops it. The exit code is the
-// program's.
+// TestHold: a key exists for as long as the program runs, even if a signal stops it. The exit code
+// is the program's.
 func TestHold(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -68,8 +68,8 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// TestHoldWithoutProgram: the key is deleted immediately when a signal stops the command, including the signal
-// from a closed terminal.
+// TestHoldWithoutProgram: the key is deleted immediately when a signal stops the command, including
+// the signal from a closed terminal.
 func TestHoldWithoutProgram(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -85,8 +85,8 @@ func TestHoldWithoutProgram(t *testing.T) {
 	}
 }
 
-// TestHoldReacquiresKey: a held key appears once the first node starts. If another client overwrites it, it is
-// held again once that value is gone.
+// TestHoldReacquiresKey: a held key appears once the first node starts. If another client
+// overwrites it, it is held again once that value is gone.
 func TestHoldReacquiresKey(t *testing.T) {
 	t.Parallel()
 	at := freeport.Address(t)
@@ -135,8 +135,8 @@ func TestLock(t *testing.T) {
 	}
 }
 
-// TestLockReportsWaiting: a user who starts a program by hand sees why nothing is happening. If the user closes
-// the terminal, others do not keep waiting for that process.
+// TestLockReportsWaiting: a user who starts a program by hand sees why nothing is happening. If the
+// user closes the terminal, others do not keep waiting for that process.
 func TestLockReportsWaiting(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -172,7 +172,8 @@ func TestLockReportsWaiting(t *testing.T) {
 	next.Release()
 }
 
-// TestLockReportsWaitingAfterAnOutage: the last message does not blame a node that has replied since.
+// TestLockReportsWaitingAfterAnOutage: the last message does not blame a node that has replied
+// since.
 func TestLockReportsWaitingAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -191,8 +192,8 @@ func TestLockReportsWaitingAfterAnOutage(t *testing.T) {
 	c.Wait()
 }
 
-// TestHoldReportsRejection: the program keeps running, so the command must report immediately that its key is
-// missing.
+// TestHoldReportsRejection: the program keeps running, so the command must report immediately that
+// its key is missing.
 func TestHoldReportsRejection(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) { c.MaxPayload = 64 << 10 })
@@ -213,8 +214,8 @@ func TestHoldReportsRejection(t *testing.T) {
 	p.exits(0)
 }
 
-// TestLostLockEndsProgram: if no node responds, the program is told to stop, and is killed before another one
-// acquires the lock.
+// TestLostLockEndsProgram: if no node responds, the program is told to stop, and is killed before
+// another one acquires the lock.
 func TestLostLockEndsProgram(t *testing.T) {
 	t.Parallel()
 	url, dir := startNode(t), t.TempDir()
@@ -228,8 +229,8 @@ func TestLostLockEndsProgram(t *testing.T) {
 	next.exits(0)
 }
 
-// TestLostLockIsAFailure: if a program exits cleanly because its lock was lost, its work is unfinished, and the
-// exit code shows that.
+// TestLostLockIsAFailure: if a program exits cleanly because its lock was lost, its work is
+// unfinished, and the exit code shows that.
 func TestLostLockIsAFailure(t *testing.T) {
 	t.Parallel()
 	proxy := faultnet.NewLink(t, strings.TrimPrefix(startNode(t), "nats://"))

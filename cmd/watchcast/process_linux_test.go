@@ -18,8 +18,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// startSelf starts this binary in dir, in its own process, which is stopped when the test ends. how may adjust
-// the command first.
+// startSelf starts this binary in dir, in its own process, which is stopped when the test ends. how
+// may adjust the command first.
 func startSelf(t *testing.T, dir string, how func(*exec.Cmd), args ...string) *clitest.Spawned {
 	t.Helper()
 	cmd := exec.Command("/proc/self/exe", args...)

@@ -92,7 +92,8 @@ func (p *page) exitCodes(list string) {
 	}
 }
 
-// literal matches the parts of a help text that must be code in Markdown: flags, variables, URLs and wildcards.
+// literal matches the parts of a help text that must be code in Markdown: flags, variables, URLs
+// and wildcards.
 var literal = regexp.MustCompile(`--(?:[a-z][a-z-]*)?|\$?\b[A-Z]+_[A-Z_]+|\b[a-z]+://(?:[\w.]*\w)?|(?:\w+\.)*[*>]|\{\}`)
 
 func escape(text string) string { return literal.ReplaceAllStringFunc(text, code) }
@@ -108,7 +109,8 @@ func link(heading string) string { return fmt.Sprintf("[%s](#%s)", heading, anch
 
 func anchor(heading string) string { return strings.ToLower(strings.ReplaceAll(heading, " ", "-")) }
 
-// wrap breaks text into lines of at most width bytes. The first line starts with first, and the others with next.
+// wrap breaks text into lines of at most width bytes. The first line starts with first, and the
+// others with next.
 func wrap(text, first, next string, width int) string {
 	var lines []string
 	for word := range strings.FieldsSeq(text) {

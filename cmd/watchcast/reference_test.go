@@ -54,7 +54,8 @@ func TestReferenceIsCurrent(t *testing.T) {
 	}
 }
 
-// Every command documents its exit codes, and none of them depends on a flag that the command rejects.
+// Every command documents its exit codes, and none of them depends on a flag that the command
+// rejects.
 func TestExitCodesMentionOnlyAcceptedFlags(t *testing.T) {
 	for _, name := range commands {
 		if name == "completion" {
@@ -101,7 +102,8 @@ func optionOf(f *kong.Flag) option {
 	if len(f.Envs) > 0 && f.Envs[0] != "-" {
 		o.variable = f.Envs[0]
 	}
-	// The help also states the defaults that are computed at startup, without their host-dependent values.
+	// The help also states the defaults that are computed at startup, without their host-dependent
+	// values.
 	if stated := statedDefault.FindStringSubmatch(f.Help); stated != nil {
 		o.fallback = stated[1]
 	}
@@ -117,7 +119,8 @@ func optionsOf(app *kong.Application) (all []option) {
 	return all
 }
 
-// guides maps a command to the page that explains it. The reference links there instead of repeating the rest of its help.
+// guides maps a command to the page that explains it. The reference links there instead of
+// repeating the rest of its help.
 var guides = map[string]string{
 	"watchcast node":    "[Configuration](configuration.md#options) for its flags, and [Running a cluster](cluster.md)",
 	"watchcast history": "[History and undo](history.md)",
@@ -139,10 +142,12 @@ var guides = map[string]string{
 	"watchcast certs":     "[Node certificates](security.md#node-certificates)",
 }
 
-// statedAtTop matches the sentences that each command's help needs, but that the top of docs/cli.md states for all.
+// statedAtTop matches the sentences that each command's help needs, but that the top of docs/cli.md
+// states for all.
 var statedAtTop = regexp.MustCompile(`(The node's address comes from|The node need not be the leader,|--http can also be set with|Every flag can also be set) [^.]*\. ?`)
 
-// obviousArgument matches the help of an argument that adds nothing to its name, its command's text and the top of docs/cli.md.
+// obviousArgument matches the help of an argument that adds nothing to its name, its command's text
+// and the top of docs/cli.md.
 var obviousArgument = regexp.MustCompile(`^(Key, in NATS subject form|Key or pattern|Value|Node ID|Backup file|Where to write the backup|Turn history on or off|ID of the new leader|.* are NATS wildcards)\.$`)
 
 // flagGroup is a set of flags that several commands share, and that the reference lists once.
@@ -167,7 +172,8 @@ func flagGroups(t *testing.T) (groups []flagGroup) {
 	return groups
 }
 
-// extract replaces the group's flags among a command's with a link, if the command has most of them.
+// extract replaces the group's flags among a command's with a link, if the command has most of
+// them.
 func (g flagGroup) extract(all []option) (rest []option, reference string) {
 	different := without(g.options, all)
 	if 2*len(different) >= len(g.options) {

@@ -64,8 +64,8 @@ func TestRunExitCode(t *testing.T) {
 	startRun(t, url, `exit 0`, nil).exits(0)
 }
 
-// TestRunRestarts: a change restarts the program with the new value, once the old program and its children are
-// gone. Writing the same value again does not.
+// TestRunRestarts: a change restarts the program with the new value, once the old program and its
+// children are gone. Writing the same value again does not.
 func TestRunRestarts(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -101,7 +101,8 @@ func TestRunRestarts(t *testing.T) {
 	}
 }
 
-// TestRunKillsBeforeARestart: a program that does not exit is killed after --kill-after, and restarted.
+// TestRunKillsBeforeARestart: a program that does not exit is killed after --kill-after, and
+// restarted.
 func TestRunKillsBeforeARestart(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -113,7 +114,8 @@ func TestRunKillsBeforeARestart(t *testing.T) {
 	p.exits(128 + 15)
 }
 
-// TestRunKillsWhenStopped: a program that ignores SIGTERM is killed after --kill-after when watchcast run is stopped, too.
+// TestRunKillsWhenStopped: a program that ignores SIGTERM is killed after --kill-after when
+// watchcast run is stopped, too.
 func TestRunKillsWhenStopped(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -125,7 +127,8 @@ func TestRunKillsWhenStopped(t *testing.T) {
 	}
 }
 
-// TestRunForwardsSignals: each signal reaches the program once, and a change can also be delivered as a signal.
+// TestRunForwardsSignals: each signal reaches the program once, and a change can also be delivered
+// as a signal.
 func TestRunForwardsSignals(t *testing.T) {
 	url := startNode(t)
 	p := startRun(t, url, `
@@ -153,8 +156,8 @@ func TestRunForwardsSignals(t *testing.T) {
 // asCounter makes the test binary run countSignals.
 const asCounter = "TEST_AS_COUNTER"
 
-// countSignals writes a line to the file out for each SIGINT, until SIGTERM. A shell would merge two that
-// arrive together.
+// countSignals writes a line to the file out for each SIGINT, until SIGTERM. A shell would merge
+// two that arrive together.
 func countSignals() {
 	signals := make(chan os.Signal, 10)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
@@ -168,8 +171,8 @@ func countSignals() {
 	os.Exit(5)
 }
 
-// TestRunAtTheTerminal: a foreground program can read from the terminal, and Ctrl-C reaches it once. A second
-// one would kill some programs immediately.
+// TestRunAtTheTerminal: a foreground program can read from the terminal, and Ctrl-C reaches it
+// once. A second one would kill some programs immediately.
 func TestRunAtTheTerminal(t *testing.T) {
 	url := startNode(t)
 	keyboard, terminal := clitest.OpenTerminal(t)
@@ -191,8 +194,8 @@ func TestRunAtTheTerminal(t *testing.T) {
 	}
 }
 
-// TestRunAsFirstProcess: as PID 1 in a container, run reaps orphaned processes while the program runs, without
-// losing the program's exit code.
+// TestRunAsFirstProcess: as PID 1 in a container, run reaps orphaned processes while the program
+// runs, without losing the program's exit code.
 func TestRunAsFirstProcess(t *testing.T) {
 	url := startNode(t)
 	p := startRun(t, url, `
@@ -205,8 +208,8 @@ func TestRunAsFirstProcess(t *testing.T) {
 	p.exits(5)
 }
 
-// TestRunWithoutNode: a program keeps running while no node responds, and receives the changes afterwards. It
-// exits when watchcast run is killed.
+// TestRunWithoutNode: a program keeps running while no node responds, and receives the changes
+// afterwards. It exits when watchcast run is killed.
 func TestRunWithoutNode(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)

@@ -62,7 +62,8 @@ func TestGuardAppliesToEveryUserWhoMayRead(t *testing.T) {
 	}
 }
 
-// TestPermittedPutLogsNoError: the reads that guard and advise a put stay out of the node's log, unlike a denied write.
+// TestPermittedPutLogsNoError: the reads that guard and advise a put stay out of the node's log,
+// unlike a denied write.
 func TestPermittedPutLogsNoError(t *testing.T) {
 	t.Parallel()
 	log := new(clitest.Buffer)

@@ -25,7 +25,8 @@ import (
 // secretMark is part of every secret in these tests.
 const secretMark = "S3cr3tMark"
 
-// startWithUsers starts a node with the users app, whose password is "right", and raw, whose password ends with a newline.
+// startWithUsers starts a node with the users app, whose password is "right", and raw, whose
+// password ends with a newline.
 func startWithUsers(t *testing.T, log *clitest.Buffer) *node.Node {
 	t.Helper()
 	users := clitest.TempFile(t, "users.conf", `authorization { users = [{user: app, password: right}, {user: raw, password: "right\n"}] }`)
@@ -35,8 +36,9 @@ func startWithUsers(t *testing.T, log *clitest.Buffer) *node.Node {
 	})
 }
 
-// TestNoOutputContainsASecret passes a secret in each way that a command or a node accepts, and in the ways that users get wrong.
-// Every command must respond with the expected text, so that a case cannot pass because it has failed for another reason.
+// TestNoOutputContainsASecret passes a secret in each way that a command or a node accepts, and in
+// the ways that users get wrong. Every command must respond with the expected text, so that a case
+// cannot pass because it has failed for another reason.
 func TestNoOutputContainsASecret(t *testing.T) {
 	t.Parallel()
 	log := &clitest.Buffer{}

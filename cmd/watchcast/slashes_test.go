@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestTrailingSlashGetsHint: users of etcd and Consul learn why their directory matches nothing, unless it is a key.
+// TestTrailingSlashGetsHint: users of etcd and Consul learn why their directory matches nothing,
+// unless it is a key.
 func TestTrailingSlashGetsHint(t *testing.T) {
 	t.Setenv("NATS_URL", startNode(t))
 	const hint = "only dots separate tokens"

@@ -15,7 +15,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// startWithFullLog starts a command whose standard error is a full pipe. stop returns once it has exited on SIGTERM.
+// startWithFullLog starts a command whose standard error is a full pipe. stop returns once it has
+// exited on SIGTERM.
 func startWithFullLog(t *testing.T, dir string, args ...string) (stop func()) {
 	t.Helper()
 	r, w, err := os.Pipe()

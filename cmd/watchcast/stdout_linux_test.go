@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
-// TestWatchEndsWithItsReader: watch | head -1 ends when head does, without another change and without
-// an error message.
+// TestWatchEndsWithItsReader: watch | head -1 ends when head does, without another change and
+// without an error message.
 func TestWatchEndsWithItsReader(t *testing.T) {
 	url := startNode(t)
 	if code := dispatch(t.Context(), []string{"put", "k", "v", "--server", url}, &bytes.Buffer{}, &bytes.Buffer{}); code != cli.OK {

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestSyncThroughFaults: sync is killed repeatedly while keys change, its connection breaks, and the node
-// restarts. Afterwards the files match the keys, and the command has seen the latest ones.
+// TestSyncThroughFaults: sync is killed repeatedly while keys change, its connection breaks, and
+// the node restarts. Afterwards the files match the keys, and the command has seen the latest ones.
 func TestSyncThroughFaults(t *testing.T) {
 	t.Parallel()
 	address, err := freeport.Find()

@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// If sync is killed during a check, its next start restores the last good file, even without a node.
+// If sync is killed during a check, its next start restores the last good file, even without a
+// node.
 func TestSyncRecoversFromACrashDuringACheck(t *testing.T) {
 	t.Parallel()
 	url, dir := startNode(t), t.TempDir()

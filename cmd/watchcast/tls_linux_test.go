@@ -45,8 +45,9 @@ func (n *tlsNode) client(more ...string) []string {
 	return append([]string{"NATS_URL=tls://" + n.nats, "WATCHCAST_TLSCA=" + n.ca, "WATCHCAST_USER=app", "WATCHCAST_PASSWORD=secret"}, more...)
 }
 
-// TestOutageWithTLS: with a tls:// URL, run starts from its cache file, sync, lock and hold wait for the node, and watch
-// reconnects. They still exit if the certificate is not trusted, which waiting would not change.
+// TestOutageWithTLS: with a tls:// URL, run starts from its cache file, sync, lock and hold wait
+// for the node, and watch reconnects. They still exit if the certificate is not trusted, which
+// waiting would not change.
 func TestOutageWithTLS(t *testing.T) {
 	t.Parallel()
 	n, dir := newTLSNode(t), t.TempDir()
@@ -89,8 +90,8 @@ func TestOutageWithTLS(t *testing.T) {
 	}
 }
 
-// TestAdminCommandsShareClientSettings: admin commands accept --tlsca, and restore --only writes to the cluster in
-// NATS_URL, with the rights of its user, unless it is told to use HTTP.
+// TestAdminCommandsShareClientSettings: admin commands accept --tlsca, and restore --only writes to
+// the cluster in NATS_URL, with the rights of its user, unless it is told to use HTTP.
 func TestAdminCommandsShareClientSettings(t *testing.T) {
 	t.Parallel()
 	n, file := newTLSNode(t), filepath.Join(t.TempDir(), "state.backup")

@@ -8,7 +8,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-// TestTTL: the command accepts the same TTLs as NATS and HTTP, and rejects 0, which would mean forever.
+// TestTTL: the command accepts the same TTLs as NATS and HTTP, and rejects 0, which would mean
+// forever.
 func TestTTL(t *testing.T) {
 	t.Setenv("NATS_URL", startNode(t))
 	for ttl, want := range map[string]int{"0": cli.Usage, "0s": cli.Usage, "-1s": cli.Usage, "soon": cli.Usage, "60": cli.OK, "1h30m": cli.OK} {

@@ -16,7 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestAccountThatImportsOnlyWrites: its reads have no responders, as during an election, but put and hold must not wait for one.
+// TestAccountThatImportsOnlyWrites: its reads have no responders, as during an election, but put
+// and hold must not wait for one.
 func TestAccountThatImportsOnlyWrites(t *testing.T) {
 	t.Parallel()
 	o, err := server.ProcessConfigFile(clitest.TempFile(t, "nats.conf", `authorization { timeout: 30 }

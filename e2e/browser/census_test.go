@@ -18,7 +18,8 @@ func awaitTexts(t *testing.T, ctx context.Context, selector string, texts ...str
 	}
 }
 
-// wantCensusFits checks that nothing in an element needs horizontal scrolling, on a phone or a laptop.
+// wantCensusFits checks that nothing in an element needs horizontal scrolling, on a phone or a
+// laptop.
 func wantCensusFits(t *testing.T, ctx context.Context, selector string) {
 	t.Helper()
 	for _, width := range []int64{375, 1280} {
@@ -42,7 +43,8 @@ func watchAs(t *testing.T, n *node.Node, name, pattern string) {
 	t.Cleanup(func() { resp.Body.Close() })
 }
 
-// TestPageListsClientsAndPrefixes: the tables load only on a click, group a fleet, and show names and patterns as text.
+// TestPageListsClientsAndPrefixes: the tables load only on a click, group a fleet, and show names
+// and patterns as text.
 func TestPageListsClientsAndPrefixes(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)

@@ -19,8 +19,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// TestChanges: the UI shows changes as they happen, and renders values as text, not HTML. A watched pattern
-// starts with the existing keys.
+// TestChanges: the UI shows changes as they happen, and renders values as text, not HTML. A watched
+// pattern starts with the existing keys.
 func TestChanges(t *testing.T) {
 	n, ctx := open(t)
 	for _, key := range []string{"app.color", "app.size", "other"} {
@@ -120,8 +120,8 @@ func TestBusyPage(t *testing.T) {
 	}
 }
 
-// longestBlock observes 180 frames, and returns the most CPU time that the page's main thread needed for three of them. The
-// elapsed time would include pauses of the host.
+// longestBlock observes 180 frames, and returns the most CPU time that the page's main thread
+// needed for three of them. The elapsed time would include pauses of the host.
 func longestBlock(t *testing.T, ctx context.Context) (longest time.Duration) {
 	t.Helper()
 	if _, err := chromedp.Call(ctx, performance.Enable, performance.EnableParams{}); err != nil {
@@ -150,8 +150,8 @@ func threadTime(t *testing.T, ctx context.Context) time.Duration {
 	return time.Duration(result.Metrics[i].Value * float64(time.Second))
 }
 
-// TestHiddenTabDisconnects: a hidden tab holds no connection. When it becomes visible again, it shows what
-// changed in the meantime.
+// TestHiddenTabDisconnects: a hidden tab holds no connection. When it becomes visible again, it
+// shows what changed in the meantime.
 func TestHiddenTabDisconnects(t *testing.T) {
 	n, ctx := open(t)
 	show := func(value string) {

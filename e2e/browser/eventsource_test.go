@@ -18,8 +18,8 @@ func startSite(t *testing.T) *httptest.Server {
 	return site
 }
 
-// TestCrossOriginEventSource: a page from an origin in HTTPOrigins watches a key. Its EventSource reconnects,
-// even though the node has too many watches at first.
+// TestCrossOriginEventSource: a page from an origin in HTTPOrigins watches a key. Its EventSource
+// reconnects, even though the node has too many watches at first.
 func TestCrossOriginEventSource(t *testing.T) {
 	site := startSite(t)
 	ctx := openTab(t, site.URL)
@@ -47,8 +47,8 @@ func TestCrossOriginEventSource(t *testing.T) {
 	await(t, ctx, "the page receives the change", `seen === "new"`)
 }
 
-// TestEventSourceResumes: a page receives what has changed while it was disconnected, even if its last ID came without a change.
-// That is so at the start of a watch, and after a batch.
+// TestEventSourceResumes: a page receives what has changed while it was disconnected, even if its
+// last ID came without a change. That is so at the start of a watch, and after a batch.
 func TestEventSourceResumes(t *testing.T) {
 	site := startSite(t)
 	ctx := openTab(t, site.URL)

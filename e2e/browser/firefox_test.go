@@ -21,8 +21,8 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
-// TestFirefox repeats tests in Firefox. To save time, it takes those that depend on streams and reconnects, and one per view.
-// None may be parallel, or use chromedp directly.
+// TestFirefox repeats tests in Firefox. To save time, it takes those that depend on streams and
+// reconnects, and one per view. None may be parallel, or use chromedp directly.
 func TestFirefox(t *testing.T) {
 	firefox = startFirefox(t)
 	defer func() { firefox = nil }()
@@ -40,7 +40,8 @@ func TestFirefox(t *testing.T) {
 // firefox replaces Chromium while TestFirefox runs.
 var firefox *bidi
 
-// bidi controls a browser with WebDriver BiDi, because Firefox lacks Chromium's protocol. It sends one command at a time.
+// bidi controls a browser with WebDriver BiDi, because Firefox lacks Chromium's protocol. It sends
+// one command at a time.
 type bidi struct {
 	conn *websocket.Conn
 	id   int    // of the last command
@@ -49,7 +50,8 @@ type bidi struct {
 
 type object = map[string]any
 
-// preferences keep Firefox from contacting other hosts, and from starting processes that no test needs.
+// preferences keep Firefox from contacting other hosts, and from starting processes that no test
+// needs.
 const preferences = `
 user_pref("network.dns.disabled", true);
 user_pref("network.captive-portal-service.enabled", false);

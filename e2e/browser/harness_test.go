@@ -73,7 +73,8 @@ func start(t *testing.T, http string) *node.Node {
 	return nodetest.Start(t, func(c *node.Config) { c.HTTP = http })
 }
 
-// step is something that a user does. Those from navigate, resize and click work in both browsers, and chromedp's only in Chromium.
+// step is something that a user does. Those from navigate, resize and click work in both browsers,
+// and chromedp's only in Chromium.
 type step = chromedp.Action[chromedp.Void]
 
 func do(t *testing.T, ctx context.Context, steps ...step) {

@@ -16,8 +16,8 @@ func opens(t *testing.T, ctx context.Context, key, value string) {
 	await(t, ctx, "it opens "+key, `document.querySelector("#key").value === `+quote(key)+` && document.querySelector("#value").value === `+quote(value))
 }
 
-// TestPageKeepsWhatWasNotEdited: a saved value keeps the same bytes apart from the edit, and its TTL is not
-// extended.
+// TestPageKeepsWhatWasNotEdited: a saved value keeps the same bytes apart from the edit, and its
+// TTL is not extended.
 func TestPageKeepsWhatWasNotEdited(t *testing.T) {
 	n, ctx := open(t)
 	const pretty = "{\n  \"id\": 12345678901234567890,\n  \"on\": false\n}"
@@ -64,8 +64,8 @@ func TestPageKeepsWhatWasNotEdited(t *testing.T) {
 	}
 }
 
-// TestConflict: if another client has changed a key, nothing is overwritten. Both values are shown, and either
-// can be kept.
+// TestConflict: if another client has changed a key, nothing is overwritten. Both values are shown,
+// and either can be kept.
 func TestConflict(t *testing.T) {
 	n, ctx := open(t)
 	put := func(value string) {
@@ -112,8 +112,8 @@ func TestConflict(t *testing.T) {
 	is("mine again")
 }
 
-// TestCreateAndDelete: a new key does not replace an existing one. The UI asks for confirmation before it
-// deletes a key.
+// TestCreateAndDelete: a new key does not replace an existing one. The UI asks for confirmation
+// before it deletes a key.
 func TestCreateAndDelete(t *testing.T) {
 	n, ctx := open(t)
 	if _, err := n.Put(ctx, "taken", []byte("theirs")); err != nil {

@@ -32,7 +32,8 @@ func release(t *testing.T, ctx context.Context) {
 	ask[any](t, ctx, `new Promise(taken => { held.splice(0).forEach(have => have()); setTimeout(taken); })`)
 }
 
-// TestLateResponses: a response about a key that is no longer open does not change what the UI shows.
+// TestLateResponses: a response about a key that is no longer open does not change what the UI
+// shows.
 func TestLateResponses(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)
@@ -95,8 +96,8 @@ func TestLateResponses(t *testing.T) {
 	stays("a deletion")
 }
 
-// TestExpiredWhileEdited: a key that expires while it is being edited can be recreated, with the TTL that the
-// UI shows.
+// TestExpiredWhileEdited: a key that expires while it is being edited can be recreated, with the
+// TTL that the UI shows.
 func TestExpiredWhileEdited(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)
@@ -119,7 +120,8 @@ func TestExpiredWhileEdited(t *testing.T) {
 	}
 }
 
-// TestSaveKeepsCurrentTTL: unless its field was edited, the TTL is the one that the key has when it is saved.
+// TestSaveKeepsCurrentTTL: unless its field was edited, the TTL is the one that the key has when it
+// is saved.
 func TestSaveKeepsCurrentTTL(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)
@@ -171,7 +173,8 @@ func TestSaveKeepsCurrentTTL(t *testing.T) {
 	}
 }
 
-// TestSaveOutlastsNavigation: a save is not dropped if another key is opened while its TTL is being read.
+// TestSaveOutlastsNavigation: a save is not dropped if another key is opened while its TTL is being
+// read.
 func TestSaveOutlastsNavigation(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)
@@ -212,7 +215,8 @@ func TestDeleteWhatWasSeen(t *testing.T) {
 	answers(t, ctx, "Nothing was deleted")
 }
 
-// TestSaveTwice: a second click on Save, before the first has completed, does not conflict with the first.
+// TestSaveTwice: a second click on Save, before the first has completed, does not conflict with the
+// first.
 func TestSaveTwice(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)
@@ -235,7 +239,8 @@ func TestSaveTwice(t *testing.T) {
 	await(t, ctx, "it is saved again", `document.querySelector("#reset").hidden`)
 }
 
-// TestCopyWhileItChanges: the name typed for a copy of a key is kept while another client changes that key.
+// TestCopyWhileItChanges: the name typed for a copy of a key is kept while another client changes
+// that key.
 func TestCopyWhileItChanges(t *testing.T) {
 	t.Parallel()
 	n, ctx := open(t)

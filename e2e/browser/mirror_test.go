@@ -10,7 +10,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestMirrorInAPage: a cross-origin page uses the JavaScript client. Its mirror and its lock outlast a restart of the node.
+// TestMirrorInAPage: a cross-origin page uses the JavaScript client. Its mirror and its lock
+// outlast a restart of the node.
 func TestMirrorInAPage(t *testing.T) {
 	site := httptest.NewServer(http.FileServer(http.Dir("../../clients/javascript/src")))
 	t.Cleanup(site.Close)

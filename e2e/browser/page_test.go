@@ -56,7 +56,8 @@ func TestPageShowsSlowWatchers(t *testing.T) {
 		document.querySelectorAll("#slow-watchers td")[2].textContent === "3" && document.querySelector("#slow-none").hidden`)
 }
 
-// TestPageByKeyboard: a key is found, changed and saved without a mouse, and Tab reaches every control.
+// TestPageByKeyboard: a key is found, changed and saved without a mouse, and Tab reaches every
+// control.
 func TestPageByKeyboard(t *testing.T) {
 	n, ctx := open(t)
 	for _, key := range []string{"app.color", "app.menu.color", "other"} {
@@ -107,7 +108,8 @@ func TestPageByKeyboard(t *testing.T) {
 	}
 }
 
-// TestPageShowsDeadMember: a member that does not respond is shown in red, and the cluster's status says so.
+// TestPageShowsDeadMember: a member that does not respond is shown in red, and the cluster's status
+// says so.
 func TestPageShowsDeadMember(t *testing.T) {
 	nodes := nodetest.Cluster(t, 3, func(c *node.Config) { c.HTTP = "127.0.0.1:0" })
 	ctx := browse(t, nodes[0].HTTPURL()+"#cluster")
@@ -141,8 +143,8 @@ const legible = `(() => {
 		.map(e => e.textContent).join(", ");
 })()`
 
-// TestPageInEveryThemeAndSize: each view is readable in the light and the dark scheme, and fits any screen. On
-// a phone there is still room for the values of changes.
+// TestPageInEveryThemeAndSize: each view is readable in the light and the dark scheme, and fits any
+// screen. On a phone there is still room for the values of changes.
 func TestPageInEveryThemeAndSize(t *testing.T) {
 	n, ctx := open(t)
 	long := strings.Repeat("long.", 40) + "key"

@@ -26,7 +26,8 @@ func verdicts(t *testing.T, ctx context.Context) []reportcases.Verdict {
 		({ Name: name.textContent, Status: status.textContent, Detail: detail.textContent }))`)
 }
 
-// wantRolloutFits checks the layout on a phone and on a desktop. With SCREENSHOTS=DIR it saves a picture of each.
+// wantRolloutFits checks the layout on a phone and on a desktop. With SCREENSHOTS=DIR it saves a
+// picture of each.
 func wantRolloutFits(t *testing.T, ctx context.Context) {
 	t.Helper()
 	for _, width := range []int64{390, 1440} {
@@ -120,7 +121,8 @@ func awaitRows(t *testing.T, ctx context.Context) func(want string) {
 	}
 }
 
-// TestRolloutViewNamesLostConsumers runs the cases that TestLostConsumerIsNamedUntilReplaced runs with watchcast rollout.
+// TestRolloutViewNamesLostConsumers runs the cases that TestLostConsumerIsNamedUntilReplaced runs
+// with watchcast rollout.
 func TestRolloutViewNamesLostConsumers(t *testing.T) {
 	n, ctx := open(t)
 	visit(t, ctx, "#rollout/"+reportcases.Prefix)
@@ -128,7 +130,8 @@ func TestRolloutViewNamesLostConsumers(t *testing.T) {
 	awaitSummary(t, ctx, "3 of 4 are current")
 }
 
-// TestRolloutViewIgnoresExpiredReportsFromABackup runs the cases of TestReportFromABackupIsNoLostConsumer.
+// TestRolloutViewIgnoresExpiredReportsFromABackup runs the cases of
+// TestReportFromABackupIsNoLostConsumer.
 func TestRolloutViewIgnoresExpiredReportsFromABackup(t *testing.T) {
 	n, ctx := open(t)
 	visit(t, ctx, "#rollout/"+reportcases.Prefix)

@@ -4,7 +4,8 @@ import (
 	"testing"
 )
 
-// TestSealedValue: the page shows a word instead of the ciphertext, and asks before it replaces the value.
+// TestSealedValue: the page shows a word instead of the ciphertext, and asks before it replaces the
+// value.
 func TestSealedValue(t *testing.T) {
 	const sealed = "watchcast-sealed:YWdlLWVuY3J5cHRpb24ub3JnL3YxCg"
 	const question = "password will hold clear text, which stays in logs and backups. To keep it sealed, use watchcast put --seal."

@@ -8,7 +8,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// rows is an expression for the tree as it is shown: the level of each row, its name and its number of keys.
+// rows is an expression for the tree as it is shown: the level of each row, its name and its number
+// of keys.
 const rows = `[...document.querySelectorAll("#tree a")].map(a =>
 	a.ariaLevel + a.querySelector(".name").textContent + (a.querySelector(".count")?.textContent ?? "")).join("|")`
 
@@ -43,7 +44,8 @@ func TestSmallStore(t *testing.T) {
 	await(t, browse(t, n.HTTPURL()), "a larger tree is collapsed", rows+` === "1demo33"`)
 }
 
-// TestTree: keys are shown as a tree with counts, which follows changes. A URL links to a key in it.
+// TestTree: keys are shown as a tree with counts, which follows changes. A URL links to a key in
+// it.
 func TestTree(t *testing.T) {
 	n, ctx := openEmpty(t)
 	put := func(key string) {

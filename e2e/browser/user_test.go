@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestPageOfRestrictedUser: a user with access to some of the keys sees and can change only those. If something
-// is not allowed, the UI states the missing permission.
+// TestPageOfRestrictedUser: a user with access to some of the keys sees and can change only those.
+// If something is not allowed, the UI states the missing permission.
 func TestPageOfRestrictedUser(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "clients.conf")
@@ -45,7 +45,8 @@ func TestPageOfRestrictedUser(t *testing.T) {
 	await(t, ctx, "the page names the permission for the state", `document.body.innerText.includes("kv.node.status")`)
 }
 
-// TestPageOfTeamUser: for a user of docs/production.md, every tab opens on something that the user may see.
+// TestPageOfTeamUser: for a user of docs/production.md, every tab opens on something that the user
+// may see.
 func TestPageOfTeamUser(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "users.conf")

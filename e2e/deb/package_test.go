@@ -1,8 +1,8 @@
 //go:build deb
 
-// Package deb tests the Debian package as an operator uses it, in a container with Debian and systemd.
-// The environment variables BEFORE and AFTER have the paths of two versions of the package, and RELEASED the path of the newest
-// release's package; see make package-test.
+// Package deb tests the Debian package as an operator uses it, in a container with Debian and
+// systemd. The environment variables BEFORE and AFTER have the paths of two versions of the
+// package, and RELEASED the path of the newest release's package; see make package-test.
 package deb
 
 import (
@@ -18,7 +18,8 @@ const listening = `awk 'FNR > 1 && $4 == "0A" {print $2}' /proc/net/tcp /proc/ne
 // loopback has the addresses on which the node listens by default: 127.0.0.1, ports 4222 and 8080.
 const loopback = "0100007F:107E 0100007F:1F90"
 
-// session matches the session of docs/install.md, with the package, its commands, and what the last one prints.
+// session matches the session of docs/install.md, with the package, its commands, and what the last
+// one prints.
 var session = regexp.MustCompile("(?s)```console\n\\$ (apt install (\\S+))\n\\$ (systemctl .*?)\n\\$ (watchcast .*?)\n(.*?)\n```")
 
 // restart matches the session of docs/upgrading.md that restarts a node in its turn.
@@ -45,7 +46,8 @@ func TestPackage(t *testing.T) {
 	m.says(listening, "")
 	m.says("systemd-analyze verify watchcast.service watchcast-restart.service", "")
 
-	// The node runs as its own user, only that user can read the data, and only this host can connect.
+	// The node runs as its own user, only that user can read the data, and only this host can
+	// connect.
 	m.must(start)
 	m.eventually("the node is ready", health)
 	m.says(health, healthy)

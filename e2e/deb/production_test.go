@@ -25,8 +25,9 @@ func blocks(t *testing.T, page, heading string, want int) (all []string) {
 	return all
 }
 
-// cluster is the cluster of docs/production.md on one machine. n1 is the package's service. n2 and n3 are copies of it, with
-// their own directories, and are not enabled, so they are lost in a reboot.
+// cluster is the cluster of docs/production.md on one machine. n1 is the package's service. n2 and
+// n3 are copies of it, with their own directories, and are not enabled, so they are lost in a
+// reboot.
 type cluster struct{ machine }
 
 const (
@@ -45,7 +46,8 @@ func (c cluster) on(host int, script string) {
 	c.must("set -e; cd /root\n" + script)
 }
 
-// install follows step 4 of docs/production.md, with or without its last line, which starts the node.
+// install follows step 4 of docs/production.md, with or without its last line, which starts the
+// node.
 func (c cluster) install(host int, start bool) {
 	c.t.Helper()
 	config := blocks(c.t, "production.md", "3. Write the config file", 1)[0]
@@ -63,8 +65,9 @@ func (c cluster) install(host int, start bool) {
 	c.on(host, script)
 }
 
-// TestProduction follows a cluster through its second day: an upgrade from the newest release, consumers under the manual's units,
-// a reboot after the loss of two nodes, and the recovery. The steps build on each other.
+// TestProduction follows a cluster through its second day: an upgrade from the newest release,
+// consumers under the manual's units, a reboot after the loss of two nodes, and the recovery. The
+// steps build on each other.
 func TestProduction(t *testing.T) {
 	t.Parallel()
 	c := cluster{boot(t)}
@@ -92,13 +95,15 @@ func TestProduction(t *testing.T) {
 	c.eventually("sync has restarted the application", "grep -qx 9000 /run/ports/app && grep -qx PORT=9000 /etc/app/second.env")
 	c.stopConsumers()
 
-	// The first host starts with its final configuration, and the way back to the release needs no answer either.
+	// The first host starts with its final configuration, and the way back to the release needs no
+	// answer either.
 	c.must("systemctl restart watchcast")
 	c.eventually("n1 is ready", "watchcast health")
 	c.must("apt-get install -y --allow-downgrades ./released.deb && grep -qx 'id: n1' /etc/watchcast/watchcast.yaml")
 }
 
-// upgrade installs the new package over an edited config file. dpkg has no input, so it fails if it asks a question.
+// upgrade installs the new package over an edited config file. dpkg has no input, so it fails if it
+// asks a question.
 func (c cluster) upgrade() {
 	const files = "cat /etc/watchcast/watchcast.yaml; dpkg-query -W -f '${Conffiles}' watchcast"
 	before, pid := c.must(files), c.must("systemctl show -P MainPID watchcast")
@@ -108,11 +113,13 @@ func (c cluster) upgrade() {
 	c.eventually("the upgrade has restarted the node", "test $(systemctl show -P MainPID watchcast) != "+pid+" && watchcast health")
 	c.eventually("the restart is complete", "test $(systemctl show -P ActiveState watchcast-restart) = inactive")
 
-	// The service's user may check a configuration in a directory that it cannot read, also without a write log.
+	// The service's user may check a configuration in a directory that it cannot read, also without
+	// a write log.
 	c.on(1, "grep -v ^write-log /etc/watchcast/watchcast.yaml >/tmp/quiet.yaml; runuser -u watchcast -- watchcast node --check --config /tmp/quiet.yaml")
 }
 
-// startConsumers runs the manual's units as the user shop. Each program writes its PORT to a file with the name of its unit.
+// startConsumers runs the manual's units as the user shop. Each program writes its PORT to a file
+// with the name of its unit.
 func (c cluster) startConsumers() {
 	c.write("/usr/local/bin/server", "#!/bin/sh\necho $PORT >/run/ports/$UNIT\nexec sleep 1000\n")
 	c.write("/etc/tmpfiles.d/ports.conf", "d /run/ports 0777\n")
@@ -133,7 +140,8 @@ func (c cluster) startConsumers() {
 	for name, unit := range map[string]string{
 		"run": units[0], "hold": variant(units[1]), "lock": variant(units[2]), "standby": variant(units[2]),
 		"first": sync,
-		// The attempts of this one end later, so that one of the two is always starting unless they pause.
+		// The attempts of this one end later, so that one of the two is always starting unless they
+		// pause.
 		"second": strings.Replace(sync, "app.env", "second.env", 1) + "[Service]\nExecStartPre=sleep 1\n",
 		"app":    "[Service]\nEnvironmentFile=/etc/app/app.env\nExecStart=/usr/local/bin/server\n[Install]\nWantedBy=multi-user.target\n",
 	} {
@@ -152,7 +160,8 @@ func (c cluster) startConsumers() {
 	}
 }
 
-// rebootDuringOutage leaves n1 without a quorum. The programs start with their last keys, except for those that need a lock.
+// rebootDuringOutage leaves n1 without a quorum. The programs start with their last keys, except
+// for those that need a lock.
 func (c cluster) rebootDuringOutage() {
 	c.reboot()
 	c.eventually("the programs run", "cd /run/ports && grep -qx 8000 app && grep -qx 8000 run && test -e hold")
@@ -160,7 +169,8 @@ func (c cluster) rebootDuringOutage() {
 	c.says("systemctl is-active watchcast lock standby", "active\nactive\nactive")
 }
 
-// recoverQuorum follows docs/backup.md, with new hosts for n2 and n3. Every node must start at the first try.
+// recoverQuorum follows docs/backup.md, with new hosts for n2 and n3. Every node must start at the
+// first try.
 func (c cluster) recoverQuorum() {
 	steps := blocks(c.t, "backup.md", "Recover with the Debian package", 4)
 	c.on(1, steps[0]+steps[1])

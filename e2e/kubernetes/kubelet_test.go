@@ -154,7 +154,8 @@ func (k *kubelet) valueOf(p pod, variable corev1.EnvVar) string {
 	return ""
 }
 
-// volume returns the Docker volume for a volume or claim of the pod. A new one belongs to root and the pod's fsGroup.
+// volume returns the Docker volume for a volume or claim of the pod. A new one belongs to root and
+// the pod's fsGroup.
 func (k *kubelet) volume(p pod, name string) string {
 	k.t.Helper()
 	volume := p.objectName(name)

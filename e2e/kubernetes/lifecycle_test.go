@@ -29,7 +29,8 @@ var secretFiles = map[string]string{
 	"password":       "the-password",
 }
 
-// TestLifecycle takes the StatefulSet from its first start to the loss of its volumes, with the sync example as a client.
+// TestLifecycle takes the StatefulSet from its first start to the loss of its volumes, with the
+// sync example as a client.
 func TestLifecycle(t *testing.T) {
 	s := &statefulSet{kubelet: newKubelet(t, secretFiles), manifests: load(t, clusterDir), ips: make(map[int]netip.Addr)}
 	s.node = s.set.Spec.Template.Spec.Containers[0]
@@ -139,8 +140,8 @@ type statefulSet struct {
 	ips  map[int]netip.Addr
 }
 
-// pod returns a pod with the DNS names that the Services give it. Unlike Kubernetes, Docker also resolves the Service
-// for clients to pods that are not ready.
+// pod returns a pod with the DNS names that the Services give it. Unlike Kubernetes, Docker also
+// resolves the Service for clients to pods that are not ready.
 func (s *statefulSet) pod(i int) pod {
 	p := pod{name: fmt.Sprintf("%s-%d", s.set.Name, i), spec: s.set.Spec.Template.Spec, from: s.manifests}
 	p.aliases = []string{p.name + "." + s.set.Spec.ServiceName}
@@ -191,7 +192,8 @@ func (s *statefulSet) awaitReady(pods ...int) {
 	}
 }
 
-// awaitUnready waits until the pods are unready for a reason, but alive, so that Kubernetes would not restart them.
+// awaitUnready waits until the pods are unready for a reason, but alive, so that Kubernetes would
+// not restart them.
 func (s *statefulSet) awaitUnready(reason string, pods ...int) {
 	s.t.Helper()
 	for _, i := range pods {
@@ -252,7 +254,8 @@ func send(url, method, body, token string, timeout time.Duration) (status int, r
 	return resp.StatusCode, string(data)
 }
 
-// checkGreeting checks the file that the example's application reads, which its fsGroup must be able to read.
+// checkGreeting checks the file that the example's application reads, which its fsGroup must be
+// able to read.
 func (k *kubelet) checkGreeting(p pod, c corev1.Container, want string) error {
 	archive := tar.NewReader(bytes.NewReader(k.pipe(nil, "cp", p.objectName(c.Name)+":"+c.VolumeMounts[0].MountPath+"/greeting", "-")))
 	file, err := archive.Next()

@@ -24,7 +24,8 @@ const (
 	exampleDir = clusterDir + "/sync-example"
 )
 
-// kustomization lists the features of kustomize that load implements. Any other field fails to decode.
+// kustomization lists the features of kustomize that load implements. Any other field fails to
+// decode.
 type kustomization struct {
 	metav1.TypeMeta
 	Resources       []string `json:"resources"`
@@ -111,7 +112,8 @@ func (m *manifests) add(file []byte) error {
 	}
 }
 
-// decodeStrict rejects unknown, duplicate and miscapitalized fields, as the API server's strict validation does.
+// decodeStrict rejects unknown, duplicate and miscapitalized fields, as the API server's strict
+// validation does.
 func decodeStrict(document []byte, object any) error {
 	data, err := yaml.YAMLToJSONStrict(document)
 	if err != nil {

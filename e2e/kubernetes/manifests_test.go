@@ -27,8 +27,8 @@ func TestDecodingIsStrict(t *testing.T) {
 	}
 }
 
-// TestBootstrapCannotDeadlock: no pod is ready before all initial members have found each other, so neither their
-// creation nor their DNS names may depend on readiness.
+// TestBootstrapCannotDeadlock: no pod is ready before all initial members have found each other, so
+// neither their creation nor their DNS names may depend on readiness.
 func TestBootstrapCannotDeadlock(t *testing.T) {
 	m := load(t, clusterDir)
 	spec := m.set.Spec
@@ -51,8 +51,8 @@ func TestBootstrapCannotDeadlock(t *testing.T) {
 	}
 }
 
-// TestUpgradeKeepsTheQuorum: a rolling update would delete a pod while another is unready. Only evictions may replace
-// pods, because they respect the disruption budget.
+// TestUpgradeKeepsTheQuorum: a rolling update would delete a pod while another is unready. Only
+// evictions may replace pods, because they respect the disruption budget.
 func TestUpgradeKeepsTheQuorum(t *testing.T) {
 	m := load(t, clusterDir)
 	if got := m.set.Spec.UpdateStrategy.Type; got != appsv1.OnDeleteStatefulSetStrategyType {

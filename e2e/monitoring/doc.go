@@ -1,3 +1,3 @@
-// Package monitoring checks the dashboard and the alert rules in deploy/ against the metrics of running
-// nodes.
+// Package monitoring checks the dashboard and the alert rules in deploy/ against the metrics of
+// running nodes.
 package monitoring

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestPanels: the dashboard shows votes, elections, dropped writes, free disk space, and when certificates expire. Nodes
-// without a certificate or a disk are left out.
+// TestPanels: the dashboard shows votes, elections, dropped writes, free disk space, and when
+// certificates expire. Nodes without a certificate or a disk are left out.
 func TestPanels(t *testing.T) {
 	series := maps.Clone(well)
 	series[`watchcast_term{job="c",node="n1"}`] = "2x114 5x5"

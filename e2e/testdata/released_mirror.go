@@ -1,5 +1,6 @@
-// This program prints each state of a Go mirror as JSON, like the Python and JavaScript packages. TestReleasedMirrorsTakeALargeBatch
-// builds it with the library of a release, so it may use only what 0.3 had.
+// This program prints each state of a Go mirror as JSON, like the Python and JavaScript packages.
+// TestReleasedMirrorsTakeALargeBatch builds it with the library of a release, so it may use only
+// what 0.3 had.
 package main
 
 import (

@@ -1,10 +1,11 @@
-// Command bbolt is a single Raft node whose state machine keeps its keys in bbolt. Package raftwatch publishes the changes,
-// so that remote mirrors stay equal to the database, even if the process is killed.
+// Command bbolt is a single Raft node whose state machine keeps its keys in bbolt. Package
+// raftwatch publishes the changes, so that remote mirrors stay equal to the database, even if the
+// process is killed.
 //
 //	go run -C examples ./bbolt DIRECTORY NATS_URL
 //
-// It reads lines from standard input: "app.color=red" is a put, "app.color" a delete, and an empty line prints the database.
-// The state machine and its watch are in store.go.
+// It reads lines from standard input: "app.color=red" is a put, "app.color" a delete, and an empty
+// line prints the database. The state machine and its watch are in store.go.
 package main
 
 import (
@@ -67,7 +68,8 @@ func main() {
 func startRaft(machine raft.FSM, logs *wal.WAL, dir string) (*raft.Raft, error) {
 	config := raft.DefaultConfig()
 	config.LocalID, config.LogLevel = nodeID, "error"
-	// A single node need not wait for others, and this one takes snapshots early to show them at work.
+	// A single node need not wait for others, and this one takes snapshots early to show them at
+	// work.
 	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
 	config.SnapshotInterval, config.SnapshotThreshold = 100*time.Millisecond, 100
 	snapshots, err := raft.NewFileSnapshotStore(dir, 1, io.Discard)

@@ -56,8 +56,9 @@ func (a application) keys() map[string]string {
 	return keys
 }
 
-// killDuringWrites sends more puts and deletes than the application applies before it is killed. They affect only the keys of this
-// round and the previous one, so that later rounds cannot repair a loss by chance.
+// killDuringWrites sends more puts and deletes than the application applies before it is killed.
+// They affect only the keys of this round and the previous one, so that later rounds cannot repair
+// a loss by chance.
 func (a application) killDuringWrites(round int) {
 	for i := range 500 {
 		fmt.Fprintf(a.input, "app.%d.%d=%d\napp.%d.%d\n", round, i%20, i, round-1, i)
@@ -74,8 +75,9 @@ func keysOf(m *fanout.Mirror) map[string]string {
 	return keys
 }
 
-// TestMirrorEqualsDatabaseAfterKills: after each restart, a remote mirror equals the database, without a further write. In every other
-// round NATS receives nothing before the kill, so the database certainly holds unpublished changes.
+// TestMirrorEqualsDatabaseAfterKills: after each restart, a remote mirror equals the database,
+// without a further write. In every other round NATS receives nothing before the kill, so the
+// database certainly holds unpublished changes.
 func TestMirrorEqualsDatabaseAfterKills(t *testing.T) {
 	server, _ := natstest.StartBroker(t)
 	link, dir := faultnet.NewLink(t, server.Addr().String()), t.TempDir()

@@ -21,7 +21,8 @@ import (
 
 var keysBucket = []byte("keys")
 
-// store is a state machine in bbolt. The sequence number of its bucket is the index of the last entry that it has applied.
+// store is a state machine in bbolt. The sequence number of its bucket is the index of the last
+// entry that it has applied.
 type store struct{ *bbolt.DB }
 
 func openStore(path string) (store, error) {
@@ -102,8 +103,8 @@ func (c contents) Persist(sink raft.SnapshotSink) error {
 
 func (contents) Release() {}
 
-// Restore loads a snapshot, unless the database already includes it. An application that calls [raft.Raft.Restore] must
-// load every snapshot, because a backup is older than the database too.
+// Restore loads a snapshot, unless the database already includes it. An application that calls
+// [raft.Raft.Restore] must load every snapshot, because a backup is older than the database too.
 func (s store) Restore(r io.ReadCloser) error {
 	var c contents
 	if err := json.NewDecoder(r).Decode(&c); err != nil {

@@ -7,7 +7,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestInvalidation checks the program's output. TestCacheInvalidationRecipe in clients/test covers races and outages.
+// TestInvalidation checks the program's output. TestCacheInvalidationRecipe in clients/test covers
+// races and outages.
 func TestInvalidation(t *testing.T) {
 	const want = "blue\nred\n"
 	var out strings.Builder

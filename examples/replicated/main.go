@@ -1,5 +1,6 @@
-// Command replicated is a service whose replicas each embed a node. Any replica accepts a change to the settings, and
-// reads its own writes. Start three of them, each in its own terminal with the same secret and variables:
+// Command replicated is a service whose replicas each embed a node. Any replica accepts a change to
+// the settings, and reads its own writes. Start three of them, each in its own terminal with the
+// same secret and variables:
 //
 //	cd examples
 //	export CLUSTER_SECRET=$(openssl rand -hex 24)
@@ -83,7 +84,8 @@ func run(ctx context.Context, c node.Config, listen string) error {
 	defer client.Close()
 	prometheus.MustRegister(n.Collector())
 
-	// Serve before the settings are open, or a liveness probe would kill a replica that waits for them.
+	// Serve before the settings are open, or a liveness probe would kill a replica that waits for
+	// them.
 	var settings atomic.Pointer[nats.Settings[limits]]
 	server := &http.Server{Addr: listen, Handler: routes(n, client, &settings), ReadTimeout: requestTimeout}
 	ctx, stop := context.WithCancelCause(ctx)
@@ -105,8 +107,8 @@ func run(ctx context.Context, c node.Config, listen string) error {
 	return cmp.Or(n.Err(), server.Shutdown(grace), err)
 }
 
-// openSettings starts from the cache file if a stored value is bad. Without that file it waits for a correction, because
-// exiting would take this replica's vote out of the cluster.
+// openSettings starts from the cache file if a stored value is bad. Without that file it waits for
+// a correction, because exiting would take this replica's vote out of the cluster.
 func openSettings(ctx context.Context, n *node.Node, dir string) (*nats.Settings[limits], error) {
 	options := nats.MirrorOptions{Cache: filepath.Join(dir, "settings.json")}
 	for {
@@ -137,7 +139,8 @@ func routes(n *node.Node, client *nats.Client, settings *atomic.Pointer[nats.Set
 	handle("GET /settings", func(w http.ResponseWriter, _ *http.Request) {
 		json.NewEncoder(w).Encode(settings.Load().Get())
 	})
-	// A real service would authenticate these requests. With the node's ports off, they are the only way to correct a bad key.
+	// A real service would authenticate these requests. With the node's ports off, they are the
+	// only way to correct a bad key.
 	handle("PUT /settings/{name}", func(w http.ResponseWriter, r *http.Request) {
 		value, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1024))
 		if err != nil {

@@ -102,7 +102,8 @@ func (r *replica) set(limit string) {
 	}
 }
 
-// TestReplicated takes three replicas through a rolling restart and a lost disk, both while a stored value is bad.
+// TestReplicated takes three replicas through a rolling restart and a lost disk, both while a
+// stored value is bad.
 func TestReplicated(t *testing.T) {
 	all := startReplicas(t)
 	a, b, c := all[0], all[1], all[2]

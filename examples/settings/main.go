@@ -1,5 +1,5 @@
-// Command settings is a service with typed settings. It keeps the last good ones, reports which it has applied, and starts
-// with them even while all nodes are down or a bad value is stored.
+// Command settings is a service with typed settings. It keeps the last good ones, reports which it
+// has applied, and starts with them even while all nodes are down or a bad value is stored.
 //
 //	watchcast node                                                      # in one terminal
 //	go run -C examples ./settings nats://127.0.0.1:4222 /tmp/app.keys   # in another
@@ -53,7 +53,8 @@ func run(url, cache string) error {
 	return serve(ctx, client, cache, func(s settings) { fmt.Printf("%d workers, level %s\n", s.Workers, s.Level) })
 }
 
-// serve calls use with each good version of the settings, until ctx ends. In a unit test, source is a fanout.Bus.
+// serve calls use with each good version of the settings, until ctx ends. In a unit test, source is
+// a fanout.Bus.
 func serve(ctx context.Context, source fanout.Source, cache string, use func(settings)) error {
 	live, err := nats.OpenSettings(ctx, source, "app", defaults, settings.validate, nats.MirrorOptions{
 		Cache:  cache,

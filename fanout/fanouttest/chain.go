@@ -28,18 +28,18 @@ func (v Verdict) String() string {
 	return fmt.Sprintf("verdict(%d)", uint8(v))
 }
 
-// Chain detects lost events by their PrevRevision. It is for subscribers that receive no [fanout.Lagged] events.
-// They must receive all operations and must not conflate.
+// Chain detects lost events by their PrevRevision. It is for subscribers that receive no
+// [fanout.Lagged] events. They must receive all operations and must not conflate.
 //
-// The chain tracks a base revision for each key: that of the key's last event, or else the revision at which the
-// consumer read the state. An event at or below the base is a duplicate. Events were lost if PrevRevision is above
-// the base, or if it is 0 although the key existed.
+// The chain tracks a base revision for each key: that of the key's last event, or else the revision
+// at which the consumer read the state. An event at or below the base is a duplicate. Events were
+// lost if PrevRevision is above the base, or if it is 0 although the key existed.
 //
 // A loss shows only at the key's next event. The chain detects every loss, except:
 //
 //   - the loss of a key's last event;
-//   - the loss of both the creation and the deletion of a key, if the writer has forgotten the delete by the
-//     key's next event;
+//   - the loss of both the creation and the deletion of a key, if the writer has forgotten the
+//     delete by the key's next event;
 //   - the lost deletion of a key that the chain did not know to exist.
 //
 // The zero value starts at revision 0 with no keys. One goroutine at a time may use a Chain.
@@ -54,8 +54,8 @@ type link struct {
 	exists   bool
 }
 
-// Stand records that the consumer has read state at revision. Events seen above that revision remain known. A read
-// that is older than the last one changes nothing.
+// Stand records that the consumer has read state at revision. Events seen above that revision
+// remain known. A read that is older than the last one changes nothing.
 func (c *Chain) Stand(revision uint64, state State) {
 	if revision < c.readRevision {
 		return
@@ -73,8 +73,8 @@ func (c *Chain) Stand(revision uint64, state State) {
 	c.readRevision = revision
 }
 
-// See records the next event and classifies it. Control events and nil are Fresh and change nothing. After a
-// Lagged or Reset event, the receiver must read the state again and call Stand.
+// See records the next event and classifies it. Control events and nil are Fresh and change
+// nothing. After a Lagged or Reset event, the receiver must read the state again and call Stand.
 func (c *Chain) See(e *fanout.Event) Verdict {
 	if e == nil || e.Control() {
 		return Fresh

@@ -15,9 +15,9 @@ type TB interface {
 	Errorf(format string, args ...any)
 }
 
-// Check runs all checks and reports those that fail. through is the revision up to which the receiver should
-// have everything; see [Receiver.ReliableOrFlagged]. If the watcher was drained, use [Log.Last]. If it was
-// stopped before, use [Receiver.Through].
+// Check runs all checks and reports those that fail. through is the revision up to which the
+// receiver should have everything; see [Receiver.ReliableOrFlagged]. If the watcher was drained,
+// use [Log.Last]. If it was stopped before, use [Receiver.Through].
 func (r *Receiver) Check(t TB, through uint64) {
 	t.Helper()
 	for _, err := range r.checks(through) {
@@ -27,13 +27,14 @@ func (r *Receiver) Check(t TB, through uint64) {
 	}
 }
 
-// Verify runs all checks and returns the errors of those that fail, joined, or nil. See [Receiver.Check].
+// Verify runs all checks and returns the errors of those that fail, joined, or nil. See
+// [Receiver.Check].
 func (r *Receiver) Verify(through uint64) error {
 	return errors.Join(r.checks(through)...)
 }
 
-// checks runs the checks that apply to the receiver. If its watcher closed with [fanout.ErrLagged], they cover
-// only the events before that.
+// checks runs the checks that apply to the receiver. If its watcher closed with [fanout.ErrLagged],
+// they cover only the events before that.
 func (r *Receiver) checks(through uint64) []error {
 	if err := r.log.Err(); err != nil {
 		return []error{err}
@@ -58,8 +59,8 @@ func (r *Receiver) checks(through uint64) []error {
 // Errors to compare with [errors.Is]. Each stands for a broken guarantee, and every error of this
 // package wraps one of them.
 var (
-	// ErrHistory means that the writer is at fault: a revision does not increase, a batch is incomplete, or a
-	// PrevRevision is wrong. The receivers then cannot be checked.
+	// ErrHistory means that the writer is at fault: a revision does not increase, a batch is
+	// incomplete, or a PrevRevision is wrong. The receivers then cannot be checked.
 	ErrHistory = errors.New("fanouttest: not a history")
 	// ErrForeign means that an event was never committed, differs from the committed one, or does
 	// not match the receiver's filter or operations.
@@ -87,8 +88,8 @@ var (
 
 const contextRecords = 3 // records shown before and after a failure
 
-// violation returns the error for a guarantee that is broken at the given record, with the surrounding records. If
-// something is missing at the end, at is the number of records.
+// violation returns the error for a guarantee that is broken at the given record, with the
+// surrounding records. If something is missing at the end, at is the number of records.
 func (h *history) violation(guarantee error, at int, format string, args ...any) error {
 	var b strings.Builder
 	for i := max(0, at-contextRecords); i < min(len(h.records), at+contextRecords+1); i++ {
@@ -118,7 +119,8 @@ func (r record) String() string {
 	return describe(r.event)
 }
 
-// describe returns a short description of an event: "put a at 7, 2 of 3", "lagged 4..6", "reset at 9".
+// describe returns a short description of an event: "put a at 7, 2 of 3", "lagged 4..6", "reset at
+// 9".
 func describe(e *fanout.Event) string {
 	switch {
 	case e.Op == fanout.Lagged && e.Key != "":
@@ -226,14 +228,14 @@ func (h *history) differs(e, committed *fanout.Event) string {
 	return ""
 }
 
-// Ordered checks the order of events. Changes must come in revision order and above the start. A Lagged event
-// must come after all events below its range and before those above. Reset and Progress must come after all
-// events up to their revision. An initial state must end with a Progress event at the start. The error wraps
-// [ErrOrder].
+// Ordered checks the order of events. Changes must come in revision order and above the start. A
+// Lagged event must come after all events below its range and before those above. Reset and
+// Progress must come after all events up to their revision. An initial state must end with a
+// Progress event at the start. The error wraps [ErrOrder].
 //
-// With [AtLeastOnce] nothing is checked, because the receiver itself restores the order of each key by
-// ignoring duplicates. With [Healing] duplicates are already removed, and the revisions of each key must
-// grow.
+// With [AtLeastOnce] nothing is checked, because the receiver itself restores the order of each key
+// by ignoring duplicates. With [Healing] duplicates are already removed, and the revisions of each
+// key must grow.
 func (r *Receiver) Ordered() error {
 	if r.healing {
 		return r.history().keysOrdered()
@@ -334,9 +336,9 @@ type place struct {
 
 func placeOf(e *fanout.Event) place { return place{e.Revision, e.Key} }
 
-// Whole checks that for each batch up to through, the receiver got all of its matching changes or none. With
-// [Conflated] a change may be missing if its key has a later one. With [AtLeastOnce] nothing is checked. The error
-// wraps [ErrTornBatch].
+// Whole checks that for each batch up to through, the receiver got all of its matching changes or
+// none. With [Conflated] a change may be missing if its key has a later one. With [AtLeastOnce]
+// nothing is checked. The error wraps [ErrTornBatch].
 func (r *Receiver) Whole(through uint64) error {
 	if r.atLeastOnce {
 		return nil

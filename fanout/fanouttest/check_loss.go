@@ -9,11 +9,11 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// ReliableOrFlagged checks that every change for the receiver up to through was received or reported as lost. A
-// change is reported if it is in the range of a Lagged event (for its key, if the event has one), at or below the
-// revision of a Reset, or after the last event of a watcher that closed with [fanout.ErrLagged]. The same must
-// hold before each Progress event, up to its revision. An initial state must include every key. The error wraps
-// [ErrLost].
+// ReliableOrFlagged checks that every change for the receiver up to through was received or
+// reported as lost. A change is reported if it is in the range of a Lagged event (for its key, if
+// the event has one), at or below the revision of a Reset, or after the last event of a watcher
+// that closed with [fanout.ErrLagged]. The same must hold before each Progress event, up to its
+// revision. An initial state must include every key. The error wraps [ErrLost].
 //
 // With [Conflated], a later change of the key is enough. With [Healing], the events must lead to
 // the committed state at each Progress event and at through.
@@ -104,8 +104,8 @@ func (h *history) known() *knowledge {
 	return k
 }
 
-// flag marks the revisions from..to as reported lost by record i, for key, or for all keys if key is empty.
-// Changes that are already known are unaffected.
+// flag marks the revisions from..to as reported lost by record i, for key, or for all keys if key
+// is empty. Changes that are already known are unaffected.
 func (k *knowledge) flag(key string, from, to uint64, i int) {
 	v := view{changes: k.changes}
 	for n := v.indexAfter(max(from, 1) - 1); n < len(k.changes) && k.changes[n].Revision <= to; n++ {
@@ -115,8 +115,8 @@ func (k *knowledge) flag(key string, from, to uint64, i int) {
 	}
 }
 
-// firstLost returns the first change up to through that no record before the given one delivers or reports, or
-// nil.
+// firstLost returns the first change up to through that no record before the given one delivers or
+// reports, or nil.
 func (k *knowledge) firstLost(through uint64, before int) (lost *fanout.Event) {
 	superseded := make(map[string]bool)
 	for n := (view{changes: k.changes}).indexAfter(through) - 1; n >= 0; n-- {
@@ -182,14 +182,15 @@ func (h *history) lacking(received map[string]*fanout.Event, through uint64) *fa
 
 // Exact checks that each Lagged event covers a loss and nothing more. The error wraps [ErrMarker].
 //
-// The range must be non-empty, start above the watch's start, include no received event, and include a committed
-// one. That event may be for a key that the receiver does not watch, because an overtaken dispatcher notifies all
-// watchers without knowing which of them lost something. With [OwnLosses] the range must start and end with a
-// change for the receiver. A watcher that closed with [fanout.ErrLagged] must have lost something.
+// The range must be non-empty, start above the watch's start, include no received event, and
+// include a committed one. That event may be for a key that the receiver does not watch, because an
+// overtaken dispatcher notifies all watchers without knowing which of them lost something. With
+// [OwnLosses] the range must start and end with a change for the receiver. A watcher that closed
+// with [fanout.ErrLagged] must have lost something.
 //
-// With [AtLeastOnce] only the direction of the range is checked, because the sender may repeat it without knowing
-// what was received. A Lagged event with a key is a loss that the receiver itself detected: a change to that key
-// must have been committed in the range, and none received.
+// With [AtLeastOnce] only the direction of the range is checked, because the sender may repeat it
+// without knowing what was received. A Lagged event with a key is a loss that the receiver itself
+// detected: a change to that key must have been committed in the range, and none received.
 func (r *Receiver) Exact() error {
 	h := r.history()
 	var received []uint64
@@ -266,8 +267,9 @@ func (h *history) concerned(revision uint64) bool {
 	return false
 }
 
-// Chained checks that a [Chain] of the received events detects each loss at the key's next event, with no false
-// positives. Losses after a key's last event are not checked. The error wraps [ErrChain].
+// Chained checks that a [Chain] of the received events detects each loss at the key's next event,
+// with no false positives. Losses after a key's last event are not checked. The error wraps
+// [ErrChain].
 //
 // Nothing is checked with [Conflated], [Healing] or [Ops], where a missing event is not always a
 // loss, or for an [Unchained] log.
@@ -344,8 +346,8 @@ func (h *history) byKey() keyed {
 	return k
 }
 
-// between returns a change to key that was committed strictly between after and before, and whether the state was
-// replaced in that range.
+// between returns a change to key that was committed strictly between after and before, and whether
+// the state was replaced in that range.
 func (k keyed) between(key string, after, before uint64) (lost *fanout.Event, replaced bool) {
 	v := k[key]
 	if i := v.indexAfter(after); i < len(v.changes) && v.changes[i].Revision < before {
@@ -356,10 +358,11 @@ func (k keyed) between(key string, after, before uint64) (lost *fanout.Event, re
 
 // Converged checks the consumer's state.
 //
-// Each state that it read must be the committed one ([ErrDiverged]), and must include everything that it had
-// received before ([ErrStale]). The state that results from its reads and events must be the committed one at
-// through, or at a later revision for keys of which it has seen one ([ErrDiverged]). The check thus finds a
-// consumer that fails to reread after a Lagged or Reset event, if the lost events made a difference.
+// Each state that it read must be the committed one ([ErrDiverged]), and must include everything
+// that it had received before ([ErrStale]). The state that results from its reads and events must
+// be the committed one at through, or at a later revision for keys of which it has seen one
+// ([ErrDiverged]). The check thus finds a consumer that fails to reread after a Lagged or Reset
+// event, if the lost events made a difference.
 //
 // With [Ops], the expected state is the committed one at the last read, changed by later events of
 // these operations only.
@@ -435,8 +438,8 @@ func (h *history) outcome() *outcome {
 	return o
 }
 
-// expected returns the committed state of each key at through, or at the consumer's revision of that key if it is
-// higher.
+// expected returns the committed state of each key at through, or at the consumer's revision of
+// that key if it is higher.
 func (h *history) expected(have *outcome, through uint64) State {
 	want := make(State)
 	resets := 0

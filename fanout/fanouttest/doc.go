@@ -1,19 +1,20 @@
-// Package fanouttest checks the guarantees of package fanout. Use it to test an application that embeds the
-// fan-out, or subscribers that receive its events over a network.
+// Package fanouttest checks the guarantees of package fanout. Use it to test an application that
+// embeds the fan-out, or subscribers that receive its events over a network.
 //
 //	writer ── Commit, Replace ──▶ Log
 //	                               │ Receiver, one for each watcher
 //	consumer ─ Receive, Read ──▶ Receiver ── Check ──▶ what was broken, and where
 //
-// The writer reports each change to a [Log] before it pushes the change. Each consumer reports to its
-// [Receiver] every event that it receives and every state that it reads. At the end the receiver is compared
-// with the log. Events are compared by content, so they may have been decoded from messages. They are copied
-// when they are reported, so the checks also find events that were modified later.
+// The writer reports each change to a [Log] before it pushes the change. Each consumer reports to
+// its [Receiver] every event that it receives and every state that it reads. At the end the
+// receiver is compared with the log. Events are compared by content, so they may have been decoded
+// from messages. They are copied when they are reported, so the checks also find events that were
+// modified later.
 //
 // # Checks
 //
-// Each guarantee has a method that checks it. Its error shows the first failure and the surrounding records, and
-// wraps the sentinel listed here:
+// Each guarantee has a method that checks it. Its error shows the first failure and the surrounding
+// records, and wraps the sentinel listed here:
 //
 //   - [Receiver.Genuine], [ErrForeign]: the receiver gets only committed changes that match its filter and
 //     operations.

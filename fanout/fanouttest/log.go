@@ -14,7 +14,8 @@ import (
 // Log records what was committed, in order. All receivers are compared with it. The writer reports
 // each change to the log before it pushes the change to the ring. Any goroutine may use a Log.
 //
-// It starts empty. If the writer starts with a state, report it with [Log.Replace] before the first watch.
+// It starts empty. If the writer starts with a state, report it with [Log.Replace] before the first
+// watch.
 type Log struct {
 	mu    sync.Mutex
 	view  view
@@ -40,9 +41,9 @@ func NewLog(options ...LogOption) *Log {
 	return l
 }
 
-// Commit records changes before they are pushed. Revisions must increase, and the events of a batch must come
-// consecutively, in one or several calls. The events are copied. Invalid ones are recorded as well, and
-// [Log.Err] reports them.
+// Commit records changes before they are pushed. Revisions must increase, and the events of a batch
+// must come consecutively, in one or several calls. The events are copied. Invalid ones are
+// recorded as well, and [Log.Err] reports them.
 func (l *Log) Commit(events ...*fanout.Event) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -92,7 +93,8 @@ func (l *Log) State(revision uint64, filter fanout.Filter) State {
 	return p.state
 }
 
-// committed returns everything committed so far. The result is immutable, because the log is append-only.
+// committed returns everything committed so far. The result is immutable, because the log is
+// append-only.
 func (l *Log) committed() view {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -176,8 +178,8 @@ func copyOf(e *fanout.Event) *fanout.Event {
 	}
 }
 
-// rules validates the committed changes against the requirements of [fanout.Ring.Push] and [fanout.Event]. It
-// keeps the first error.
+// rules validates the committed changes against the requirements of [fanout.Ring.Push] and
+// [fanout.Event]. It keeps the first error.
 type rules struct {
 	err       error
 	unchained bool
@@ -270,8 +272,8 @@ func (r *rules) link(e *fanout.Event) {
 	}
 }
 
-// replace records a new state. All that is known about a key that it lacks is that its last change is at or below
-// revision.
+// replace records a new state. All that is known about a key that it lacks is that its last change
+// is at or below revision.
 func (r *rules) replace(revision uint64, state State) {
 	e := &fanout.Event{Op: fanout.Reset, Revision: revision}
 	if r.open() || revision <= r.last.Revision {
@@ -339,7 +341,8 @@ func (s State) set(key string, from State) {
 	}
 }
 
-// differs describes the first key, in sorted order, that differs from want, or returns "" if none does.
+// differs describes the first key, in sorted order, that differs from want, or returns "" if none
+// does.
 func (s State) differs(want State) string {
 	keys := slices.Sorted(maps.Keys(want))
 	for key := range s {

@@ -12,8 +12,8 @@ import (
 	. "github.com/watchcast/watchcast/fanout/fanouttest"
 )
 
-// TestProperty generates a random log, and what a watcher with random losses may receive. All checks must pass. It
-// then injects one fault, and the matching check must fail.
+// TestProperty generates a random log, and what a watcher with random losses may receive. All
+// checks must pass. It then injects one fault, and the matching check must fail.
 func TestProperty(t *testing.T) {
 	done := make(map[string]int) // how often each damage was made
 	rapid.Check(t, func(t *rapid.T) {
@@ -297,8 +297,8 @@ func (m *damage) before(i int) int {
 
 func anyOf(int, *fanout.Event) bool { return true }
 
-// damages each inject one fault, and return the error that the check must return, or nil if the history has no
-// place for that fault.
+// damages each inject one fault, and return the error that the check must return, or nil if the
+// history has no place for that fault.
 var damages = map[string]func(t *rapid.T, m *damage) error{
 	"a change is missing": func(t *rapid.T, m *damage) error {
 		i := m.change(t, func(_ int, e *fanout.Event) bool {

@@ -10,8 +10,9 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// Receiver records, in order, what one watcher has received and what its consumer has read. One goroutine at a
-// time may report to it. Any goroutine may run checks, which cover what was reported so far.
+// Receiver records, in order, what one watcher has received and what its consumer has read. One
+// goroutine at a time may report to it. Any goroutine may run checks, which cover what was reported
+// so far.
 type Receiver struct {
 	log    *Log
 	name   string
@@ -68,34 +69,35 @@ func Initial() ReceiverOption {
 	return func(r *Receiver) { r.initial = true }
 }
 
-// OwnLosses is for a receiver that is notified only of its own losses, such as a watcher that reads no history and
-// whose dispatcher was not overtaken ([fanout.Stats].Gaps is 0). A Lagged event must then start and end with a
-// change for the receiver, where a Reset stands for all revisions since the previous change. Without the option, its
-// range may extend up to the adjacent received events.
+// OwnLosses is for a receiver that is notified only of its own losses, such as a watcher that reads
+// no history and whose dispatcher was not overtaken ([fanout.Stats].Gaps is 0). A Lagged event must
+// then start and end with a change for the receiver, where a Reset stands for all revisions since
+// the previous change. Without the option, its range may extend up to the adjacent received events.
 func OwnLosses() ReceiverOption {
 	return func(r *Receiver) { r.own = true }
 }
 
-// AtLeastOnce is for a receiver behind a connection that may duplicate events. It ignores events that are not
-// above their key's last revision. Events are ordered only per key, batches may be incomplete, and PrevValue is
-// not transmitted.
+// AtLeastOnce is for a receiver behind a connection that may duplicate events. It ignores events
+// that are not above their key's last revision. Events are ordered only per key, batches may be
+// incomplete, and PrevValue is not transmitted.
 func AtLeastOnce() ReceiverOption {
 	return func(r *Receiver) { r.atLeastOnce = true }
 }
 
-// Unmarked is for a plain subscriber, which gets no Lagged events. It can only use a [Chain], which does not
-// show the loss of a key's last change, so [Receiver.Verify] does not check that every loss is reported, or
-// that the receiver has the committed state. It includes [AtLeastOnce].
+// Unmarked is for a plain subscriber, which gets no Lagged events. It can only use a [Chain], which
+// does not show the loss of a key's last change, so [Receiver.Verify] does not check that every
+// loss is reported, or that the receiver has the committed state. It includes [AtLeastOnce].
 func Unmarked() ReceiverOption {
 	return func(r *Receiver) { r.atLeastOnce, r.unmarked = true, true }
 }
 
-// Healing is for a self-healing watch, like the NATS client's. It starts empty, and receives the state and then
-// changes. After a loss it requests the difference ([Receiver.Answer]).
+// Healing is for a self-healing watch, like the NATS client's. It starts empty, and receives the
+// state and then changes. After a loss it requests the difference ([Receiver.Answer]).
 //
-// It may therefore miss a change if the key has a later one, and it reports no losses. However, a Progress event
-// means that the events so far lead to the committed state at its revision, and in the end they must lead to the
-// last committed state. Each key's events are in revision order, without duplicates. PrevValue is not transmitted.
+// It may therefore miss a change if the key has a later one, and it reports no losses. However, a
+// Progress event means that the events so far lead to the committed state at its revision, and in
+// the end they must lead to the last committed state. Each key's events are in revision order,
+// without duplicates. PrevValue is not transmitted.
 //
 // The receiver must start at 0, and the state of the log must not be replaced.
 func Healing() ReceiverOption {
@@ -127,9 +129,9 @@ func (r *Receiver) Receive(e *fanout.Event) {
 	r.add(record{event: copyOf(e)})
 }
 
-// Answer records an event from the reply to a request for missed changes, as with [Healing]. The event gives a
-// key's state at its revision: the last change, or that the key does not exist. It is copied, and nil is recorded
-// as in [Receiver.Receive].
+// Answer records an event from the reply to a request for missed changes, as with [Healing]. The
+// event gives a key's state at its revision: the last change, or that the key does not exist. It is
+// copied, and nil is recorded as in [Receiver.Receive].
 func (r *Receiver) Answer(e *fanout.Event) {
 	if e == nil {
 		e = new(fanout.Event)
@@ -144,8 +146,8 @@ func (r *Receiver) Read(revision uint64, state State) {
 	r.add(record{revision: revision, state: state.restrict(r.filter).clone()})
 }
 
-// End records the error with which the watcher closed. [fanout.ErrLagged] reports the loss of everything after the
-// last event; other errors report no loss.
+// End records the error with which the watcher closed. [fanout.ErrLagged] reports the loss of
+// everything after the last event; other errors report no loss.
 func (r *Receiver) End(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -42,8 +42,9 @@ func (p *Provider) FloatEvaluation(_ context.Context, flag string, fallback floa
 	return evaluate(p, flag, fallback, "a number; store one such as 0.5", decode[float64])
 }
 
-// ObjectEvaluation accepts a JSON object or list in a single key. It returns a new map[string]any or []any, which the caller
-// may modify. A number in it is a float64, except that an integer from ±2^53 on, which that might round, is a [json.Number].
+// ObjectEvaluation accepts a JSON object or list in a single key. It returns a new map[string]any
+// or []any, which the caller may modify. A number in it is a float64, except that an integer from
+// ±2^53 on, which that might round, is a [json.Number].
 func (p *Provider) ObjectEvaluation(_ context.Context, flag string, fallback any, _ openfeature.FlattenedContext) openfeature.InterfaceResolutionDetail {
 	return evaluate(p, flag, fallback, "an object or a list; store one as JSON", func(raw []byte) (any, bool) {
 		var value any
@@ -72,7 +73,8 @@ func convertNumbers(v any) any {
 	return v
 }
 
-// evaluate returns the value of a flag, or fallback with the reason. Its errors omit the value, which may be secret.
+// evaluate returns the value of a flag, or fallback with the reason. Its errors omit the value,
+// which may be secret.
 func evaluate[T any](p *Provider, flag string, fallback T, want string, parse func([]byte) (T, bool)) (d openfeature.GenericResolutionDetail[T]) {
 	d.Value, d.Reason = fallback, openfeature.ErrorReason
 	f := p.follower.Load()
@@ -108,8 +110,8 @@ func evaluate[T any](p *Provider, flag string, fallback T, want string, parse fu
 	return d
 }
 
-// holdsSealed reports whether a value is sealed, or contains one that is; see docs/protocol.md. The provider opens none, because the
-// SDK passes each value to hooks, which often log it.
+// holdsSealed reports whether a value is sealed, or contains one that is; see docs/protocol.md. The
+// provider opens none, because the SDK passes each value to hooks, which often log it.
 func holdsSealed(raw []byte) bool {
 	const prefix = "watchcast-sealed:"
 	return bytes.HasPrefix(raw, []byte(prefix)) || bytes.Contains(raw, []byte(prefix+"YWdlLWVuY3J5cHRpb24"))

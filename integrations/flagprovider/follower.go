@@ -21,12 +21,13 @@ const (
 	minRetry = 250 * time.Millisecond
 	maxRetry = 8 * time.Second
 
-	// statusDelay holds back the status after Init. The SDK sets its own once Init has returned, which would overwrite an
-	// earlier one, and gives no sign of having done so.
+	// statusDelay holds back the status after Init. The SDK sets its own once Init has returned,
+	// which would overwrite an earlier one, and gives no sign of having done so.
 	statusDelay = 250 * time.Millisecond
 )
 
-// follower keeps the flags of a [Provider] up to date and emits its events, from the first Init until Shutdown.
+// follower keeps the flags of a [Provider] up to date and emits its events, from the first Init
+// until Shutdown.
 type follower struct {
 	provider   *Provider
 	running    context.Context
@@ -80,7 +81,8 @@ func (f *follower) await(ctx context.Context) error {
 	return fmt.Errorf("cannot load the flags under %q: %w", prefix, err)
 }
 
-// nextResult waits for an attempt to end. Neither an earlier failure nor the deadline of an earlier Init is a result.
+// nextResult waits for an attempt to end. Neither an earlier failure nor the deadline of an earlier
+// Init is a result.
 func (f *follower) nextResult(ctx context.Context) error {
 	for a := f.attempt.Load(); ; {
 		select {
@@ -128,7 +130,8 @@ func (f *follower) run(deadline time.Time) {
 	}
 }
 
-// followChanges shows m to evaluations only once it is subscribed, so that every later change has its event.
+// followChanges shows m to evaluations only once it is subscribed, so that every later change has
+// its event.
 func (f *follower) followChanges(m *nats.ReportingMirror, loaded chan<- struct{}) {
 	for changes := range m.Changes(f.running) {
 		if f.mirror.Load() == nil {

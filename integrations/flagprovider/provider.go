@@ -1,16 +1,18 @@
-// Package flagprovider is an OpenFeature provider that evaluates flags from an in-memory copy of the Watchcast keys under a
-// prefix. See docs/integrations.md for a complete program.
+// Package flagprovider is an OpenFeature provider that evaluates flags from an in-memory copy of
+// the Watchcast keys under a prefix. See docs/integrations.md for a complete program.
 //
 //	err := openfeature.SetProviderAndWait(flagprovider.New(client, "flags", nats.MirrorOptions{Cache: "flags.keys"}))
 //
-// With the prefix "flags", the key flags.checkout is the flag "checkout". A value that is valid JSON means that JSON, and any
-// other is a string, as for "watchcast import --typed". There is no targeting, so the evaluation context is ignored. A sealed
-// value yields the default with an error, even if the options include an identity.
+// With the prefix "flags", the key flags.checkout is the flag "checkout". A value that is valid
+// JSON means that JSON, and any other is a string, as for "watchcast import --typed". There is no
+// targeting, so the evaluation context is ignored. A sealed value yields the default with an error,
+// even if the options include an identity.
 //
 // The provider emits these events:
 //
 //   - PROVIDER_CONFIGURATION_CHANGED, with the flags that were set or deleted.
-//   - PROVIDER_STALE during an outage, or after a start from the cache file. Flags keep their last values.
+//   - PROVIDER_STALE during an outage, or after a start from the cache file. Flags keep their last
+//     values.
 //   - PROVIDER_READY when that ends, or when it has recovered from a failed start.
 //   - PROVIDER_ERROR if its source closes. Flags keep their last values then too.
 package flagprovider
@@ -37,7 +39,8 @@ const (
 	initTimeout = 10 * time.Second
 )
 
-// Provider is an OpenFeature provider. Its methods are for the SDK, and any goroutine may call them. Get one from [New].
+// Provider is an OpenFeature provider. Its methods are for the SDK, and any goroutine may call
+// them. Get one from [New].
 type Provider struct {
 	source  fanout.Source
 	prefix  string // with a final dot
@@ -54,8 +57,9 @@ var _ interface {
 	openfeature.EventHandler
 } = (*Provider)(nil)
 
-// New returns a provider for the keys under prefix, such as "flags". The source is a [nats.Client], an embedded node, or a
-// [fanout.Bus] in a test. The provider does not close it. Nothing is loaded until the SDK initializes the provider.
+// New returns a provider for the keys under prefix, such as "flags". The source is a [nats.Client],
+// an embedded node, or a [fanout.Bus] in a test. The provider does not close it. Nothing is loaded
+// until the SDK initializes the provider.
 func New(source fanout.Source, prefix string, o nats.MirrorOptions) *Provider {
 	prefix = strings.TrimSuffix(strings.TrimSuffix(prefix, ".>"), ".") + "."
 	if cache, err := filepath.Abs(o.Cache); o.Cache != "" && err == nil { // the application may change its directory before Init
@@ -78,9 +82,10 @@ func (p *Provider) Init(c openfeature.EvaluationContext) error {
 	return p.InitWithContext(context.Background(), c)
 }
 
-// InitWithContext waits for the flags of the source or else of the cache file, until the deadline of ctx or, without one, for
-// 10 s. A missing permission fails immediately. The SDK never retries a failed call, so the provider keeps trying until
-// Shutdown. Only an invalid argument of [New] is fatal.
+// InitWithContext waits for the flags of the source or else of the cache file, until the deadline
+// of ctx or, without one, for 10 s. A missing permission fails immediately. The SDK never retries a
+// failed call, so the provider keeps trying until Shutdown. Only an invalid argument of [New] is
+// fatal.
 func (p *Provider) InitWithContext(ctx context.Context, _ openfeature.EvaluationContext) error {
 	if p.prefix == "." || strings.ContainsAny(p.prefix, "*>") {
 		return fatal(fmt.Errorf("%q is not a prefix; pass one without wildcards, such as \"flags\"", strings.TrimSuffix(p.prefix, ".")))
@@ -106,8 +111,9 @@ func fatal(err error) error {
 	return &openfeature.ProviderInitError{ErrorCode: openfeature.ProviderFatalCode, Message: err.Error()}
 }
 
-// Shutdown stops following the flags, and saves the cache file. It is idempotent, and Init may follow it. The SDK shuts down a
-// replaced provider in the background, possibly after its next Init, so use a new one to switch back.
+// Shutdown stops following the flags, and saves the cache file. It is idempotent, and Init may
+// follow it. The SDK shuts down a replaced provider in the background, possibly after its next
+// Init, so use a new one to switch back.
 func (p *Provider) Shutdown() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -117,7 +123,8 @@ func (p *Provider) Shutdown() {
 	}
 }
 
-// ShutdownWithContext is [Provider.Shutdown]. It ignores the context, so that the cache file is always saved.
+// ShutdownWithContext is [Provider.Shutdown]. It ignores the context, so that the cache file is
+// always saved.
 func (p *Provider) ShutdownWithContext(context.Context) error {
 	p.Shutdown()
 	return nil

@@ -1,6 +1,7 @@
 package flagprovider_test
 
-// These tests use a simulated clock. Those against a cluster are in ../test, so that this module needs no Raft.
+// These tests use a simulated clock. Those against a cluster are in ../test, so that this module
+// needs no Raft.
 
 import (
 	"context"
@@ -43,8 +44,9 @@ func (unreachable) Mirror(ctx context.Context, _ string) (*fanout.Mirror, error)
 	return nil, ctx.Err()
 }
 
-// TestStatusOutlastsInit: after each call of Init the SDK sets READY, also for the domains that already use the provider. The
-// cache file must be used before the caller's deadline, however short that is.
+// TestStatusOutlastsInit: after each call of Init the SDK sets READY, also for the domains that
+// already use the provider. The cache file must be used before the caller's deadline, however short
+// that is.
 func TestStatusOutlastsInit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := nats.MirrorOptions{Cache: filepath.Join(t.TempDir(), "keys"), Logger: slog.New(slog.DiscardHandler)}
@@ -82,7 +84,8 @@ func TestInitEndsWithoutADeadline(t *testing.T) {
 	})
 }
 
-// TestShutdownAndInitAgain also checks that Shutdown leaves no goroutine, although nobody has read the events.
+// TestShutdownAndInitAgain also checks that Shutdown leaves no goroutine, although nobody has read
+// the events.
 func TestShutdownAndInitAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bus := newBus(t)
@@ -116,8 +119,9 @@ func (s fedSource) Mirror(ctx context.Context, _ string) (*fanout.Mirror, error)
 	return fanout.NewMirror(ctx, s)
 }
 
-// TestFirstEvaluationAfterAFreezeIsStale: the request that wakes a suspended process evaluates its flags before the client's
-// goroutines have run. The client then has a reason only for those who ask.
+// TestFirstEvaluationAfterAFreezeIsStale: the request that wakes a suspended process evaluates its
+// flags before the client's goroutines have run. The client then has a reason only for those who
+// ask.
 func TestFirstEvaluationAfterAFreezeIsStale(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		thawed := make(chan struct{})

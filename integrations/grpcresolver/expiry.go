@@ -15,13 +15,15 @@ const (
 	maxLapse    = 10 * time.Minute // unless no key is live
 )
 
-// lapse keeps expired addresses in use while expiry has left fewer than half as many live keys as there were a minute earlier.
-// Their backends may only have lost the store, and dropping them would overload the rest. All clients see the same keys, so none
-// can do better. Keys that were added within that minute may be replacements, so the earlier count excludes them.
+// lapse keeps expired addresses in use while expiry has left fewer than half as many live keys as
+// there were a minute earlier. Their backends may only have lost the store, and dropping them would
+// overload the rest. All clients see the same keys, so none can do better. Keys that were added
+// within that minute may be replacements, so the earlier count excludes them.
 //
-// Killing most backends looks the same. gRPC then keeps dialing their addresses, but sends them no calls. The connection to a
-// hung backend still looks healthy, so each expired address has to accept a new one, once a live backend can take the calls in
-// the meantime. A lapse ends when half as many keys are live again, or after maxLapse if any is.
+// Killing most backends looks the same. gRPC then keeps dialing their addresses, but sends them no
+// calls. The connection to a hung backend still looks healthy, so each expired address has to
+// accept a new one, once a live backend can take the calls in the meantime. A lapse ends when half
+// as many keys are live again, or after maxLapse if any is.
 type lapse struct {
 	expired map[string]backend // by key; outside a lapse, only the recent ones
 	lives   []life             // those that expiry has ended within lapseWindow, even if the key has returned
@@ -71,8 +73,8 @@ func (l *lapse) update(before, now map[string]backend, removed map[string]fanout
 	return l.expired
 }
 
-// restoreAges restores the age of keys that return from a lapse at their old address. They replace nobody, and may soon lose the
-// store again.
+// restoreAges restores the age of keys that return from a lapse at their old address. They replace
+// nobody, and may soon lose the store again.
 func (l *lapse) restoreAges(now map[string]backend) {
 	for key, old := range l.kept {
 		if b := now[key]; b.address == old.address {
@@ -84,7 +86,8 @@ func (l *lapse) restoreAges(now map[string]backend) {
 	}
 }
 
-// countAt returns how many of the current and the recently expired keys were live at the start of the window.
+// countAt returns how many of the current and the recently expired keys were live at the start of
+// the window.
 func (l *lapse) countAt(start time.Time, current map[string]backend) (n int) {
 	for _, b := range current {
 		if b.address != "" && !b.added.After(start) {
@@ -131,8 +134,8 @@ func (x *expiries) pull() bool {
 	return ok
 }
 
-// take returns the keys that have expired or were deleted since the last call, and that state lacks. The mirror may be ahead
-// of state.
+// take returns the keys that have expired or were deleted since the last call, and that state
+// lacks. The mirror may be ahead of state.
 func (x *expiries) take(state *fanout.State) map[string]fanout.Op {
 	removed := make(map[string]fanout.Op)
 	for x.behind() && x.pull() {
@@ -146,7 +149,8 @@ func (x *expiries) take(state *fanout.State) map[string]fanout.Op {
 	return removed
 }
 
-// created reports whether a key was absent before its last put, even if too briefly for any state to show it.
+// created reports whether a key was absent before its last put, even if too briefly for any state
+// to show it.
 func (x *expiries) created(key string) bool {
 	return x != nil && x.last[key] != nil && x.last[key].PrevValue == nil
 }

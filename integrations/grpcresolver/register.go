@@ -18,15 +18,17 @@ import (
 
 const ttl = 15 * time.Second // the default of watchcast hold
 
-// Register lists address, the host:port at which clients reach this process, as a backend of service. It returns once the
-// backend is listed, and waits for a node if necessary. The context limits only that wait.
+// Register lists address, the host:port at which clients reach this process, as a backend of
+// service. It returns once the backend is listed, and waits for a node if necessary. The context
+// limits only that wait.
 //
-// Call unregister before the server's GracefulStop, so that clients choose other backends while this one drains. It returns
-// once the key is deleted, or after 2 s if no node replies, and does not wait for clients. Register a successor a moment before
-// you stop the last backend.
+// Call unregister before the server's GracefulStop, so that clients choose other backends while
+// this one drains. It returns once the key is deleted, or after 2 s if no node replies, and does
+// not wait for clients. Register a successor a moment before you stop the last backend.
 //
-// The key is SERVICE.ADDRESS, and expires 15 s after the process dies. For another key or TTL, call [nats.Client.Register],
-// which also describes how the key is kept. An embedded node provides a client with Node.Client.
+// The key is SERVICE.ADDRESS, and expires 15 s after the process dies. For another key or TTL, call
+// [nats.Client.Register], which also describes how the key is kept. An embedded node provides a
+// client with Node.Client.
 func Register(ctx context.Context, client *nats.Client, service, address string) (unregister func(), err error) {
 	if err := checkService(service); err != nil {
 		return nil, err
@@ -56,7 +58,8 @@ func checkService(name string) error {
 
 var hostName = regexp.MustCompile(`^[\w.-]+$`)
 
-// checkAddress accepts host:port, except for listen addresses such as :80, which would send calls to the client's own host.
+// checkAddress accepts host:port, except for listen addresses such as :80, which would send calls
+// to the client's own host.
 func checkAddress(address string) error {
 	host, port, _ := net.SplitHostPort(address) // both are empty after an error
 	ip, _ := netip.ParseAddr(host)

@@ -1,7 +1,7 @@
 // Package grpcresolver lets gRPC clients find backends that are registered in Watchcast.
 //
-// A backend holds a key under its service's name, with host:port as the value. It calls [Register], or runs under
-// watchcast hold:
+// A backend holds a key under its service's name, with host:port as the value. It calls [Register],
+// or runs under watchcast hold:
 //
 //	watchcast hold shop.a 10.0.0.5:50051 -- ./server
 //
@@ -12,11 +12,13 @@
 //		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`),
 //		grpc.WithTransportCredentials(credentials))
 //
-// A channel keeps its addresses while the store is unreachable or lists no backend, and for up to ten minutes if most keys expire
-// within a minute. A value that is not host:port is logged and ignored, and its key keeps the address that it had before.
+// A channel keeps its addresses while the store is unreachable or lists no backend, and for up to
+// ten minutes if most keys expire within a minute. A value that is not host:port is logged and
+// ignored, and its key keeps the address that it had before.
 //
-// A channel without addresses fails its calls with the code Unavailable and the reason: immediately for a bad target, an unknown
-// service or a missing permission, and after 3 s if no node responds. Except for a bad target, it recovers automatically.
+// A channel without addresses fails its calls with the code Unavailable and the reason: immediately
+// for a bad target, an unknown service or a missing permission, and after 3 s if no node responds.
+// Except for a bad target, it recovers automatically.
 package grpcresolver
 
 import (
@@ -59,20 +61,23 @@ const (
 
 // Options configures [NewBuilder]. Every field is optional.
 type Options struct {
-	// CacheDir is an existing directory for one cache file per service; see [nats.MirrorOptions.Cache]. A channel that starts,
-	// or wakes from idle mode, uses the file if the store lists no backend or does not respond within 250 ms. Also pass
-	// [nats.AllowOffline] to [nats.Dial]. If no backend in the file accepts a connection, calls wait 3 s for the store.
+	// CacheDir is an existing directory for one cache file per service; see
+	// [nats.MirrorOptions.Cache]. A channel that starts, or wakes from idle mode, uses the file if
+	// the store lists no backend or does not respond within 250 ms. Also pass [nats.AllowOffline]
+	// to [nats.Dial]. If no backend in the file accepts a connection, calls wait 3 s for the store.
 	CacheDir string
-	// AllowEmpty drops each address with its key, so calls fail once the service has no keys. By default the last addresses
-	// stay in use, as do expired ones if most keys have expired, because the backends are usually still running.
+	// AllowEmpty drops each address with its key, so calls fail once the service has no keys. By
+	// default the last addresses stay in use, as do expired ones if most keys have expired, because
+	// the backends are usually still running.
 	AllowEmpty bool
-	// Logger receives warnings about outages, ignored values and cache files. Default: [slog.Default].
+	// Logger receives warnings about outages, ignored values and cache files. Default:
+	// [slog.Default].
 	Logger *slog.Logger
 }
 
-// NewBuilder returns a builder for targets such as "watchcast:///shop", whose backends are the values of all keys under
-// "shop.", except those that [Register] writes for another service, such as "shop.admin". It needs only the right to read those
-// keys. Close the channels before source.
+// NewBuilder returns a builder for targets such as "watchcast:///shop", whose backends are the
+// values of all keys under "shop.", except those that [Register] writes for another service, such
+// as "shop.admin". It needs only the right to read those keys. Close the channels before source.
 func NewBuilder(source fanout.Source, o Options) resolver.Builder {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	if dir, err := filepath.Abs(o.CacheDir); o.CacheDir != "" && err == nil { // the application may change its directory
@@ -88,7 +93,8 @@ type builder struct {
 
 func (*builder) Scheme() string { return scheme }
 
-// Build must not wait for the store, because gRPC calls it from the first call, whose deadline does not apply to it.
+// Build must not wait for the store, because gRPC calls it from the first call, whose deadline does
+// not apply to it.
 func (b *builder) Build(target resolver.Target, cc resolver.ClientConn, o resolver.BuildOptions) (resolver.Resolver, error) {
 	if u := target.URL; u.Host != "" || u.RawQuery != "" || u.Fragment != "" {
 		// Do not quote the target, whose user or parameters can hold a token.
@@ -107,7 +113,8 @@ func (b *builder) Build(target resolver.Target, cc resolver.ClientConn, o resolv
 	return s, nil
 }
 
-// service is the resolver of one channel. gRPC closes it when the channel becomes idle, and builds another for the next call.
+// service is the resolver of one channel. gRPC closes it when the channel becomes idle, and builds
+// another for the next call.
 type service struct {
 	*builder
 	name     string
@@ -138,7 +145,8 @@ type backend struct {
 	expired  time.Time // set only in a [lapse]
 }
 
-// ResolveNow is how gRPC reports a failed connection. There is nothing to look up, because changes are pushed.
+// ResolveNow is how gRPC reports a failed connection. There is nothing to look up, because changes
+// are pushed.
 func (s *service) ResolveNow(resolver.ResolveNowOptions) { s.failures.Add(1) }
 
 func (s *service) Close() {
@@ -158,10 +166,12 @@ func (s *service) run(ctx context.Context) {
 	}
 }
 
-// follow serves the channel from one mirror until ctx ends, or returns the keys of a cluster that wins over the cache file.
+// follow serves the channel from one mirror until ctx ends, or returns the keys of a cluster that
+// wins over the cache file.
 //
-// The store's keys reach the channel as they arrive. Those of the file wait until one of their backends accepts a connection,
-// because a distant store looks like a frozen one at first, and gRPC fails calls as soon as it has only dead addresses.
+// The store's keys reach the channel as they arrive. Those of the file wait until one of their
+// backends accepts a connection, because a distant store looks like a frozen one at first, and gRPC
+// fails calls as soon as it has only dead addresses.
 func (s *service) follow(ctx context.Context, checkCache bool) (other *fanout.State) {
 	began := time.Now()
 	m := s.open(ctx)
@@ -200,10 +210,12 @@ func (s *service) follow(ctx context.Context, checkCache bool) (other *fanout.St
 	return other
 }
 
-// awaitConnection returns once a backend has accepted a connection like the channel's and grace has passed, or after silentStart.
+// awaitConnection returns once a backend has accepted a connection like the channel's and grace has
+// passed, or after silentStart.
 //
-// A handshake that has failed by then does not count, because another server may have the port. One that is still in progress
-// does, because the channel has to repeat it, and calls would wait twice as long for a distant backend.
+// A handshake that has failed by then does not count, because another server may have the port. One
+// that is still in progress does, because the channel has to repeat it, and calls would wait twice
+// as long for a distant backend.
 func (s *service) awaitConnection(ctx context.Context, state resolver.State, grace time.Duration) {
 	earliest := time.After(grace)
 	ctx, cancel := context.WithTimeout(ctx, silentStart)
@@ -244,12 +256,14 @@ func (s *service) awaitConnection(ctx context.Context, state resolver.State, gra
 	conn.WaitForStateChange(ctx, connectivity.TransientFailure) // returns immediately in any other state
 }
 
-// otherCluster waits until the source lists a backend, and returns its keys unless it is the cluster of the cached ones.
+// otherCluster waits until the source lists a backend, and returns its keys unless it is the
+// cluster of the cached ones.
 //
-// A mirror keeps its cached keys if another cluster lacks most of them, in case a node has the wrong data directory. Backends get
-// new keys with each deployment, however, so the channel would dial dead addresses until someone deleted the file. If the
-// directory is wrong, the channel now gets the same backends as one without a cache file, and the right ones once their cluster
-// is back. A resolver does this at most once.
+// A mirror keeps its cached keys if another cluster lacks most of them, in case a node has the
+// wrong data directory. Backends get new keys with each deployment, however, so the channel would
+// dial dead addresses until someone deleted the file. If the directory is wrong, the channel now
+// gets the same backends as one without a cache file, and the right ones once their cluster is
+// back. A resolver does this at most once.
 func (s *service) otherCluster(ctx context.Context, cached *nats.ReportingMirror) *fanout.State {
 	live, err := s.source.Mirror(ctx, s.name+".>")
 	if err != nil {
@@ -268,7 +282,8 @@ func (s *service) otherCluster(ctx context.Context, cached *nats.ReportingMirror
 	return nil
 }
 
-// clusterOf returns the ID of the cluster that a state of the source comes from, or "" if it is unknown.
+// clusterOf returns the ID of the cluster that a state of the source comes from, or "" if it is
+// unknown.
 func (s *service) clusterOf(state *fanout.State) string {
 	if node, ok := s.source.(interface{ ClusterID() string }); ok {
 		return node.ClusterID()
@@ -276,7 +291,8 @@ func (s *service) clusterOf(state *fanout.State) string {
 	return state.ClusterID()
 }
 
-// open retries until the mirror is open, and reports each failure to the channel. It returns nil if ctx ends first.
+// open retries until the mirror is open, and reports each failure to the channel. It returns nil if
+// ctx ends first.
 func (s *service) open(ctx context.Context) *nats.ReportingMirror {
 	attempt := func(ctx context.Context) (*nats.ReportingMirror, error) {
 		return nats.OpenMirror(ctx, s.source, s.name+".>", s.apply, nats.MirrorOptions{Cache: s.cache, Logger: s.Logger})
@@ -320,11 +336,13 @@ func (s *service) explain(err error) error {
 	return fmt.Errorf("watchcast: cannot list the backends of %s: %w", s.name, err)
 }
 
-// apply chooses the addresses for a state, and passes them to the channel unless the mirror is still opening.
+// apply chooses the addresses for a state, and passes them to the channel unless the mirror is
+// still opening.
 //
-// Once there are addresses, it rejects a state without any, which keeps that state out of the cache file. An operator who
-// removes the last backend on purpose must therefore stop it, or set AllowEmpty. The next valid address ends the rejection.
-// It also rejects the states of a [lapse], and relies on the mirror's retries to notice when that has lasted too long.
+// Once there are addresses, it rejects a state without any, which keeps that state out of the cache
+// file. An operator who removes the last backend on purpose must therefore stop it, or set
+// AllowEmpty. The next valid address ends the rejection. It also rejects the states of a [lapse],
+// and relies on the mirror's retries to notice when that has lasted too long.
 func (s *service) apply(state *fanout.State) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -372,8 +390,9 @@ func (s *service) noBackend() error {
 	return fmt.Errorf("watchcast: no backend is registered under %s.>; check the service's name, or start a backend", s.name)
 }
 
-// parse replaces s.backends, and reports whether the state itself holds any address. A key with a bad value keeps its last
-// address, because its backend cannot correct a key that another client has written.
+// parse replaces s.backends, and reports whether the state itself holds any address. A key with a
+// bad value keeps its last address, because its backend cannot correct a key that another client
+// has written.
 func (s *service) parse(state *fanout.State) (anyValid bool) {
 	maps.DeleteFunc(s.redialed, func(_ string, at time.Time) bool { return time.Since(at) >= redialPause })
 	backends := make(map[string]backend, state.Len())
@@ -387,7 +406,8 @@ func (s *service) parse(state *fanout.State) (anyValid bool) {
 			}
 			b.address, b.epoch = address, s.epochAfterPut(address, address == b.address && !s.expiries.created(e.Key))
 		case isNew:
-			// The value may be a secret that was stored under the wrong prefix, so it is not logged.
+			// The value may be a secret that was stored under the wrong prefix, so it is not
+			// logged.
 			s.Logger.Warn("ignoring the value of a backend's key", "key", e.Key, "reason", err)
 		}
 		b.revision, anyValid = e.Revision, anyValid || err == nil
@@ -397,12 +417,15 @@ func (s *service) parse(state *fanout.State) (anyValid bool) {
 	return anyValid
 }
 
-// epochAfterPut returns the epoch of an address whose key was written, or rewritten with the same address.
+// epochAfterPut returns the epoch of an address whose key was written, or rewritten with the same
+// address.
 //
-// A resolver cannot end gRPC's backoff, but an address with another epoch is a new one, and is dialed immediately. A put changes
-// the epoch only after some connection has failed. If that was another backend's, a working connection is replaced: calls in
-// flight finish, and new ones wait. Some backends rewrite their keys as a heartbeat, so a rewrite does this only once per
-// redialPause, unless no other address can take the calls. A backend that restarts twice in that time waits for the backoff.
+// A resolver cannot end gRPC's backoff, but an address with another epoch is a new one, and is
+// dialed immediately. A put changes the epoch only after some connection has failed. If that was
+// another backend's, a working connection is replaced: calls in flight finish, and new ones wait.
+// Some backends rewrite their keys as a heartbeat, so a rewrite does this only once per
+// redialPause, unless no other address can take the calls. A backend that restarts twice in that
+// time waits for the backoff.
 func (s *service) epochAfterPut(address string, rewritten bool) uint64 {
 	current, next := s.addresses[address], s.failures.Load()<<32
 	if next > current && rewritten && len(s.addresses) > 1 {
@@ -414,8 +437,9 @@ func (s *service) epochAfterPut(address string, rewritten bool) uint64 {
 	return max(current, next)
 }
 
-// addressIn returns the address in a key, unless [Register] has written it for another service. That name can be longer, as
-// with shop.admin under shop, or shorter, as with a backend of shop at admin.example:80 under shop.admin.
+// addressIn returns the address in a key, unless [Register] has written it for another service.
+// That name can be longer, as with shop.admin under shop, or shorter, as with a backend of shop at
+// admin.example:80 under shop.admin.
 func (s *service) addressIn(e *fanout.Event) (string, error) {
 	address := strings.TrimSpace(string(e.Value))
 	if other, ok := strings.CutSuffix(e.Key, "."+address); ok && other != s.name && checkAddress(address) == nil {
@@ -449,9 +473,10 @@ func (s *service) channelState() (state resolver.State) {
 	return state
 }
 
-// save writes a state and the expired keys that are still in use to the cache file. Rejecting the state is not enough, because
-// the file would lack the keys that expired first and the backends that register later. Only a mirror can write the file, so
-// this opens one of those keys. It keeps the servers that the file lists.
+// save writes a state and the expired keys that are still in use to the cache file. Rejecting the
+// state is not enough, because the file would lack the keys that expired first and the backends
+// that register later. Only a mirror can write the file, so this opens one of those keys. It keeps
+// the servers that the file lists.
 func (s *service) save(state *fanout.State, expired map[string]backend) {
 	cluster := s.clusterOf(state)
 	if s.cache == "" || cluster == "" {

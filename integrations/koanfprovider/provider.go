@@ -1,12 +1,15 @@
-// Package koanfprovider loads the Watchcast keys under a prefix into koanf, or into any library that accepts a nested map.
-// It does not import koanf. See docs/integrations.md for a complete program.
+// Package koanfprovider loads the Watchcast keys under a prefix into koanf, or into any library
+// that accepts a nested map. It does not import koanf. See docs/integrations.md for a complete
+// program.
 //
-// With the prefix "app", the key app.db.port is db.port. A value that is valid JSON means that JSON, and any other is a
-// string, as for "watchcast import --typed". A number is an int64 or a float64, unless that would change its spelling, as
-// for 1.10. It is then a string, which koanf's getters convert. No Go type keeps the spelling of 30.0 or 1e6 and also fills
-// an int field, so store integers as digits.
+// With the prefix "app", the key app.db.port is db.port. A value that is valid JSON means that
+// JSON, and any other is a string, as for "watchcast import --typed". A number is an int64 or a
+// float64, unless that would change its spelling, as for 1.10. It is then a string, which koanf's
+// getters convert. No Go type keeps the spelling of 30.0 or 1e6 and also fills an int field, so
+// store integers as digits.
 //
-// koanf's Load merges, so a deleted key would stay in an existing instance. Load into a new one after each change.
+// koanf's Load merges, so a deleted key would stay in an existing instance. Load into a new one
+// after each change.
 package koanfprovider
 
 import (
@@ -28,8 +31,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// Provider implements koanf.Provider. It reads from memory, and never shows part of a batch. Any goroutine may call its
-// methods. Get one from [Open], and call Close when it is no longer needed.
+// Provider implements koanf.Provider. It reads from memory, and never shows part of a batch. Any
+// goroutine may call its methods. Get one from [Open], and call Close when it is no longer needed.
 type Provider struct {
 	settings *nats.Settings[*json.RawMessage] // each version has its own pointer
 	first    *json.RawMessage                 // the version at the end of Open
@@ -38,9 +41,10 @@ type Provider struct {
 	close context.CancelFunc
 }
 
-// Open returns a provider once it has keys that validate accepts, from source or else from [nats.MirrorOptions.Cache]. Keys
-// that validate rejects are logged and reported, and reach neither Read nor that file. validate may be nil. The context
-// limits only the wait; [nats.OpenSettings] has the details.
+// Open returns a provider once it has keys that validate accepts, from source or else from
+// [nats.MirrorOptions.Cache]. Keys that validate rejects are logged and reported, and reach neither
+// Read nor that file. validate may be nil. The context limits only the wait; [nats.OpenSettings]
+// has the details.
 func Open(ctx context.Context, source fanout.Source, prefix string, validate func(map[string]any) error, o nats.MirrorOptions) (*Provider, error) {
 	var empty atomic.Bool
 	settings, err := nats.OpenSettings(ctx, source, prefix, new(json.RawMessage("{}")), func(raw *json.RawMessage) error {
@@ -65,7 +69,8 @@ func Open(ctx context.Context, source fanout.Source, prefix string, validate fun
 	return p, nil
 }
 
-// suggestImport warns if the prefix is itself a key, which is where other providers expect a whole document.
+// suggestImport warns if the prefix is itself a key, which is where other providers expect a whole
+// document.
 func suggestImport(ctx context.Context, source fanout.Source, prefix string, log *slog.Logger) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -81,7 +86,8 @@ func suggestImport(ctx context.Context, source fanout.Source, prefix string, log
 	}
 }
 
-// Read returns the last good keys as a nested map, which the caller may modify. It also works during an outage and after Close.
+// Read returns the last good keys as a nested map, which the caller may modify. It also works
+// during an outage and after Close.
 func (p *Provider) Read() (map[string]any, error) { return parse(*p.settings.Get()) }
 
 // ReadBytes returns an error, because the keys need no parser.
@@ -89,11 +95,12 @@ func (p *Provider) ReadBytes() ([]byte, error) {
 	return nil, errors.New("koanfprovider: the keys need no parser; call Load(provider, nil)")
 }
 
-// Watch calls changed from one goroutine whenever Read has something new, and immediately if it has since Open, so no change
-// between Read and Watch is missed. Changes that arrive during a call cause one more call.
+// Watch calls changed from one goroutine whenever Read has something new, and immediately if it has
+// since Open, so no change between Read and Watch is missed. Changes that arrive during a call
+// cause one more call.
 //
-// event is always nil. An outage is not an error; see [Provider.Stale]. err is set only in a last call, if the source
-// closes before the provider does. A panic in changed is not recovered.
+// event is always nil. An outage is not an error; see [Provider.Stale]. err is set only in a last
+// call, if the source closes before the provider does. A panic in changed is not recovered.
 func (p *Provider) Watch(changed func(event any, err error)) error {
 	switch {
 	case changed == nil:
@@ -117,8 +124,8 @@ func (p *Provider) Watch(changed func(event any, err error)) error {
 // Stale returns nil if Read is up to date, and otherwise the reason; see [nats.Settings.Stale].
 func (p *Provider) Stale() error { return p.settings.Stale() }
 
-// Close ends the watches and saves the cache file. It does not close the source, or wait for a call that a watch has started.
-// It is idempotent, but validate must not call it.
+// Close ends the watches and saves the cache file. It does not close the source, or wait for a call
+// that a watch has started. It is idempotent, but validate must not call it.
 func (p *Provider) Close() {
 	p.close()
 	p.settings.Close()
@@ -134,8 +141,9 @@ func parse(raw json.RawMessage) (tree map[string]any, err error) {
 	return tree, nil
 }
 
-// convertNumbers replaces each [json.Number] in v with a value that prints the same. A float64 would turn 1000000 into 1e+06,
-// and a json.Number makes viper's Unmarshal panic if it meets a duration field.
+// convertNumbers replaces each [json.Number] in v with a value that prints the same. A float64
+// would turn 1000000 into 1e+06, and a json.Number makes viper's Unmarshal panic if it meets a
+// duration field.
 func convertNumbers(v any) any {
 	switch v := v.(type) {
 	case map[string]any:

@@ -1,2 +1,3 @@
-// Package test checks flagprovider and koanfprovider against real clusters, and runs the programs of docs/integrations.md.
+// Package test checks flagprovider and koanfprovider against real clusters, and runs the programs
+// of docs/integrations.md.
 package test

@@ -232,7 +232,8 @@ func TestFlagsRecoverFromAFailedStart(t *testing.T) {
 	f.wantLimit(1, openfeature.StaticReason)
 }
 
-// TestSecondInitWaits: it does not return the first one's timeout, but waits until its own deadline or the flags.
+// TestSecondInitWaits: it does not return the first one's timeout, but waits until its own deadline
+// or the flags.
 func TestSecondInitWaits(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)

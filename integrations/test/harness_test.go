@@ -36,7 +36,8 @@ func dial(t *testing.T, url string, options ...natsgo.Option) *nats.Client {
 	return c
 }
 
-// put writes pairs of a key and its value in one batch. It uses a client, because n need not be the leader.
+// put writes pairs of a key and its value in one batch. It uses a client, because n need not be the
+// leader.
 func put(t *testing.T, n *node.Node, pairs ...string) {
 	t.Helper()
 	var ops []nats.Operation
@@ -66,12 +67,14 @@ func linkTo(t *testing.T, n *node.Node) *faultnet.Link {
 	return faultnet.NewLink(t, n.NATSURL()[len("nats://"):])
 }
 
-// dialOffline returns a client that can reach the node only through link, and starts even if that is broken.
+// dialOffline returns a client that can reach the node only through link, and starts even if that
+// is broken.
 func dialOffline(t *testing.T, link *faultnet.Link) *nats.Client {
 	return dial(t, link.URL(), nats.AllowOffline(), natsgo.IgnoreDiscoveredServers())
 }
 
-// startSecured starts a node with TLS, and returns it with a client whose user may only read the keys under "app".
+// startSecured starts a node with TLS, and returns it with a client whose user may only read the
+// keys under "app".
 func startSecured(t *testing.T) (*node.Node, *nats.Client) {
 	key, err := certs.NewKey()
 	must(t, err)
@@ -88,7 +91,8 @@ func startSecured(t *testing.T) (*node.Node, *nats.Client) {
 	return n, dial(t, n.NATSURL(), natsgo.UserInfo("reader", "secret"), natsgo.RootCAs(caFile))
 }
 
-// withEverySource runs test with each kind of source, and with a function that sets a key under "app" in it.
+// withEverySource runs test with each kind of source, and with a function that sets a key under
+// "app" in it.
 func withEverySource(t *testing.T, test func(t *testing.T, source fanout.Source, set func(key, value string))) {
 	run := func(name string, start func(*testing.T) (*node.Node, fanout.Source)) {
 		t.Run(name, func(t *testing.T) {
@@ -118,7 +122,8 @@ func withEverySource(t *testing.T, test func(t *testing.T, source fanout.Source,
 	})
 }
 
-// wantMissingPermission checks the error of a start with the prefix "other" and the client of [startSecured].
+// wantMissingPermission checks the error of a start with the prefix "other" and the client of
+// [startSecured].
 func wantMissingPermission(ctx context.Context, t *testing.T, err error) {
 	t.Helper()
 	if text := fmt.Sprint(err); ctx.Err() != nil || !errors.Is(err, natsgo.ErrPermissionViolation) || !strings.Contains(text, `add "other" to`) {

@@ -93,8 +93,8 @@ func TestKoanfNeverShowsHalfABatch(t *testing.T) {
 	}
 }
 
-// TestKoanfMissesNoChangeBetweenReadAndWatch: that also holds if another part of the program has read the change, and if the
-// keys have changed back for the one that has.
+// TestKoanfMissesNoChangeBetweenReadAndWatch: that also holds if another part of the program has
+// read the change, and if the keys have changed back for the one that has.
 func TestKoanfMissesNoChangeBetweenReadAndWatch(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -162,7 +162,8 @@ func TestKoanfRejectsKeysThatAreNoTree(t *testing.T) {
 	}
 }
 
-// TestKoanfExplainsADocumentInThePrefixKey: the remedy is also logged if the empty map is rejected, but not without that key.
+// TestKoanfExplainsADocumentInThePrefixKey: the remedy is also logged if the empty map is rejected,
+// but not without that key.
 func TestKoanfExplainsADocumentInThePrefixKey(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -198,7 +199,8 @@ func TestKoanfForgetsADeletedKey(t *testing.T) {
 	}
 }
 
-// TestKoanfKeepsTheLastGoodKeys: rejected keys reach neither a watch nor the cache file, from which a process starts in an outage.
+// TestKoanfKeepsTheLastGoodKeys: rejected keys reach neither a watch nor the cache file, from which
+// a process starts in an outage.
 func TestKoanfKeepsTheLastGoodKeys(t *testing.T) {
 	t.Parallel()
 	n, cache := nodetest.Start(t), filepath.Join(t.TempDir(), "app.keys")

@@ -1,4 +1,5 @@
-// The programs run in their own processes, so the race detector would only cost another build of gRPC.
+// The programs run in their own processes, so the race detector would only cost another build of
+// gRPC.
 
 //go:build !race
 
@@ -19,8 +20,8 @@ import (
 
 var putCommand = regexp.MustCompile(`(?m)^\$ watchcast put (\S+) (\S+)$`)
 
-// TestProgramsOfTheManual stores the keys that the page's sessions put, and then starts its programs in order, so that the gRPC
-// client finds the backend.
+// TestProgramsOfTheManual stores the keys that the page's sessions put, and then starts its
+// programs in order, so that the gRPC client finds the backend.
 func TestProgramsOfTheManual(t *testing.T) {
 	const page = "../../docs/integrations.md"
 	programs := snippets.Find(t, page)

@@ -1,6 +1,6 @@
-// Package archive stores backups in a directory that several nodes may share. Each file name contains the backup's
-// time, cluster and revision, so the directory alone shows when the last backup was taken, even after a restart or
-// to another node.
+// Package archive stores backups in a directory that several nodes may share. Each file name
+// contains the backup's time, cluster and revision, so the directory alone shows when the last
+// backup was taken, even after a restart or to another node.
 package archive
 
 import (
@@ -81,8 +81,8 @@ func (d Dir) List(cluster string) (all []Backup, err error) {
 	return all, err
 }
 
-// Add writes a backup. Once the file is complete and synced, accept reads it back; if accept returns an error, the
-// backup is discarded.
+// Add writes a backup. Once the file is complete and synced, accept reads it back; if accept
+// returns an error, the backup is discarded.
 //
 // A crash may leave a file whose name ends in .part. The next backup of the same node replaces it.
 func (d Dir) Add(b Backup, write func(io.Writer) error, accept func(io.Reader) error) error {
@@ -120,8 +120,8 @@ func (d Dir) Remove(all []Backup) (err error) {
 	return err
 }
 
-// Write fills part, and commits it once check has read it back and accepted it. Otherwise it discards part. It returns
-// the size of the file.
+// Write fills part, and commits it once check has read it back and accepted it. Otherwise it
+// discards part. It returns the size of the file.
 func Write(part *atomicfile.Pending, fill func(io.Writer) error, check func(io.Reader) error) (size int64, err error) {
 	defer part.Discard()
 	if err := fill(part); err != nil {
@@ -142,8 +142,8 @@ func Write(part *atomicfile.Pending, fill func(io.Writer) error, check func(io.R
 // syncEvery is how many bytes a [steadyWriter] writes between two syncs.
 const syncEvery = 8 << 20
 
-// steadyWriter syncs a file periodically while it is written. A single sync of a large file at the end would delay
-// the Raft log's syncs on the same disk.
+// steadyWriter syncs a file periodically while it is written. A single sync of a large file at the
+// end would delay the Raft log's syncs on the same disk.
 type steadyWriter struct {
 	file    *os.File
 	written int

@@ -7,7 +7,8 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 )
 
-// TestNames: a name encodes all of a backup's metadata, and its time is never before the last change.
+// TestNames: a name encodes all of a backup's metadata, and its time is never before the last
+// change.
 func TestNames(t *testing.T) {
 	t.Parallel()
 	info := fsm.BackupInfo{Cluster: fsm.Cluster{ID: "6b3f1c2e-0b1d-4f6e-9a53-0d0c8a7f2b11"}, Revision: 1201}

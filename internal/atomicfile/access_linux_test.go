@@ -60,8 +60,9 @@ func TestReplacingPreservesAccess(t *testing.T) {
 	}
 }
 
-// An unprivileged process cannot give files away. It replaces another user's file only if the same users can read it
-// afterwards. Setting that up needs root; any other user tests only its own files.
+// An unprivileged process cannot give files away. It replaces another user's file only if the same
+// users can read it afterwards. Setting that up needs root; any other user tests only its own
+// files.
 func TestUnprivilegedReplace(t *testing.T) {
 	type test struct {
 		uid, gid int

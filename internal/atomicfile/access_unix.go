@@ -20,8 +20,8 @@ func OwnerOf(info fs.FileInfo) *Owner {
 	return &Owner{int(stat.Uid), int(stat.Gid)}
 }
 
-// copyAccess gives file the owner, group, ACL and mode of the file at path. The mode comes last: until then nobody else
-// can open the file.
+// copyAccess gives file the owner, group, ACL and mode of the file at path. The mode comes last:
+// until then nobody else can open the file.
 func copyAccess(file *os.File, path string, old fs.FileInfo) error {
 	mode := old.Mode().Perm()
 	acl, err := readACL(path)
@@ -37,8 +37,8 @@ func copyAccess(file *os.File, path string, old fs.FileInfo) error {
 	return file.Chmod(mode)
 }
 
-// copyOwner sets the owner and group. An unprivileged process may be unable to, which is an error only if it would
-// change who can read the file.
+// copyOwner sets the owner and group. An unprivileged process may be unable to, which is an error
+// only if it would change who can read the file.
 func copyOwner(file *os.File, old *syscall.Stat_t, mode fs.FileMode, acl bool) error {
 	if file.Chown(int(old.Uid), int(old.Gid)) == nil {
 		return nil
@@ -57,8 +57,8 @@ func copyOwner(file *os.File, old *syscall.Stat_t, mode fs.FileMode, acl bool) e
 	return nil
 }
 
-// lock waits for an exclusive lock on dir. It returns false if the file system cannot lock directories, as some network
-// file systems cannot.
+// lock waits for an exclusive lock on dir. It returns false if the file system cannot lock
+// directories, as some network file systems cannot.
 func lock(dir *os.File) bool {
 	for {
 		if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX); !errors.Is(err, unix.EINTR) {

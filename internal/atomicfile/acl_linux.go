@@ -22,8 +22,8 @@ func readACL(path string) (acl ACL, err error) {
 	return acl, nil
 }
 
-// setACL sets a result of readACL. If the old file had no ACL, it removes the one that the new file inherited from the
-// directory's default ACL, which could admit more users.
+// setACL sets a result of readACL. If the old file had no ACL, it removes the one that the new file
+// inherited from the directory's default ACL, which could admit more users.
 func setACL(file *os.File, acl ACL) error {
 	fd := int(file.Fd())
 	for _, name := range aclAttributes {
@@ -35,7 +35,8 @@ func setACL(file *os.File, acl ACL) error {
 		case name == posixACL:
 			err = unix.Fremovexattr(fd, name)
 		}
-		// A confined process often may not relabel files. The policy then decides the label, as for any new file.
+		// A confined process often may not relabel files. The policy then decides the label, as for
+		// any new file.
 		if err != nil && name != "security.selinux" {
 			return fmt.Errorf("cannot keep its ACL: %w", err)
 		}

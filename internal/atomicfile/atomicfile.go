@@ -1,9 +1,10 @@
-// Package atomicfile replaces files so that readers, and a restart after a crash, see either the old content or all of
-// the new content.
+// Package atomicfile replaces files so that readers, and a restart after a crash, see either the
+// old content or all of the new content.
 //
-// The content is written to a temporary file in the same directory, synced, and renamed. A replaced file keeps its mode
-// and, on Unix, its owner and group. On Linux it also keeps its ACL and security label. If access cannot be preserved,
-// the old file stays and the error explains why. A symbolic link is replaced, not followed.
+// The content is written to a temporary file in the same directory, synced, and renamed. A replaced
+// file keeps its mode and, on Unix, its owner and group. On Linux it also keeps its ACL and
+// security label. If access cannot be preserved, the old file stays and the error explains why. A
+// symbolic link is replaced, not followed.
 //
 // Errors are of type [*fs.PathError] and refer to the destination, not to the temporary file.
 package atomicfile
@@ -18,10 +19,12 @@ import (
 	"syscall"
 )
 
-// Pending is a temporary file that becomes its destination on [Pending.Commit]. Defer [Pending.Discard].
+// Pending is a temporary file that becomes its destination on [Pending.Commit]. Defer
+// [Pending.Discard].
 type Pending struct {
 	*os.File
-	// NoSync omits both fsyncs. Readers still never see partial content, but a power failure can lose the file.
+	// NoSync omits both fsyncs. Readers still never see partial content, but a power failure can
+	// lose the file.
 	NoSync bool
 
 	path     string
@@ -29,8 +32,9 @@ type Pending struct {
 	renamed  bool
 }
 
-// Create starts to replace path by way of the temporary file temp, which must be in the same directory. It removes a
-// leftover file at temp. If path is not an existing regular file, it is created with mode, less the umask.
+// Create starts to replace path by way of the temporary file temp, which must be in the same
+// directory. It removes a leftover file at temp. If path is not an existing regular file, it is
+// created with mode, less the umask.
 func Create(path, temp string, mode fs.FileMode) (*Pending, error) {
 	return create(path, temp, mode, false)
 }
@@ -116,8 +120,8 @@ func WriteFile(path string, data []byte, mode fs.FileMode) error {
 	return p.Put(data)
 }
 
-// RandomTemp returns an unused temporary path for path. The name is hidden and does not have the extension of path, so
-// that a program that reads *.conf does not read it.
+// RandomTemp returns an unused temporary path for path. The name is hidden and does not have the
+// extension of path, so that a program that reads *.conf does not read it.
 func RandomTemp(path string) string {
 	return filepath.Join(filepath.Dir(path), ".watchcast-"+rand.Text()+".part")
 }
@@ -125,8 +129,8 @@ func RandomTemp(path string) string {
 // fsync is a variable so that tests can observe it.
 var fsync = (*os.File).Sync
 
-// syncDir makes the renames in a directory durable, where that is possible: not on Windows, on some network file systems,
-// or in a directory that may be written but not read.
+// syncDir makes the renames in a directory durable, where that is possible: not on Windows, on some
+// network file systems, or in a directory that may be written but not read.
 func syncDir(path string) error {
 	if runtime.GOOS == "windows" {
 		return nil

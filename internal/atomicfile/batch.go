@@ -35,8 +35,9 @@ func (o *Owner) matches(info fs.FileInfo) bool {
 // parallelWrites is the number of files written concurrently, because each waits for its own fsync.
 const parallelWrites = 16
 
-// Replace replaces files in dir, and removes the files named in gone. Nothing changes until all new content is on disk,
-// so a full disk leaves every file as it was. temp returns the temporary path for a destination, as [RandomTemp] does.
+// Replace replaces files in dir, and removes the files named in gone. Nothing changes until all new
+// content is on disk, so a full disk leaves every file as it was. temp returns the temporary path
+// for a destination, as [RandomTemp] does.
 func Replace(ctx context.Context, dir string, files []File, gone []string, temp func(path string) string) error {
 	pending := make([]*Pending, len(files))
 	defer func() {

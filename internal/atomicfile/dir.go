@@ -11,12 +11,12 @@ import (
 	"time"
 )
 
-// TempPrefix starts the names of the temporary files and directories in a [Dir]. Only a writer that holds the lock may
-// use it.
+// TempPrefix starts the names of the temporary files and directories in a [Dir]. Only a writer that
+// holds the lock may use it.
 const TempPrefix = ".watchcast-tmp-"
 
-// Dir is a locked directory: other processes that call [Lock] wait until it is closed. Its methods never follow a link
-// out of the directory.
+// Dir is a locked directory: other processes that call [Lock] wait until it is closed. Its methods
+// never follow a link out of the directory.
 type Dir struct {
 	*os.Root
 	self   *os.File // holds the lock
@@ -52,7 +52,8 @@ func (d *Dir) Exists(name string) bool {
 	return err == nil
 }
 
-// Contains reports whether f is a regular file with exactly its content, and its owner if it specifies one.
+// Contains reports whether f is a regular file with exactly its content, and its owner if it
+// specifies one.
 func (d *Dir) Contains(f File) bool {
 	info, err := d.Lstat(f.Name)
 	if err != nil || !info.Mode().IsRegular() || info.Size() != int64(len(f.Data)) || !f.Owner.matches(info) {
@@ -89,7 +90,8 @@ func (d *Dir) Replace(ctx context.Context, files []File, gone ...string) error {
 	return Replace(ctx, d.Name(), files, gone, func(string) string { return d.Path(TempPrefix + rand.Text()) })
 }
 
-// Sweep removes the temporary files of a killed process. Without a lock, recent ones may still be in use, and stay.
+// Sweep removes the temporary files of a killed process. Without a lock, recent ones may still be
+// in use, and stay.
 func (d *Dir) Sweep() {
 	names, _ := d.self.Readdirnames(-1) // on failure they stay until the next sweep
 	for _, name := range names {

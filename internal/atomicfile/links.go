@@ -42,10 +42,12 @@ func TrustParent(path string) Trusted {
 	return t
 }
 
-// Resolve returns what path now refers to, without symbolic links. Unlike with [filepath.EvalSymlinks], that need not exist.
+// Resolve returns what path now refers to, without symbolic links. Unlike with
+// [filepath.EvalSymlinks], that need not exist.
 //
-// Unless a link is trusted, root follows another user's link only into a directory of that user, who could otherwise have it
-// replace any file. Any link may lead to the trusted place, as each release's link to a shared file does.
+// Unless a link is trusted, root follows another user's link only into a directory of that user,
+// who could otherwise have it replace any file. Any link may lead to the trusted place, as each
+// release's link to a shared file does.
 func Resolve(path string, trusted Trusted) (string, error) {
 	resolved, _, err := ResolveLinks(path, trusted)
 	return resolved, err
@@ -68,7 +70,8 @@ func ResolveLinks(path string, trusted Trusted) (resolved string, links []string
 	return resolved, links, nil
 }
 
-// isForeign reports whether a link belongs neither to root nor to the owner of the directory that it leads into.
+// isForeign reports whether a link belongs neither to root nor to the owner of the directory that
+// it leads into.
 func (l link) isForeign() bool {
 	info, err := os.Lstat(l.path)
 	if err != nil || OwnerOf(info).UID == 0 {

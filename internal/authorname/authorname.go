@@ -11,8 +11,8 @@ import (
 // MaxBytes is the maximum length of a name.
 const MaxBytes = 128
 
-// Check returns an error unless name is printable UTF-8 of at most MaxBytes. Names are shown in terminals
-// and logs, so control characters are rejected. The empty name is valid.
+// Check returns an error unless name is printable UTF-8 of at most MaxBytes. Names are shown in
+// terminals and logs, so control characters are rejected. The empty name is valid.
 func Check(name string) error {
 	switch {
 	case len(name) > MaxBytes:

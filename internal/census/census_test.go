@@ -43,7 +43,8 @@ func fleet(format string, size int) (clients []*Client) {
 	return clients
 }
 
-// TestFleetIsGroupedAndOutliersKeepTheirRows: an outlier is compared with its program, so a large fleet does not hide it.
+// TestFleetIsGroupedAndOutliersKeepTheirRows: an outlier is compared with its program, so a large
+// fleet does not hide it.
 func TestFleetIsGroupedAndOutliersKeepTheirRows(t *testing.T) {
 	clients := slices.Concat(fleet("api on web-%d (0.15.0)", 9000), fleet("api on web-%d (0.16.0)", 400), fleet("cart-7d9f8c-x%d", 300),
 		fleet("root@box%d", 200), fleet("worker%d", 100), fleet("s3-sync on db-%d", 1))

@@ -40,7 +40,8 @@ func sortRelativeTo(clients []*Client, baseline load) {
 	})
 }
 
-// Rank sorts clients by their largest share of any measure, so that a poller and a leak both come first.
+// Rank sorts clients by their largest share of any measure, so that a poller and a leak both come
+// first.
 func Rank(clients []*Client) {
 	var total load
 	for _, c := range clients {
@@ -51,7 +52,8 @@ func Rank(clients []*Client) {
 	sortRelativeTo(clients, total)
 }
 
-// Group replaces the clients of each program with their sum, unless all fit on a screen. Outliers keep their own rows.
+// Group replaces the clients of each program with their sum, unless all fit on a screen. Outliers
+// keep their own rows.
 func Group(clients []*Client) []*Client {
 	if len(clients) <= ScreenRows {
 		return clients
@@ -80,7 +82,8 @@ var (
 	numberInName = regexp.MustCompile(`([-_: ])[[:alnum:]]*\d\S*|\d+$`) // api-7d9f8c-xkzpq, worker17
 )
 
-// withoutInstance replaces the part of a name that differs between the instances of a program with *.
+// withoutInstance replaces the part of a name that differs between the instances of a program with
+// *.
 func withoutInstance(name string) string {
 	if program := hostInName.ReplaceAllString(name, "$1*"); program != name {
 		return program
@@ -100,7 +103,8 @@ func outlierLimit(members []*Client) (limit load) {
 	return limit
 }
 
-// sum adds up clients of a program. The result keeps the parts of their identity on which they agree.
+// sum adds up clients of a program. The result keeps the parts of their identity on which they
+// agree.
 func sum(program Identity, members []*Client) *Client {
 	group := &Client{Node: members[0].Node, Identity: members[0].Identity}
 	generalize := func(field *string, value, general string) {

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// NodeName is a DNS name in every node's certificate. Nodes and NATS servers verify this name instead of the
-// address that they dialed, so a node may have any address.
+// NodeName is a DNS name in every node's certificate. Nodes and NATS servers verify this name
+// instead of the address that they dialed, so a node may have any address.
 const NodeName = "node.watchcast"
 
 // Authority is a certificate authority (CA) for the nodes of a cluster.

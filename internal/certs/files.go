@@ -26,8 +26,9 @@ func Files(dir string) (cert, key, ca string) {
 // validity is long, because a cluster stops working when its certificates expire.
 const validity = 10 * 365 * 24 * time.Hour
 
-// OpenAuthority returns the CA in a directory, and creates one if there is none. It fails instead if the directory
-// already holds node certificates, because those nodes would reject all nodes of a new CA.
+// OpenAuthority returns the CA in a directory, and creates one if there is none. It fails instead
+// if the directory already holds node certificates, because those nodes would reject all nodes of a
+// new CA.
 func OpenAuthority(dir string) (*Authority, error) {
 	certFile, keyFile := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "ca.key")
 	pair, err := textfile.KeyPair(certFile, keyFile)
@@ -65,9 +66,9 @@ func newAuthority(key crypto.Signer) (*Authority, error) {
 	return New("Watchcast cluster CA", key, now.Add(-24*time.Hour), now.Add(validity)) // other hosts' clocks may be behind
 }
 
-// RenewAuthority replaces the CA's certificate in a directory with one that expires later. The key stays the same,
-// so old and new node certificates verify against both CA certificates, and nodes can get the new files one at a
-// time.
+// RenewAuthority replaces the CA's certificate in a directory with one that expires later. The key
+// stays the same, so old and new node certificates verify against both CA certificates, and nodes
+// can get the new files one at a time.
 func RenewAuthority(dir string) (*Authority, error) {
 	if _, err := os.Stat(filepath.Join(dir, "ca.pem")); err != nil { // OpenAuthority would create a CA
 		return nil, fmt.Errorf("%s has no CA to renew: %w", dir, err)
@@ -107,8 +108,8 @@ func (a *Authority) WriteNode(dir, id string, hosts ...string) (err error) {
 	return os.Rename(temp, dir)
 }
 
-// RenewNode is [Authority.WriteNode] for an existing directory. It replaces the node's files and leaves any others
-// alone.
+// RenewNode is [Authority.WriteNode] for an existing directory. It replaces the node's files and
+// leaves any others alone.
 func (a *Authority) RenewNode(dir, id string, hosts ...string) error {
 	node, err := a.Issue(id, hosts...)
 	if err != nil {
@@ -129,7 +130,8 @@ func certPEM(name string, der []byte) atomicfile.File {
 	return pemFile(name, "CERTIFICATE", der, 0o644)
 }
 
-// replace writes all files before it renames the first, because an old certificate does not match a new key.
+// replace writes all files before it renames the first, because an old certificate does not match a
+// new key.
 func replace(dir string, files ...atomicfile.File) error {
 	return atomicfile.Replace(context.Background(), dir, files, nil, func(path string) string { return path + ".new" })
 }

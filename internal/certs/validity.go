@@ -12,10 +12,12 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// ErrNotValidYet means that a certificate will be accepted later. The host's clock is probably behind.
+// ErrNotValidYet means that a certificate will be accepted later. The host's clock is probably
+// behind.
 var ErrNotValidYet = errors.New("not valid yet")
 
-// CAs are the certificates in a CA file, which holds several during a rotation. Unlike [x509.CertPool], they reveal their dates.
+// CAs are the certificates in a CA file, which holds several during a rotation. Unlike
+// [x509.CertPool], they reveal their dates.
 type CAs []*x509.Certificate
 
 // ReadCAs reads a PEM file, which must contain a certificate.
@@ -24,7 +26,8 @@ func ReadCAs(path string) (CAs, error) {
 	return ParseCAs(text), err
 }
 
-// ParseCAs returns the certificates in PEM text. It skips the same blocks as [x509.CertPool.AppendCertsFromPEM].
+// ParseCAs returns the certificates in PEM text. It skips the same blocks as
+// [x509.CertPool.AppendCertsFromPEM].
 func ParseCAs(text []byte) (all CAs) {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" && len(block.Headers) == 0 {
@@ -43,7 +46,8 @@ func (cas CAs) Pool() *x509.CertPool {
 	return pool
 }
 
-// Verify checks a certificate as a peer would that trusts cas. The error wraps [ErrNotValidYet] if waiting is enough.
+// Verify checks a certificate as a peer would that trusts cas. The error wraps [ErrNotValidYet] if
+// waiting is enough.
 func (cas CAs) Verify(pair tls.Certificate, use x509.ExtKeyUsage) error {
 	between := intermediates(pair)
 	options := x509.VerifyOptions{Roots: cas.Pool(), Intermediates: between.Pool(), KeyUsages: []x509.ExtKeyUsage{use}}
@@ -66,7 +70,8 @@ func (cas CAs) Verify(pair tls.Certificate, use x509.ExtKeyUsage) error {
 	return err
 }
 
-// Expiry returns the time until which the pairs are accepted and one of cas is valid, or zero if there are neither.
+// Expiry returns the time until which the pairs are accepted and one of cas is valid, or zero if
+// there are neither.
 func (cas CAs) Expiry(pairs ...tls.Certificate) (end time.Time) {
 	for _, ca := range cas {
 		end = latest(end, ca.NotAfter)
@@ -77,8 +82,8 @@ func (cas CAs) Expiry(pairs ...tls.Certificate) (end time.Time) {
 	return end
 }
 
-// chainExpiry returns when the longest-lived chain of a certificate expires. Intermediates that this chain does not
-// need are ignored, such as one that an expiring root has cross-signed.
+// chainExpiry returns when the longest-lived chain of a certificate expires. Intermediates that
+// this chain does not need are ignored, such as one that an expiring root has cross-signed.
 func (cas CAs) chainExpiry(pair tls.Certificate) (end time.Time) {
 	if pair.Leaf == nil {
 		return end
@@ -104,14 +109,15 @@ func (cas CAs) chainExpiry(pair tls.Certificate) (end time.Time) {
 			return end
 		}
 	}
-	// Bundles often keep a cross-signature from a root that expired long ago. If it predates the certificate, peers must be
-	// using another root. The certificate's own issuer is always needed.
+	// Bundles often keep a cross-signature from a root that expired long ago. If it predates the
+	// certificate, peers must be using another root. The certificate's own issuer is always needed.
 	return slices.DeleteFunc(between, func(ca *x509.Certificate) bool {
 		return ca.NotAfter.Before(pair.Leaf.NotBefore) && !slices.Equal(ca.RawSubject, pair.Leaf.RawIssuer)
 	}).issuedUntil(pair.Leaf)
 }
 
-// issuedUntil is chainExpiry for a certificate whose root only the peers know. It follows the issuers among cas.
+// issuedUntil is chainExpiry for a certificate whose root only the peers know. It follows the
+// issuers among cas.
 func (cas CAs) issuedUntil(cert *x509.Certificate) time.Time {
 	if cert.CheckSignatureFrom(cert) == nil { // a root
 		return cert.NotAfter

@@ -58,7 +58,8 @@ func pairOf(chain CAs) tls.Certificate {
 	return pair
 }
 
-// TestExpiryCountsWhatIsNeeded: intermediates and CAs count unless the certificate is accepted without them.
+// TestExpiryCountsWhatIsNeeded: intermediates and CAs count unless the certificate is accepted
+// without them.
 func TestExpiryCountsWhatIsNeeded(t *testing.T) {
 	i := newIssuer(t)
 	leaf, root, other := i.issue("leaf", "middle", -9, 90), i.issue("root", "root", -9, 900), i.issue("other", "other", -9, 3)

@@ -1,5 +1,5 @@
-// Package clusterid decides what a changed cluster ID means, and defines positions: revisions together with the ID of their
-// cluster.
+// Package clusterid decides what a changed cluster ID means, and defines positions: revisions
+// together with the ID of their cluster.
 package clusterid
 
 import (
@@ -9,8 +9,9 @@ import (
 	"strconv"
 )
 
-// Position is a point in a cluster's history: all changes up to and including a revision. It includes the cluster because
-// a cluster that replaces a lost one reuses its revisions. Its text, such as 1234-5f0c2a91, is that of an HTTP event ID.
+// Position is a point in a cluster's history: all changes up to and including a revision. It
+// includes the cluster because a cluster that replaces a lost one reuses its revisions. Its text,
+// such as 1234-5f0c2a91, is that of an HTTP event ID.
 type Position struct {
 	Revision uint64
 	Cluster  string // start of the cluster's ID; empty if it is unknown
@@ -46,14 +47,14 @@ func (p Position) String() string {
 // IsForeign reports whether p is known to belong to another cluster than the one with this ID.
 func (p Position) IsForeign(cluster string) bool { return Differ(p.Cluster, cluster) }
 
-// Same reports whether two IDs are known to be of one cluster. Only their starts count, because HTTP clients and files never
-// get the rest.
+// Same reports whether two IDs are known to be of one cluster. Only their starts count, because
+// HTTP clients and files never get the rest.
 func Same(a, b string) bool { return a != "" && At(0, a) == At(0, b) }
 
 // Differ reports whether two IDs are known to be of different clusters.
 func Differ(a, b string) bool { return a != "" && b != "" && !Same(a, b) }
 
-// LacksMost reports whether a consumer must keep its keys although the cluster ID has changed, because a node was probably
-// started with the wrong data directory. missing counts the consumer's keys that the new cluster lacks, and present those that
-// the cluster holds.
+// LacksMost reports whether a consumer must keep its keys although the cluster ID has changed,
+// because a node was probably started with the wrong data directory. missing counts the consumer's
+// keys that the new cluster lacks, and present those that the cluster holds.
 func LacksMost(missing, present int) bool { return missing > present }

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// TestWrongClusterBackoff checks that a client tries other servers less and less often, because all nodes may belong
-// to the other cluster, and that finding its keys resets the backoff.
+// TestWrongClusterBackoff checks that a client tries other servers less and less often, because all
+// nodes may belong to the other cluster, and that finding its keys resets the backoff.
 func TestWrongClusterBackoff(t *testing.T) {
 	for first, want := range map[time.Duration][]float64{
 		2 * time.Second: {2, 4, 8, 16, 30, 30},

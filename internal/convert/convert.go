@@ -11,7 +11,8 @@ func ToChange(e fanout.Event) protocol.Change {
 	return protocol.Change{Op: e.Op, Key: e.Key, Value: e.Value, Revision: e.Revision, Time: e.Time}
 }
 
-// ToEvent returns a change as an event, without a previous value or revision. It shares the change's value.
+// ToEvent returns a change as an event, without a previous value or revision. It shares the
+// change's value.
 func ToEvent(c protocol.Change) fanout.Event {
 	return fanout.Event{Op: c.Op, Key: c.Key, Value: c.Value, Revision: c.Revision, Time: c.Time}
 }

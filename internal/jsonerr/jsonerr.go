@@ -90,9 +90,9 @@ func wanted(t reflect.Type) string {
 	return "an object"
 }
 
-// UnpairedSurrogate returns the first escape in valid JSON that is half of a surrogate pair, or "" if there is
-// none. encoding/json silently replaces such an escape with U+FFFD. encoding/json/v2 rejects it, and will make
-// this function unnecessary.
+// UnpairedSurrogate returns the first escape in valid JSON that is half of a surrogate pair, or ""
+// if there is none. encoding/json silently replaces such an escape with U+FFFD. encoding/json/v2
+// rejects it, and will make this function unnecessary.
 func UnpairedSurrogate(data []byte) string {
 	for {
 		at := bytes.IndexByte(data, '\\')

@@ -7,7 +7,8 @@ import (
 	"io"
 )
 
-// NewEncoder returns an encoder that writes each value as one line, and leaves <, > and & unescaped.
+// NewEncoder returns an encoder that writes each value as one line, and leaves <, > and &
+// unescaped.
 func NewEncoder(w io.Writer) *json.Encoder {
 	encoder := json.NewEncoder(escaper{w})
 	encoder.SetEscapeHTML(false)
@@ -30,8 +31,8 @@ var lineBreaks = [...]struct{ raw, escaped []byte }{
 	{[]byte("\u2029"), []byte(`\u2029`)},
 }
 
-// Escape escapes the characters that JSON allows in a string, but at which Python's splitlines, Java's Scanner and others
-// end a line. It does not modify text, and may return it.
+// Escape escapes the characters that JSON allows in a string, but at which Python's splitlines,
+// Java's Scanner and others end a line. It does not modify text, and may return it.
 func Escape(text []byte) []byte {
 	for _, b := range lineBreaks {
 		if bytes.Contains(text, b.raw) {

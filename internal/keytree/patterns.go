@@ -14,15 +14,15 @@ type Filter[F any] interface {
 	String() string
 }
 
-// Patterns is a set of keys and patterns, arranged so that a [Search] can skip the keys that none of them matches. Any
-// goroutine may use it.
+// Patterns is a set of keys and patterns, arranged so that a [Search] can skip the keys that none
+// of them matches. Any goroutine may use it.
 type Patterns struct {
 	prefix string // of all matching keys
 	root   trie
 }
 
-// trie holds what is left of the patterns after some tokens. It works on keys, not on their subject forms, because
-// escaping changes the order.
+// trie holds what is left of the patterns after some tokens. It works on keys, not on their subject
+// forms, because escaping changes the order.
 type trie struct {
 	literals []edge // sorted by text
 	star     edge   // the token *
@@ -99,8 +99,9 @@ func (e *edge) descend() *trie {
 	return e.next
 }
 
-// match reports whether key matches, given that key[:at] leads to t. If not, it returns where to continue: no key above key
-// and below from matches. If from is empty, no higher key that starts with key[:at] matches.
+// match reports whether key matches, given that key[:at] leads to t. If not, it returns where to
+// continue: no key above key and below from matches. If from is empty, no higher key that starts
+// with key[:at] matches.
 func (t *trie) match(key string, at int) (matches bool, from string) {
 	if t.tail {
 		return true, ""
@@ -148,8 +149,8 @@ func (t *trie) match(key string, at int) (matches bool, from string) {
 	return false, from
 }
 
-// TokenEnd returns the index of the dot after the first token of a key, or -1 if there is only one token. As in a
-// key's subject form, a leading or trailing dot belongs to a token.
+// TokenEnd returns the index of the dot after the first token of a key, or -1 if there is only one
+// token. As in a key's subject form, a leading or trailing dot belongs to a token.
 func TokenEnd(key string) int {
 	end := strings.IndexByte(key[1:], '.') + 1
 	if end == 0 || end == len(key)-1 {

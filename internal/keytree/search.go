@@ -1,8 +1,9 @@
 package keytree
 
-// Search iterates in key order over the items that match some patterns. After a key that does not match, it seeks to
-// the next one that could, so it needs no index. It rejects at most a few keys for each literal token of the patterns, and
-// again for each value of a * before that token. The tree must not change during the iteration.
+// Search iterates in key order over the items that match some patterns. After a key that does not
+// match, it seeks to the next one that could, so it needs no index. It rejects at most a few keys
+// for each literal token of the patterns, and again for each value of a * before that token. The
+// tree must not change during the iteration.
 type Search[V any] struct {
 	cursor   *Cursor[V]
 	patterns *Patterns
@@ -10,18 +11,21 @@ type Search[V any] struct {
 }
 
 const (
-	// PauseAfter is the number of keys that a search rejects between two pauses, in about half a millisecond.
+	// PauseAfter is the number of keys that a search rejects between two pauses, in about half a
+	// millisecond.
 	PauseAfter = 2000
 	missSteps  = 20 // rejecting a key takes about as long as this many steps of a cursor
 )
 
-// Search returns a search that begins at the key start. It skips items with revisions below minRevision.
+// Search returns a search that begins at the key start. It skips items with revisions below
+// minRevision.
 func (t *Tree[V]) Search(p *Patterns, start string, minRevision uint64) *Search[V] {
 	return &Search[V]{cursor: t.From(p.prefix, start, minRevision), patterns: p}
 }
 
-// Next returns the next value. It returns false at the end, when the budget in steps is used up, and at a pause, which lets
-// the caller share the CPU or give up. [Search.Done] tells whether to call it again.
+// Next returns the next value. It returns false at the end, when the budget in steps is used up,
+// and at a pause, which lets the caller share the CPU or give up. [Search.Done] tells whether to
+// call it again.
 func (s *Search[V]) Next(steps *int) (value V, ok bool) {
 	for {
 		v, ok := s.cursor.Next(steps)

@@ -25,7 +25,8 @@ func search(tree *keytree.Tree[bool], filter fanout.Filter, start string, minRev
 	return keys, math.MaxInt - left, pauses
 }
 
-// TestSearchEqualsScan uses keys whose order differs from that of their subject forms, and bytes that sort next to the dot.
+// TestSearchEqualsScan uses keys whose order differs from that of their subject forms, and bytes
+// that sort next to the dot.
 func TestSearchEqualsScan(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	pieces := []string{"a", "a", "a", "b", ".", ".", ".", ".", "-", "/", "%", "*", ">", " ", "\x00", "\xff", "\xc3", "é", "\u00a0"}

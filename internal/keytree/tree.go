@@ -1,5 +1,5 @@
-// Package keytree provides a copy-on-write ordered map from keys to values with revisions, for packages fsm,
-// raftwatch and fanout.
+// Package keytree provides a copy-on-write ordered map from keys to values with revisions, for
+// packages fsm, raftwatch and fanout.
 package keytree
 
 import (
@@ -9,23 +9,24 @@ import (
 	"strings"
 )
 
-// Tree is an ordered map from keys to values with revisions. Each subtree records its highest revision, so a
-// search for the changes since a revision skips unchanged subtrees of any size; see [Cursor]. It also records its
-// number of keys, so keys can be counted without visiting them; see [Tree.Rank].
+// Tree is an ordered map from keys to values with revisions. Each subtree records its highest
+// revision, so a search for the changes since a revision skips unchanged subtrees of any size; see
+// [Cursor]. It also records its number of keys, so keys can be counted without visiting them; see
+// [Tree.Rank].
 //
-// It is a B+ tree, with values only in the leaves. Copying takes constant time: the copy and the original share
-// their nodes, and each clones a shared node before changing it.
+// It is a B+ tree, with values only in the leaves. Copying takes constant time: the copy and the
+// original share their nodes, and each clones a shared node before changing it.
 //
-// The zero Tree is empty. One goroutine at a time may change or copy a tree. Any number may read it while nobody
-// changes it, so a copy that is never changed needs no lock.
+// The zero Tree is empty. One goroutine at a time may change or copy a tree. Any number may read it
+// while nobody changes it, so a copy that is never changed needs no lock.
 type Tree[V any] struct {
 	root  *treeNode[V] // nil for an empty tree
 	owner *treeOwner   // owner of the nodes that the tree may change
 	size  int
 }
 
-// treeOwner identifies a tree since its last copy. It is not zero-sized, because pointers to zero-sized values may
-// be equal.
+// treeOwner identifies a tree since its last copy. It is not zero-sized, because pointers to
+// zero-sized values may be equal.
 type treeOwner struct{ _ byte }
 
 // treeNode is a leaf, which has items, or an inner node, which has children. Only the root may have
@@ -42,8 +43,8 @@ type treeItem[V any] struct {
 	value    V
 }
 
-// treeChild is a node plus the summary that a search needs before descending into it. The node's keys are at least
-// low, and below the next child's low. The tree's lowest child has low "".
+// treeChild is a node plus the summary that a search needs before descending into it. The node's
+// keys are at least low, and below the next child's low. The tree's lowest child has low "".
 type treeChild[V any] struct {
 	low    string
 	newest uint64 // highest revision in the node
@@ -56,11 +57,12 @@ func childOf[V any](low string, n *treeNode[V]) treeChild[V] {
 	return treeChild[V]{low, n.newest(), n.keys(), n}
 }
 
-// maxTreeNode is the maximum number of items or children in a node. Smaller nodes make the tree deeper, and larger
-// ones take longer to copy.
+// maxTreeNode is the maximum number of items or children in a node. Smaller nodes make the tree
+// deeper, and larger ones take longer to copy.
 const maxTreeNode = 64
 
-// find returns the index of key among the items, or where it would be inserted, and whether it exists.
+// find returns the index of key among the items, or where it would be inserted, and whether it
+// exists.
 func (n *treeNode[V]) find(key string) (int, bool) {
 	low, high := 0, len(n.items)
 	for low < high {
@@ -177,8 +179,8 @@ func (t *Tree[V]) Set(key string, revision uint64, value V) (old V) {
 	return old
 }
 
-// insert is Set within a node that the tree owns. Set last if the node is the rightmost of its level. If the node
-// overflows, insert moves its upper half to a new node, which it returns.
+// insert is Set within a node that the tree owns. Set last if the node is the rightmost of its
+// level. If the node overflows, insert moves its upper half to a new node, which it returns.
 func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, right treeChild[V]) {
 	if n.children == nil {
 		i, exists := n.find(item.key)
@@ -221,7 +223,8 @@ func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, ri
 	return old, right
 }
 
-// withRoom returns s with room for one more element. Unlike append, it does not allocate more than a node can use.
+// withRoom returns s with room for one more element. Unlike append, it does not allocate more than
+// a node can use.
 func withRoom[E any](s []E) []E {
 	if len(s) < cap(s) {
 		return s
@@ -229,8 +232,9 @@ func withRoom[E any](s []E) []E {
 	return append(make([]E, 0, min(2*len(s)+1, maxTreeNode+1)), s...)
 }
 
-// splitAt returns where to split a node of n elements, of which the one at index i is new. If that is the tree's
-// highest key, ascending inserts will probably continue, so the lower node stays full.
+// splitAt returns where to split a node of n elements, of which the one at index i is new. If that
+// is the tree's highest key, ascending inserts will probably continue, so the lower node stays
+// full.
 func splitAt(i, n int, last bool) int {
 	if last && i == n-1 {
 		return n - 1
@@ -271,8 +275,8 @@ func (t *Tree[V]) remove(n *treeNode[V], key string) (old V) {
 	return old
 }
 
-// merge joins child i with its left sibling if either is empty, or if together they fill at most half a node. This
-// keeps nearly empty nodes rare, without causing a split soon after a merge.
+// merge joins child i with its left sibling if either is empty, or if together they fill at most
+// half a node. This keeps nearly empty nodes rare, without causing a split soon after a merge.
 func (t *Tree[V]) merge(n *treeNode[V], i int) {
 	if i == 0 || i >= len(n.children) {
 		return
@@ -291,8 +295,8 @@ func (t *Tree[V]) merge(n *treeNode[V], i int) {
 	n.children = slices.Delete(n.children, i, i+1)
 }
 
-// Cursor iterates in key order over the items of a tree that are under a prefix, skipping those below a revision.
-// The tree must not change during the iteration, so use a copy or hold a lock.
+// Cursor iterates in key order over the items of a tree that are under a prefix, skipping those
+// below a revision. The tree must not change during the iteration, so use a copy or hold a lock.
 type Cursor[V any] struct {
 	prefix      string
 	minRevision uint64 // lowest revision of the items that the cursor returns
@@ -305,8 +309,8 @@ type treePlace[V any] struct {
 	next int
 }
 
-// From returns a cursor positioned at the first key under prefix that is not below start. It skips items with
-// revisions below minRevision.
+// From returns a cursor positioned at the first key under prefix that is not below start. It skips
+// items with revisions below minRevision.
 func (t *Tree[V]) From(prefix, start string, minRevision uint64) *Cursor[V] {
 	c := &Cursor[V]{prefix: prefix, minRevision: minRevision}
 	c.descend(t.root, max(start, prefix))
@@ -330,7 +334,8 @@ func (c *Cursor[V]) descend(n *treeNode[V], start string) {
 	}
 }
 
-// skipTo moves to the first key that is not below start, which must be above the key that Next has just returned.
+// skipTo moves to the first key that is not below start, which must be above the key that Next has
+// just returned.
 func (c *Cursor[V]) skipTo(start string) {
 	depth := len(c.path) - 1
 	at := c.path[depth]
@@ -344,8 +349,8 @@ func (c *Cursor[V]) skipTo(start string) {
 	c.descend(n, start)
 }
 
-// Next returns the next value. It returns false at the end, or when the budget in steps is used up. Each step
-// takes a few nanoseconds and decrements the budget.
+// Next returns the next value. It returns false at the end, or when the budget in steps is used up.
+// Each step takes a few nanoseconds and decrements the budget.
 func (c *Cursor[V]) Next(steps *int) (value V, ok bool) {
 	for len(c.path) > 0 && *steps > 0 {
 		at := &c.path[len(c.path)-1]

@@ -31,7 +31,8 @@ type Discarded struct {
 func (e *Discarded) Error() string { return e.Err.Error() }
 func (e *Discarded) Unwrap() error { return e.Err }
 
-// ErrRemoved is the error of an embedded node that is no longer a member, and so will not get the current keys.
+// ErrRemoved is the error of an embedded node that is no longer a member, and so will not get the
+// current keys.
 var ErrRemoved = errors.New("node: this node was removed from its cluster; stop it; to rejoin, add it (watchcast add) and restart it, or start it with a new data directory and --join")
 
 // New returns an error with the given text that [errors.Is] matches with is.
@@ -45,8 +46,9 @@ type named struct {
 func (e *named) Error() string { return e.text }
 func (e *named) Unwrap() error { return e.is }
 
-// Alias returns another name for [ErrNotFound], [ErrConflict], [ErrUnknown] or [ErrQuotaExceeded], with its own text.
-// Unlike with [New], [errors.Is] matches in both directions, so a check keeps working when code moves from a node to a client.
+// Alias returns another name for [ErrNotFound], [ErrConflict], [ErrUnknown] or [ErrQuotaExceeded],
+// with its own text. Unlike with [New], [errors.Is] matches in both directions, so a check keeps
+// working when code moves from a node to a client.
 func Alias(text string, of error) error { return &alias{named{text, of}} }
 
 type alias struct{ named }

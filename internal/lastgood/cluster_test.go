@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// movingMirror returns a mirror of from that commits the cluster and revision of each node that moves receives, as a client's
-// mirror does when another cluster replies.
+// movingMirror returns a mirror of from that commits the cluster and revision of each node that
+// moves receives, as a client's mirror does when another cluster replies.
 func movingMirror(ctx context.Context, from fakeNode, moves <-chan fakeNode) (*fanout.Mirror, error) {
 	return fanout.NewMirror(ctx, func(ctx context.Context, w *fanout.MirrorWriter) error {
 		for n := from; ; {
@@ -27,8 +27,8 @@ func movingMirror(ctx context.Context, from fakeNode, moves <-chan fakeNode) (*f
 	})
 }
 
-// TestClusterChangesDuringStartup: if another cluster replies between the check of the first keys and their use, the mirror
-// still starts with the keys that were checked, and keeps them.
+// TestClusterChangesDuringStartup: if another cluster replies between the check of the first keys
+// and their use, the mirror still starts with the keys that were checked, and keeps them.
 func TestClusterChangesDuringStartup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		moves := make(chan fakeNode)
@@ -57,8 +57,9 @@ func TestClusterChangesDuringStartup(t *testing.T) {
 	})
 }
 
-// TestKeysAreNotTakenForThoseOfTheNextCluster: a client that leaves an empty cluster for the right one has a state without a
-// cluster ID in between. That state must not replace the saved keys merely because no other ID contradicts them.
+// TestKeysAreNotTakenForThoseOfTheNextCluster: a client that leaves an empty cluster for the right
+// one has a state without a cluster ID in between. That state must not replace the saved keys
+// merely because no other ID contradicts them.
 func TestKeysAreNotTakenForThoseOfTheNextCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, moves := fakeNode{cluster: "empty", revision: 1}, make(chan fakeNode)

@@ -34,8 +34,8 @@ var (
 	errTooLarge   = fmt.Errorf("it is larger than %d MiB", maxBytes>>20)
 )
 
-// File saves the states of one pattern in the background. Several processes may share its path. Any goroutine may call its
-// methods, and those of a nil File do nothing.
+// File saves the states of one pattern in the background. Several processes may share its path. Any
+// goroutine may call its methods, and those of a nil File do nothing.
 type File struct {
 	path, pattern string
 	servers       []string // the addresses that the client was given
@@ -59,8 +59,9 @@ type File struct {
 	cluster  string   // to which those belong
 }
 
-// Open returns the file at path, and the state that it holds for pattern. The state is nil if the file is missing, or
-// unusable, which is logged as a warning. servers are the client's NATS URLs; see [File.Usable]. The caller must close the file.
+// Open returns the file at path, and the state that it holds for pattern. The state is nil if the
+// file is missing, or unusable, which is logged as a warning. servers are the client's NATS URLs;
+// see [File.Usable]. The caller must close the file.
 func Open(path, pattern string, log *slog.Logger, servers ...string) (*File, *Snapshot) {
 	if absolute, err := filepath.Abs(path); err == nil { // the application may change its directory
 		path = absolute
@@ -86,8 +87,9 @@ func Open(path, pattern string, log *slog.Logger, servers ...string) (*File, *Sn
 	return f, s
 }
 
-// Usable reports whether there are saved keys, and the client may use them. Those for other servers may be another
-// environment's, so they are ignored with a warning unless a node has confirmed their cluster. cluster is that node's, or "".
+// Usable reports whether there are saved keys, and the client may use them. Those for other servers
+// may be another environment's, so they are ignored with a warning unless a node has confirmed
+// their cluster. cluster is that node's, or "".
 func (f *File) Usable(saved *Snapshot, cluster string) bool {
 	if f == nil || saved == nil {
 		return saved != nil
@@ -109,8 +111,8 @@ func (f *File) Usable(saved *Snapshot, cluster string) bool {
 	return false
 }
 
-// dispute records whether the client is keeping its keys against another cluster. A deleted file then stays deleted, because
-// that is how an operator adopts the cluster.
+// dispute records whether the client is keeping its keys against another cluster. A deleted file
+// then stays deleted, because that is how an operator adopts the cluster.
 func (f *File) dispute(disputed bool) {
 	if f != nil {
 		f.disputed.Store(disputed)
@@ -135,8 +137,9 @@ func (f *File) read() (*Snapshot, fs.FileInfo, error) {
 	return s, info, err
 }
 
-// Save schedules a state that the application has accepted to be written, and does not block. It trusts the caller that
-// a lower revision than before is not merely a node that lags; see [Snapshot.Precedes].
+// Save schedules a state that the application has accepted to be written, and does not block. It
+// trusts the caller that a lower revision than before is not merely a node that lags; see
+// [Snapshot.Precedes].
 func (f *File) Save(s *fanout.State, cluster string) {
 	f.schedule(&Snapshot{State: s, Cluster: cluster})
 }
@@ -149,7 +152,8 @@ func (f *File) schedule(s *Snapshot) {
 	timing.Wake(f.changed)
 }
 
-// Close writes the last state that was passed to Save, and waits up to 5 s for that. It is idempotent.
+// Close writes the last state that was passed to Save, and waits up to 5 s for that. It is
+// idempotent.
 func (f *File) Close() {
 	if f == nil {
 		return
@@ -162,8 +166,8 @@ func (f *File) Close() {
 	}
 }
 
-// run writes the pending state until closing is closed, and the last one again if the file is deleted. It warns once per series
-// of failures.
+// run writes the pending state until closing is closed, and the last one again if the file is
+// deleted. It warns once per series of failures.
 func (f *File) run(closing <-chan struct{}, last *Snapshot) {
 	defer close(f.done)
 	changed, pause, failing := f.changed, repairPause, false
@@ -190,7 +194,8 @@ func (f *File) run(closing <-chan struct{}, last *Snapshot) {
 	}
 }
 
-// missing reports whether the file has been deleted or a link to it has moved, so that it should be written again.
+// missing reports whether the file has been deleted or a link to it has moved, so that it should be
+// written again.
 func (f *File) missing() bool {
 	_, err := os.Stat(f.path)
 	target, _ := atomicfile.Resolve(f.path, f.trusted)
@@ -229,7 +234,8 @@ func (f *File) write(s *Snapshot) error {
 	if len(data) > maxBytes {
 		return errTooLarge
 	}
-	// One run as root must not take the file away from its service. Any other user may not keep the owner, and takes it over.
+	// One run as root must not take the file away from its service. Any other user may not keep the
+	// owner, and takes it over.
 	next := atomicfile.File{Name: filepath.Base(path), Data: data, Mode: 0o600, AsNew: true}
 	if old != nil {
 		next.Owner = atomicfile.OwnerOf(old)
@@ -247,8 +253,8 @@ func (f *File) write(s *Snapshot) error {
 	return nil
 }
 
-// overtaken reports whether another process has saved a later state than s. If this process has itself seen the revision
-// fall, the cluster has lost its later states, and s wins.
+// overtaken reports whether another process has saved a later state than s. If this process has
+// itself seen the revision fall, the cluster has lost its later states, and s wins.
 func (f *File) overtaken(s *Snapshot, now fs.FileInfo) bool {
 	if f.known != nil && os.SameFile(f.known, now) && f.known.ModTime().Equal(now.ModTime()) {
 		return false

@@ -58,8 +58,9 @@ func WithProgress(ctx context.Context, progress func()) context.Context {
 	return context.WithValue(ctx, progressKey{}, progress)
 }
 
-// Progress returns the function that a [fanout.Source] calls for each key that it loads under ctx, so that a large load is
-// not taken for an outage. It travels in the context, like an HTTP trace, because the source may be wrapped.
+// Progress returns the function that a [fanout.Source] calls for each key that it loads under ctx,
+// so that a large load is not taken for an outage. It travels in the context, like an HTTP trace,
+// because the source may be wrapped.
 func Progress(ctx context.Context) func() {
 	if progress, ok := ctx.Value(progressKey{}).(func()); ok {
 		return progress
@@ -67,11 +68,12 @@ func Progress(ctx context.Context) func() {
 	return func() {}
 }
 
-// Source is where [Source.Mirror] gets the current keys. Open, Fallback, Timeout and Log are required.
+// Source is where [Source.Mirror] gets the current keys. Open, Fallback, Timeout and Log are
+// required.
 type Source struct {
-	// Open returns a mirror once its keys are loaded. At the start, only an error that matches [kverr.ErrUnavailable] is
-	// retried, or [kverr.ErrRemoved] and [natserr.ErrCertificateDates] if there are saved keys. Later every error is, unless it
-	// matches [fanout.ErrClosed] or Closed.
+	// Open returns a mirror once its keys are loaded. At the start, only an error that matches
+	// [kverr.ErrUnavailable] is retried, or [kverr.ErrRemoved] and [natserr.ErrCertificateDates] if
+	// there are saved keys. Later every error is, unless it matches [fanout.ErrClosed] or Closed.
 	Open   func(context.Context) (*fanout.Mirror, error)
 	Closed func(error) bool
 	// ClusterID is for a source whose states do not name their cluster.
@@ -81,24 +83,27 @@ type Source struct {
 	// Diagnose returns a better reason than that of a stale mirror, or nil.
 	Diagnose func(context.Context) error
 
-	// File and Saved are the results of [Open]. The keys of another cluster do not replace Saved, or later ones, if it lacks
-	// most of them. Check replaces that rule for a caller that has other records of its keys.
+	// File and Saved are the results of [Open]. The keys of another cluster do not replace Saved,
+	// or later ones, if it lacks most of them. Check replaces that rule for a caller that has other
+	// records of its keys.
 	File  *File
 	Saved *Snapshot
 	Check func(*Snapshot) error
 	// Unmixed hides the states in which a client shows the keys of two clusters.
 	Unmixed bool
 
-	// Fallback returns keys to start with, or nil. It is first called after Timeout, unless keys are arriving, and then
-	// repeatedly until the start has succeeded.
+	// Fallback returns keys to start with, or nil. It is first called after Timeout, unless keys
+	// are arriving, and then repeatedly until the start has succeeded.
 	Fallback func(why error) *Snapshot
 	Timeout  time.Duration
-	// Wait limits the time until a node responds, but not the time to load a million keys. 0 means no limit.
+	// Wait limits the time until a node responds, but not the time to load a million keys. 0 means
+	// no limit.
 	Wait time.Duration
 	Log  func(level slog.Level, text string)
 }
 
-// Mirror is a mirror that can start without a node, outlives the errors of its source, and logs while it is stale.
+// Mirror is a mirror that can start without a node, outlives the errors of its source, and logs
+// while it is stale.
 type Mirror struct {
 	*fanout.Mirror
 	Changed chan struct{} // one slot: Keys has changed
@@ -113,14 +118,15 @@ type Mirror struct {
 	unconfirmed *fanout.State             // the mirror's copy of them
 	news        chan struct{}             // one slot: the source has a new state, or has become stale
 
-	// mu decides whether the source's keys or the fallback come first. It is held during calls of Check and Fallback.
+	// mu decides whether the source's keys or the fallback come first. It is held during calls of
+	// Check and Fallback.
 	mu   sync.Mutex
 	why  error     // why the source's keys are not shown yet
 	last *Snapshot // the last keys of one cluster that were shown or saved; nil if there are none
 }
 
-// Mirror returns a mirror of the source, and its first keys. If those are the fallback, the mirror is stale until it has caught
-// up with the source. The context limits only the wait.
+// Mirror returns a mirror of the source, and its first keys. If those are the fallback, the mirror
+// is stale until it has caught up with the source. The context limits only the wait.
 func (s Source) Mirror(ctx context.Context) (*Mirror, *Snapshot, error) {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return nil, nil, context.Cause(ctx)
@@ -185,7 +191,8 @@ func (m *Mirror) Close() {
 	<-m.Done
 }
 
-// start shows the fallback if the source's keys are late. It calls stop if ctx ends or Wait expires without any keys.
+// start shows the fallback if the source's keys are late. It calls stop if ctx ends or Wait expires
+// without any keys.
 func (m *Mirror) start(ctx context.Context, stop context.CancelCauseFunc, w *fanout.MirrorWriter, fallback func(error) *Snapshot) {
 	var backoff timing.Backoff
 	var logged string
@@ -235,7 +242,8 @@ func (m *Mirror) start(ctx context.Context, stop context.CancelCauseFunc, w *fan
 	}
 }
 
-// fallBack shows keys, unless they are nil. The caller must hold m.mu, which keeps follow from using w.
+// fallBack shows keys, unless they are nil. The caller must hold m.mu, which keeps follow from
+// using w.
 func (m *Mirror) fallBack(w *fanout.MirrorWriter, keys *Snapshot) bool {
 	if keys == nil {
 		return false
@@ -294,8 +302,9 @@ func (m *Mirror) open(ctx context.Context) (*fanout.Mirror, error) {
 	}))
 }
 
-// relay shows the states of live until it closes. While they must not replace the last keys, it looks for the right cluster.
-// It returns [ErrOtherCluster] itself if live holds the keys of two clusters, and those must not be shown.
+// relay shows the states of live until it closes. While they must not replace the last keys, it
+// looks for the right cluster. It returns [ErrOtherCluster] itself if live holds the keys of two
+// clusters, and those must not be shown.
 func (m *Mirror) relay(ctx context.Context, w *fanout.MirrorWriter, live *fanout.Mirror) error {
 	identified := live.State().ClusterID() != ""
 	search := clusterid.Search{FirstStay: firstStay}
@@ -326,7 +335,8 @@ func (m *Mirror) relay(ctx context.Context, w *fanout.MirrorWriter, live *fanout
 	}
 }
 
-// admit returns why next, a state of live, must not be shown, or nil. shown is true if its predecessor was.
+// admit returns why next, a state of live, must not be shown, or nil. shown is true if its
+// predecessor was.
 func (m *Mirror) admit(ctx context.Context, live *fanout.Mirror, next *Snapshot, shown, mixed bool) (err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -376,8 +386,9 @@ func (m *Mirror) objection(live *fanout.Mirror, next *Snapshot) error {
 	return fmt.Errorf("%w; check whether a node was started with the wrong data directory, or %s to adopt this cluster's keys", err, adopt)
 }
 
-// monitor logs when the mirror is stale and when it has recovered. It also signals Changed if only the origin of the keys has
-// changed. The caller has logged why the first keys are stale, if they are the fallback.
+// monitor logs when the mirror is stale and when it has recovered. It also signals Changed if only
+// the origin of the keys has changed. The caller has logged why the first keys are stale, if they
+// are the fallback.
 func (m *Mirror) monitor(ctx context.Context, keys *Snapshot, stale error) {
 	var logged string
 	var diagnosis error

@@ -116,8 +116,9 @@ func TestOlderKeysWinOnlyOnceConfirmed(t *testing.T) {
 	})
 }
 
-// TestErrorAfterTheStartIsRetried: the source fails for a while, which is logged once. It comes back with an empty cluster,
-// which must not pass for the first one merely because the mirror is new.
+// TestErrorAfterTheStartIsRetried: the source fails for a while, which is logged once. It comes
+// back with an empty cluster, which must not pass for the first one merely because the mirror is
+// new.
 func TestErrorAfterTheStartIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		denied := errors.New("denied")
@@ -159,7 +160,8 @@ func TestErrorAfterTheStartIsRetried(t *testing.T) {
 	})
 }
 
-// TestDeletingTheFileAdoptsAnotherCluster: the process that the operator then stops must not write the file again.
+// TestDeletingTheFileAdoptsAnotherCluster: the process that the operator then stops must not write
+// the file again.
 func TestDeletingTheFileAdoptsAnotherCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "keys")
@@ -177,7 +179,8 @@ func TestDeletingTheFileAdoptsAnotherCluster(t *testing.T) {
 	})
 }
 
-// TestKeysThatArriveAfterACancelAreDropped: the caller has given up, and would never close the mirror.
+// TestKeysThatArriveAfterACancelAreDropped: the caller has given up, and would never close the
+// mirror.
 func TestKeysThatArriveAfterACancelAreDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -192,7 +195,8 @@ func TestKeysThatArriveAfterACancelAreDropped(t *testing.T) {
 	})
 }
 
-// TestCurrentMirrorSleeps: a mirror without news is rarely checked, but it logs an outage and its end within a second.
+// TestCurrentMirrorSleeps: a mirror without news is rarely checked, but it logs an outage and its
+// end within a second.
 func TestCurrentMirrorSleeps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var checks atomic.Int64
@@ -236,7 +240,8 @@ func TestCurrentMirrorSleeps(t *testing.T) {
 	})
 }
 
-// TestCloseDoesNotWaitForTheLogger: a process can shut down during an outage, although its warning is blocked.
+// TestCloseDoesNotWaitForTheLogger: a process can shut down during an outage, although its warning
+// is blocked.
 func TestCloseDoesNotWaitForTheLogger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := withFile(fakeNode{cluster: "c", revision: 11, fresh: make(chan struct{})}.open)

@@ -1,7 +1,9 @@
-// Package lastgood keeps the last keys that an application accepted in a file, from which it can start while no node
-// responds or while a bad value is stored. The Python and JavaScript clients read and write the same format.
+// Package lastgood keeps the last keys that an application accepted in a file, from which it can
+// start while no node responds or while a bad value is stored. The Python and JavaScript clients
+// read and write the same format.
 //
-// [Source.Mirror] is how the library, run and sync all start, and return to the store after an error.
+// [Source.Mirror] is how the library, run and sync all start, and return to the store after an
+// error.
 package lastgood
 
 import (
@@ -39,14 +41,15 @@ func NewState(revision uint64, puts []*fanout.Event) *fanout.State {
 	return m.State()
 }
 
-// Precedes reports whether next is known to be a later state of the same cluster. Only then may keys that no leader has
-// confirmed replace s.
+// Precedes reports whether next is known to be a later state of the same cluster. Only then may
+// keys that no leader has confirmed replace s.
 func (s *Snapshot) Precedes(next *Snapshot) bool {
 	return clusterid.Same(s.Cluster, next.Cluster) && s.Revision() < next.Revision()
 }
 
-// CheckSuccessor returns an error if next comes from another cluster that lacks most of the keys of s, as it does if a node
-// was started with the wrong data directory. A running mirror keeps its keys in that case, so a restarted one must too.
+// CheckSuccessor returns an error if next comes from another cluster that lacks most of the keys of
+// s, as it does if a node was started with the wrong data directory. A running mirror keeps its
+// keys in that case, so a restarted one must too.
 func (s *Snapshot) CheckSuccessor(next *Snapshot) error {
 	if !clusterid.Differ(s.Cluster, next.Cluster) {
 		return nil

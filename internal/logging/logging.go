@@ -1,5 +1,5 @@
-// Package logging rate-limits a node's log. [Limit] suppresses repeated warnings and errors, so a package needs its own
-// limiter only for lines that sum up a period or follow a state.
+// Package logging rate-limits a node's log. [Limit] suppresses repeated warnings and errors, so a
+// package needs its own limiter only for lines that sum up a period or follow a state.
 package logging
 
 import (
@@ -18,9 +18,10 @@ const maxKinds = 256 // kinds tracked per period; all others count as a single k
 // [Period]. The next line of that kind has an attribute "repeated" with the number of suppressed
 // lines. Lines below [slog.LevelWarn] are not limited.
 //
-// Lines are of the same kind if they have the same message and come from loggers with the same attributes. Use
-// [slog.Logger.With] for an attribute that distinguishes causes, such as a peer's name, and put one that varies,
-// such as an error, on the line itself. If the message is not constant, use [Kind].
+// Lines are of the same kind if they have the same message and come from loggers with the same
+// attributes. Use [slog.Logger.With] for an attribute that distinguishes causes, such as a peer's
+// name, and put one that varies, such as an error, on the line itself. If the message is not
+// constant, use [Kind].
 func Limit(log *slog.Logger) *slog.Logger {
 	return slog.New(&limiter{next: log.Handler(), lines: &lines{kinds: make(map[string]*count)}})
 }
@@ -120,8 +121,8 @@ func (l *lines) admit(kind string, now time.Time) (suppressed int, ok bool) {
 	return suppressed, true
 }
 
-// forget removes the kinds with no line in the last period, so that clients cannot exhaust memory by causing new
-// kinds.
+// forget removes the kinds with no line in the last period, so that clients cannot exhaust memory
+// by causing new kinds.
 func (l *lines) forget(now time.Time) {
 	for kind, c := range l.kinds {
 		if now.Sub(c.last) >= Period {

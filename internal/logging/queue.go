@@ -15,11 +15,13 @@ const (
 	flushTime = 10 * time.Second      // limit for [Queue.Flush] while the reader makes progress
 )
 
-// Queue is a writer for a log whose reader may stall, such as a pipe to a log collector. It is safe for concurrent use.
+// Queue is a writer for a log whose reader may stall, such as a pipe to a log collector. It is safe
+// for concurrent use.
 //
-// While the reader keeps up, a line is written before Write returns, so it stays in order with other output and survives a
-// crash. Otherwise lines are queued. A full queue waits for a slow reader, and drops lines only for one that has stalled.
-// Whoever pauses the log on purpose, as in a pager, gets the queued lines and then the number of dropped ones.
+// While the reader keeps up, a line is written before Write returns, so it stays in order with
+// other output and survives a crash. Otherwise lines are queued. A full queue waits for a slow
+// reader, and drops lines only for one that has stalled. Whoever pauses the log on purpose, as in a
+// pager, gets the queued lines and then the number of dropped ones.
 type Queue struct {
 	out    io.Writer
 	notice func(out io.Writer, dropped int)
@@ -74,12 +76,14 @@ func (q *Queue) Write(text []byte) (int, error) {
 	return len(text), nil
 }
 
-// Flush waits for the queued lines before the process exits. It abandons them, and the goroutine that writes them, if the
-// reader accepts nothing for 5 s or takes more than 10 s in all. A command's last line often explains its exit, and a child
-// process may have filled the pipe to a reader that is merely slow.
+// Flush waits for the queued lines before the process exits. It abandons them, and the goroutine
+// that writes them, if the reader accepts nothing for 5 s or takes more than 10 s in all. A
+// command's last line often explains its exit, and a child process may have filled the pipe to a
+// reader that is merely slow.
 func (q *Queue) Flush() { q.flush(exitStall) }
 
-// FlushBriefly is [Queue.Flush] for a node, whose restart should not wait for its log. It gives up on a reader after 2 s.
+// FlushBriefly is [Queue.Flush] for a node, whose restart should not wait for its log. It gives up
+// on a reader after 2 s.
 func (q *Queue) FlushBriefly() { q.flush(stallTime) }
 
 func (q *Queue) flush(stall time.Duration) {

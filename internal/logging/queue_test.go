@@ -81,7 +81,8 @@ func TestQueueLosesNothingForSlowReader(t *testing.T) {
 	})
 }
 
-// TestFlushOutlastsSlowReader: a log shipper that takes seconds per upload still gets a command's last line.
+// TestFlushOutlastsSlowReader: a log shipper that takes seconds per upload still gets a command's
+// last line.
 func TestFlushOutlastsSlowReader(t *testing.T) {
 	for _, c := range []struct {
 		pause, took time.Duration

@@ -1,5 +1,5 @@
-// Package natserr classifies the errors of a NATS connection. Their messages contain URLs, paths and subjects, so other
-// packages never search them for words.
+// Package natserr classifies the errors of a NATS connection. Their messages contain URLs, paths
+// and subjects, so other packages never search them for words.
 package natserr
 
 import (
@@ -13,9 +13,9 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// IsTLSRejection reports whether an attempt to connect has failed because one side does not accept the other's
-// certificate or TLS settings, or because the client's files are invalid. A handshake that is interrupted or times out is
-// an outage instead.
+// IsTLSRejection reports whether an attempt to connect has failed because one side does not accept
+// the other's certificate or TLS settings, or because the client's files are invalid. A handshake
+// that is interrupted or times out is an outage instead.
 func IsTLSRejection(err error) bool {
 	if failed, ok := errors.AsType[*net.OpError](err); ok {
 		return failed.Op == "remote error" || failed.Op == "local error" // crypto/tls reports alerts this way
@@ -33,8 +33,8 @@ const (
 	Subscribe Action = "Subscription"
 )
 
-// Denied returns the action and the subject that the server has denied, given an error from the connection's handler or
-// its LastError. For any other error, both are empty.
+// Denied returns the action and the subject that the server has denied, given an error from the
+// connection's handler or its LastError. For any other error, both are empty.
 //
 // WORKAROUND(nats-io/nats.go): remove when a permission error has fields. TestDenied pins the text.
 func Denied(err error) (_ Action, subject string) {

@@ -20,7 +20,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestDenied: the action and the subject are read from a real server's error, whatever the subject contains.
+// TestDenied: the action and the subject are read from a real server's error, whatever the subject
+// contains.
 func TestDenied(t *testing.T) {
 	t.Parallel()
 	nothing := &server.SubjectPermission{Deny: []string{">"}}
@@ -46,7 +47,8 @@ func TestDenied(t *testing.T) {
 	}
 }
 
-// TestIsTLSRejection: only a real disagreement about TLS is a rejection. An outage is none, even during the handshake.
+// TestIsTLSRejection: only a real disagreement about TLS is a rejection. An outage is none, even
+// during the handshake.
 func TestIsTLSRejection(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -6,10 +6,12 @@ import (
 	"net"
 )
 
-// EarlyPing replies to the ping that nats-server sends 2 s into a login, and hides it from nats.go, which would fail the login. It
-// cannot see a ping inside TLS or a WebSocket frame. The zero value is ready to use.
+// EarlyPing replies to the ping that nats-server sends 2 s into a login, and hides it from nats.go,
+// which would fail the login. It cannot see a ping inside TLS or a WebSocket frame. The zero value
+// is ready to use.
 //
-// WORKAROUND(nats-io/nats.go): remove when nats.go accepts a ping before the first pong. Version 1.56.0 does not.
+// WORKAROUND(nats-io/nats.go): remove when nats.go accepts a ping before the first pong. Version
+// 1.56.0 does not.
 type EarlyPing struct {
 	lines int // received; the first is the greeting, and counting stops after the second
 }

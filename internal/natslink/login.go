@@ -10,8 +10,9 @@ import (
 	"github.com/watchcast/watchcast/internal/hint"
 )
 
-// LoginHint returns [hint.Newline] for the credentials of a connection if err is a rejected login, otherwise "". It calls
-// no handler, which may prompt for the secret, or return the next of several candidates.
+// LoginHint returns [hint.Newline] for the credentials of a connection if err is a rejected login,
+// otherwise "". It calls no handler, which may prompt for the secret, or return the next of several
+// candidates.
 func LoginHint(err error, o *nats.Options) string {
 	if o == nil || !errors.Is(err, nats.ErrAuthorization) {
 		return ""

@@ -12,7 +12,8 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// logIn starts a handshake as nats.go does, with a server that sends at most its greeting. It returns how long that lasted.
+// logIn starts a handshake as nats.go does, with a server that sends at most its greeting. It
+// returns how long that lasted.
 func logIn(t *testing.T, l *Link, greets bool) time.Duration {
 	t.Helper()
 	near, far := net.Pipe()
@@ -31,7 +32,8 @@ func logIn(t *testing.T, l *Link, greets bool) time.Duration {
 	return time.Since(began)
 }
 
-// TestLoginTimeout: only a server that has sent something gets more time, and only until a shutdown begins.
+// TestLoginTimeout: only a server that has sent something gets more time, and only until a shutdown
+// begins.
 func TestLoginTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const shutdown = 5 * time.Second // into the third login
@@ -58,8 +60,8 @@ func TestLoginTimeout(t *testing.T) {
 	})
 }
 
-// TestSlowLoginIsLeftOnce: a server that freezes after its greeting is left, but if all logins are slow, the second one gets its
-// full time. Neither delays leaving a server that freezes later.
+// TestSlowLoginIsLeftOnce: a server that freezes after its greeting is left, but if all logins are
+// slow, the second one gets its full time. Neither delays leaving a server that freezes later.
 func TestSlowLoginIsLeftOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(Link)

@@ -9,17 +9,19 @@ import (
 // MaxLoginTimeout is less than the time that a node gives its clients.
 const MaxLoginTimeout = 20 * time.Second
 
-// BusyLoginTimeout returns how long connecting to a busy server may take, given the timeout of nats.go.
+// BusyLoginTimeout returns how long connecting to a busy server may take, given the timeout of
+// nats.go.
 func BusyLoginTimeout(timeout time.Duration) time.Duration {
 	return max(timeout, min(10*timeout, MaxLoginTimeout))
 }
 
-// LoginDeadline decides how long a client, a node or raftwatch waits for a NATS server to complete a login. It manages the deadline
-// of one connection, which all its methods must be passed. The zero value is ready to use.
+// LoginDeadline decides how long a client, a node or raftwatch waits for a NATS server to complete
+// a login. It manages the deadline of one connection, which all its methods must be passed. The
+// zero value is ready to use.
 //
-// A server gets more time than the timeout of nats.go once it has sent something. When a fleet connects, TLS handshakes and auth
-// callouts queue up for many seconds, and starting over would only lengthen the queue. A frozen server accepts connections
-// too, but it sends nothing.
+// A server gets more time than the timeout of nats.go once it has sent something. When a fleet
+// connects, TLS handshakes and auth callouts queue up for many seconds, and starting over would
+// only lengthen the queue. A frozen server accepts connections too, but it sends nothing.
 type LoginDeadline struct {
 	mu       sync.Mutex // held while the deadline is changed, because nats.go starts its reader before it clears that
 	usual    time.Time  // as set by nats.go; zero outside the handshake
@@ -58,7 +60,8 @@ func (d *LoginDeadline) Extended() bool {
 	return d.extended
 }
 
-// Hurry withdraws the extra time permanently. It does not affect a connection whose handshake has ended.
+// Hurry withdraws the extra time permanently. It does not affect a connection whose handshake has
+// ended.
 func (d *LoginDeadline) Hurry(conn net.Conn) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

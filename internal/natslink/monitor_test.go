@@ -62,8 +62,8 @@ func (s *server) replyAfter(delay, duration time.Duration) (reconnects int) {
 	}
 }
 
-// TestOverloadCausesNoReconnectLoop: servers that are all slow cost one reconnect. Once they have kept up again, a silent
-// one is left as quickly as before.
+// TestOverloadCausesNoReconnectLoop: servers that are all slow cost one reconnect. Once they have
+// kept up again, a silent one is left as quickly as before.
 func TestOverloadCausesNoReconnectLoop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := monitored(t, true)
@@ -79,7 +79,8 @@ func TestOverloadCausesNoReconnectLoop(t *testing.T) {
 	})
 }
 
-// TestServerIsNotLeftUnlessAnotherResponds: a reconnect would gain nothing, but the silence is reported.
+// TestServerIsNotLeftUnlessAnotherResponds: a reconnect would gain nothing, but the silence is
+// reported.
 func TestServerIsNotLeftUnlessAnotherResponds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := monitored(t, false)
@@ -89,7 +90,8 @@ func TestServerIsNotLeftUnlessAnotherResponds(t *testing.T) {
 	})
 }
 
-// TestReconnectDoesNotEndTheSilence: a leader whose servers are all silent must find itself unfit in time.
+// TestReconnectDoesNotEndTheSilence: a leader whose servers are all silent must find itself unfit
+// in time.
 func TestReconnectDoesNotEndTheSilence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := monitored(t, true)

@@ -29,7 +29,8 @@ func mustDial(t *testing.T, l *Link, address string) *socket {
 	return conn.(*socket)
 }
 
-// TestHoldEndsWithItsConnection: a publisher that was idle during a reconnect cannot publish on the new connection.
+// TestHoldEndsWithItsConnection: a publisher that was idle during a reconnect cannot publish on the
+// new connection.
 func TestHoldEndsWithItsConnection(t *testing.T) {
 	l := &Link{dialer: fakeDialer{}}
 	mustDial(t, l, "a:4222")
@@ -43,8 +44,8 @@ func TestHoldEndsWithItsConnection(t *testing.T) {
 	}
 }
 
-// TestSilentServerIsSkippedOnce: the reconnect does not wait for the server that was just left for its silence. That server
-// is tried again afterwards, and no other reconnect is delayed.
+// TestSilentServerIsSkippedOnce: the reconnect does not wait for the server that was just left for
+// its silence. That server is tried again afterwards, and no other reconnect is delayed.
 func TestSilentServerIsSkippedOnce(t *testing.T) {
 	l := &Link{dialer: fakeDialer{}}
 	mustDial(t, l, "a:4222").Close()
@@ -56,7 +57,8 @@ func TestSilentServerIsSkippedOnce(t *testing.T) {
 	mustDial(t, l, "b:4222")
 }
 
-// TestNodeLeavesMovedName: both connections of a node follow a late answer, although they share a resolver.
+// TestNodeLeavesMovedName: both connections of a node follow a late answer, although they share a
+// resolver.
 func TestNodeLeavesMovedName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		names := resolver.New(slog.New(slog.DiscardHandler))

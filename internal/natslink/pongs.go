@@ -13,9 +13,10 @@ type traffic struct {
 	unconfirmed  int64 // written since the last ping that got its pong
 }
 
-// pongTimer tells a link that cannot send from one that is only slow, where a ping or its pong waits behind other data. That
-// happens on purpose during an import or a large read, and another leader would get the same load. Time therefore does not
-// count while data is moving, or may be leaving the buffers of a proxy. nats.go ends that wait, because it reconnects after two
+// pongTimer tells a link that cannot send from one that is only slow, where a ping or its pong
+// waits behind other data. That happens on purpose during an import or a large read, and another
+// leader would get the same load. Time therefore does not count while data is moving, or may be
+// leaving the buffers of a proxy. nats.go ends that wait, because it reconnects after two
 // unanswered pings of its own.
 type pongTimer struct {
 	last    traffic

@@ -33,7 +33,8 @@ func TestIsName(t *testing.T) {
 	}
 }
 
-// The redaction of nats.go and net/url keeps the user name, which is the token in nats://TOKEN@host.
+// The redaction of nats.go and net/url keeps the user name, which is the token in
+// nats://TOKEN@host.
 func TestNoCodeShowsTheUserOfAURL(t *testing.T) {
 	root := os.DirFS("../..")
 	for _, dir := range []string{"cmd", "internal", "nats", "node", "raftwatch"} {

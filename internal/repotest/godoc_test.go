@@ -11,9 +11,10 @@ import (
 	"testing"
 )
 
-// TestConstructorsAreListedUnderTheirTypes: readers look for a package's entry point next to its type. If any struct embeds
-// error, or a package variable is declared with that type, go doc takes error for a type of the package. It then no longer lists a
-// function that returns (*T, error) under T.
+// TestConstructorsAreListedUnderTheirTypes: readers look for a package's entry point next to its
+// type. If any struct embeds error, or a package variable is declared with that type, go doc takes
+// error for a type of the package. It then no longer lists a function that returns (*T, error)
+// under T.
 func TestConstructorsAreListedUnderTheirTypes(t *testing.T) {
 	t.Chdir(root)
 	for _, want := range []struct{ pkg, typ, constructor string }{

@@ -37,7 +37,8 @@ func readFile(t *testing.T, path string) string {
 	return string(text)
 }
 
-// TestIndexes checks that the index of the manual, and that of the ADRs, links to every page in its directory.
+// TestIndexes checks that the index of the manual, and that of the ADRs, links to every page in its
+// directory.
 func TestIndexes(t *testing.T) {
 	t.Chdir(root)
 	for _, page := range pages(t) {
@@ -64,7 +65,8 @@ func TestExamplesAreListed(t *testing.T) {
 
 var pageInCode = regexp.MustCompile(`\bdocs/[\w/-]+\.md\b`)
 
-// TestPagesNamedInCode checks that the pages which comments, messages and build files refer to exist.
+// TestPagesNamedInCode checks that the pages which comments, messages and build files refer to
+// exist.
 func TestPagesNamedInCode(t *testing.T) {
 	t.Chdir(root)
 	err := filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {

@@ -8,7 +8,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestSampleTestsAreRun checks that each test that the documentation shows is also in this file, where go test runs it.
+// TestSampleTestsAreRun checks that each test that the documentation shows is also in this file,
+// where go test runs it.
 func TestSampleTestsAreRun(t *testing.T) {
 	source := readFile(t, "sample_test.go")
 	t.Chdir(root)

@@ -13,13 +13,14 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/nodetest"
 
-	// Imported so that go test compiles them before TestSnippets does, instead of both at the same time.
+	// Imported so that go test compiles them before TestSnippets does, instead of both at the same
+	// time.
 	_ "github.com/watchcast/watchcast/nats/lock"
 	_ "github.com/watchcast/watchcast/raftwatch"
 )
 
-// TestSnippets runs each Go program in the documentation, and each example of package nats, against a new node. It compares
-// what they print with the documented output.
+// TestSnippets runs each Go program in the documentation, and each example of package nats, against
+// a new node. It compares what they print with the documented output.
 func TestSnippets(t *testing.T) {
 	t.Chdir(root)
 	var programs []*snippets.Program
@@ -53,7 +54,8 @@ func TestSnippets(t *testing.T) {
 	}
 }
 
-// checkResumes restarts a program that saves its position, first with the same cluster and then with another.
+// checkResumes restarts a program that saves its position, first with the same cluster and then
+// with another.
 func checkResumes(t *testing.T, p *snippets.Program) {
 	dir, n := t.TempDir(), nodetest.Start(t)
 	run := func(want string, values ...string) {

@@ -10,7 +10,8 @@ import (
 
 const old6, moved6 = "2001:db8::1", "2001:db8::2"
 
-// TestHalfAnAnswerIsNoMove: a connection stays until an answer has another address of its own family.
+// TestHalfAnAnswerIsNoMove: a connection stays until an answer has another address of its own
+// family.
 func TestHalfAnAnswerIsNoMove(t *testing.T) {
 	for name, c := range map[string]struct {
 		inUse        string
@@ -50,7 +51,8 @@ func TestHalfAnAnswerIsNoMove(t *testing.T) {
 	}
 }
 
-// TestHalfAnAnswerKeepsTheOtherFamily: the next dial can still use the addresses whose query fails, until that is answered.
+// TestHalfAnAnswerKeepsTheOtherFamily: the next dial can still use the addresses whose query fails,
+// until that is answered.
 func TestHalfAnAnswerKeepsTheOtherFamily(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, set := start(t)

@@ -31,7 +31,8 @@ type reply struct {
 	strictErr error // replaces err in a strict lookup
 }
 
-// start returns a Resolver that has resolved host to old, and a function that changes the reply to later queries.
+// start returns a Resolver that has resolved host to old, and a function that changes the reply to
+// later queries.
 func start(t *testing.T) (*Resolver, func(reply)) {
 	r := New(slog.New(slog.DiscardHandler))
 	t.Cleanup(r.Close)
@@ -57,7 +58,8 @@ func start(t *testing.T) (*Resolver, func(reply)) {
 	return r, func(a reply) { current.Store(&a) }
 }
 
-// wantLookup checks the address of host, where "" means "no such host", and how long the lookup takes.
+// wantLookup checks the address of host, where "" means "no such host", and how long the lookup
+// takes.
 func wantLookup(t *testing.T, r *Resolver, want string, wantTook time.Duration) {
 	t.Helper()
 	began := time.Now()
@@ -67,7 +69,8 @@ func wantLookup(t *testing.T, r *Resolver, want string, wantTook time.Duration) 
 	}
 }
 
-// TestLastAddressOnlyWithoutAnswer: the last address is used while DNS fails, and never instead of an answer.
+// TestLastAddressOnlyWithoutAnswer: the last address is used while DNS fails, and never instead of
+// an answer.
 func TestLastAddressOnlyWithoutAnswer(t *testing.T) {
 	for name, c := range map[string]struct {
 		reply       reply
@@ -97,7 +100,8 @@ func TestLastAddressOnlyWithoutAnswer(t *testing.T) {
 	}
 }
 
-// TestSilenceDelaysOneDial: further dials do not wait for a lookup that is already late, or for its retry.
+// TestSilenceDelaysOneDial: further dials do not wait for a lookup that is already late, or for its
+// retry.
 func TestSilenceDelaysOneDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, set := start(t)
@@ -124,7 +128,8 @@ func TestSlowLookupIsOvertaken(t *testing.T) {
 	})
 }
 
-// TestPrefetchSparesDNS: a client repeats a lookup in the background only if the name has no address, and only once a minute.
+// TestPrefetchSparesDNS: a client repeats a lookup in the background only if the name has no
+// address, and only once a minute.
 func TestPrefetchSparesDNS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := ForClient()
@@ -163,7 +168,8 @@ func TestCloseEndsLookups(t *testing.T) {
 	})
 }
 
-// TestDialTriesEveryAddress: a name may have addresses at which the node does not listen, as localhost often does.
+// TestDialTriesEveryAddress: a name may have addresses at which the node does not listen, as
+// localhost often does.
 func TestDialTriesEveryAddress(t *testing.T) {
 	l, err := net.Listen("tcp", freeport.Address(t))
 	if err != nil {
@@ -183,7 +189,8 @@ func TestDialTriesEveryAddress(t *testing.T) {
 	}
 }
 
-// TestSilentAddressIsOvertaken: an address that drops packets costs only its head start, and its dial is canceled.
+// TestSilentAddressIsOvertaken: an address that drops packets costs only its head start, and its
+// dial is canceled.
 func TestSilentAddressIsOvertaken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
@@ -200,7 +207,8 @@ func TestSilentAddressIsOvertaken(t *testing.T) {
 	})
 }
 
-// TestFirstLookupOutwaitsADeadServer: if the first DNS server is dead, the system's resolver waits for it once per search domain.
+// TestFirstLookupOutwaitsADeadServer: if the first DNS server is dead, the system's resolver waits
+// for it once per search domain.
 func TestFirstLookupOutwaitsADeadServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, set := start(t)

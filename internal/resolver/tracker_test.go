@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// stay connects to host for at most an hour. It returns the address, and how long the connection lasted.
+// stay connects to host for at most an hour. It returns the address, and how long the connection
+// lasted.
 func stay(t *testing.T, tracker *Tracker) (string, time.Duration) {
 	t.Helper()
 	began := time.Now()
@@ -24,7 +25,8 @@ func stay(t *testing.T, tracker *Tracker) (string, time.Duration) {
 	return found.IPs[0], time.Since(began)
 }
 
-// TestLateAnswerMovesConnection: a connection to a remembered address is closed only by an answer with other addresses.
+// TestLateAnswerMovesConnection: a connection to a remembered address is closed only by an answer
+// with other addresses.
 func TestLateAnswerMovesConnection(t *testing.T) {
 	for name, c := range map[string]struct {
 		first, later reply // later applies after a minute
@@ -53,7 +55,8 @@ func TestLateAnswerMovesConnection(t *testing.T) {
 	}
 }
 
-// TestSlowRoundRobinCostsOneReconnect: each answer lacks the previous address, although all of them work.
+// TestSlowRoundRobinCostsOneReconnect: each answer lacks the previous address, although all of them
+// work.
 func TestSlowRoundRobinCostsOneReconnect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tracker := ForClient()
@@ -70,7 +73,8 @@ func TestSlowRoundRobinCostsOneReconnect(t *testing.T) {
 	})
 }
 
-// TestSecondMoveIsPostponed: a rollback soon after a move is followed once leaveInterval has passed.
+// TestSecondMoveIsPostponed: a rollback soon after a move is followed once leaveInterval has
+// passed.
 func TestSecondMoveIsPostponed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, set := start(t)
@@ -86,7 +90,8 @@ func TestSecondMoveIsPostponed(t *testing.T) {
 	})
 }
 
-// TestFailedLookupIsRetriedOnce: a single failure of DNS fails neither a command nor the start of a node.
+// TestFailedLookupIsRetriedOnce: a single failure of DNS fails neither a command nor the start of a
+// node.
 func TestFailedLookupIsRetriedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, failure := range []error{errFailed, errGone, context.DeadlineExceeded} {

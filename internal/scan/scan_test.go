@@ -16,7 +16,8 @@ func (p *countingPace) Take(context.Context) (func(), error) {
 	return func() { p.taken-- }, nil
 }
 
-// TestLongScansQueue: only a few long scans compete for turns, and a short one does not wait for them.
+// TestLongScansQueue: only a few long scans compete for turns, and a short one does not wait for
+// them.
 func TestLongScansQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pace := new(countingPace)
@@ -67,7 +68,8 @@ func (p *crowdedPace) Take(context.Context) (func(), error) {
 	return func() {}, nil
 }
 
-// TestLongScanKeepsUpWithACrowd: a scan takes fewer turns the longer it waits for each, and short ones if it is nearly alone.
+// TestLongScanKeepsUpWithACrowd: a scan takes fewer turns the longer it waits for each, and short
+// ones if it is nearly alone.
 func TestLongScanKeepsUpWithACrowd(t *testing.T) {
 	const pauses, work = 500, time.Millisecond
 	for wait, perTurn := range map[time.Duration]int{0: 1, 8 * time.Millisecond: 1, 80 * time.Millisecond: 10, time.Minute: 25} {

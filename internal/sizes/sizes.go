@@ -7,13 +7,14 @@ const (
 	LargeBatch = 4096 // from log format 5 on
 )
 
-// EventOverhead is the memory that a fanout.Event uses in addition to its key and values: the struct, rounded up to an
-// allocator size class, and its slot in the ring.
+// EventOverhead is the memory that a fanout.Event uses in addition to its key and values: the
+// struct, rounded up to an allocator size class, and its slot in the ring.
 const EventOverhead = 192
 
-// KeyOverhead is the approximate memory of a stored key, apart from its name and value. It counts toward the quota, so all
-// nodes must agree on it.
+// KeyOverhead is the approximate memory of a stored key, apart from its name and value. It counts
+// toward the quota, so all nodes must agree on it.
 const KeyOverhead = 200
 
-// PrefixMarginShare divides a prefix's quota to give the margin by which locks, held keys and reports may exceed it.
+// PrefixMarginShare divides a prefix's quota to give the margin by which locks, held keys and
+// reports may exceed it.
 const PrefixMarginShare = 10

@@ -13,8 +13,8 @@ import (
 
 const limit = time.Minute
 
-// checkStall transfers three bytes with a peer that takes almost the limit for each, and then stops. Only the fourth
-// transfer may fail, and idling between transfers must not count.
+// checkStall transfers three bytes with a peer that takes almost the limit for each, and then
+// stops. Only the fourth transfer may fail, and idling between transfers must not count.
 func checkStall(t *testing.T, transfer, peer func([]byte) (int, error), want error) {
 	t.Helper()
 	for i := range 3 {

@@ -1,5 +1,6 @@
-// Package tcpsock reads and limits the sending side of TCP connections. Only Linux supports that. Elsewhere, and for a connection
-// that is closed or is no socket, the functions do nothing and return zeros.
+// Package tcpsock reads and limits the sending side of TCP connections. Only Linux supports that.
+// Elsewhere, and for a connection that is closed or is no socket, the functions do nothing and
+// return zeros.
 package tcpsock
 
 import "net"
@@ -8,7 +9,8 @@ import "net"
 type State struct {
 	Acknowledged int64 // by the other end's host, since the connection was opened
 	Window       int64 // the most that the kernel sends without waiting for an acknowledgement
-	// Waiting means that data waits for the network, and not for the other end to read. It needs Linux 5.4.
+	// Waiting means that data waits for the network, and not for the other end to read. It needs
+	// Linux 5.4.
 	Waiting bool
 }
 

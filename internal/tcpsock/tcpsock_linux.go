@@ -26,7 +26,8 @@ func StateOf(conn net.Conn) (s State) {
 	return s
 }
 
-// Queued returns the bytes that were written to a connection, and that the other end has not acknowledged.
+// Queued returns the bytes that were written to a connection, and that the other end has not
+// acknowledged.
 func Queued(conn net.Conn) (bytes int64) {
 	control(conn, func(fd int) {
 		if n, err := unix.IoctlGetUint32(fd, unix.SIOCOUTQ); err == nil {
@@ -36,7 +37,8 @@ func Queued(conn net.Conn) (bytes int64) {
 	return bytes
 }
 
-// LimitRate limits the rate at which the kernel sends, including the data that it already holds. That needs no privileges.
+// LimitRate limits the rate at which the kernel sends, including the data that it already holds.
+// That needs no privileges.
 func LimitRate(conn net.Conn, bytesPerSecond float64) {
 	limit := -1
 	if bytesPerSecond != Unlimited {
@@ -45,8 +47,9 @@ func LimitRate(conn net.Conn, bytesPerSecond float64) {
 	setOption(conn, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE, limit)
 }
 
-// ResendAfter lowers the least time beyond a round trip after which a lost segment is sent again. The default is 200 ms, and changing
-// it needs Linux 6.15. While little is in flight, that time also no longer doubles for the first six losses in a row.
+// ResendAfter lowers the least time beyond a round trip after which a lost segment is sent again.
+// The default is 200 ms, and changing it needs Linux 6.15. While little is in flight, that time
+// also no longer doubles for the first six losses in a row.
 func ResendAfter(conn net.Conn, d time.Duration) {
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MIN_US, int(d.Microseconds()))
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_THIN_LINEAR_TIMEOUTS, 1)

@@ -6,9 +6,9 @@ import (
 	"unicode"
 )
 
-// CheckVisible returns an error if text contains a character that looks like a space, or like nothing, but that parsers
-// treat as a letter. Such characters come from web pages and from concatenated files. The message lacks a subject:
-// "contains …".
+// CheckVisible returns an error if text contains a character that looks like a space, or like
+// nothing, but that parsers treat as a letter. Such characters come from web pages and from
+// concatenated files. The message lacks a subject: "contains …".
 func CheckVisible(text string) error {
 	for _, r := range text {
 		if err := CheckRune(r); err != nil {

@@ -19,12 +19,12 @@ import (
 // ErrEncoding is returned for text whose encoding cannot be determined reliably.
 var ErrEncoding = errors.New("it is not UTF-8 text; save it as UTF-8")
 
-// maxSize is the maximum size of a file in bytes, so that a device or a large file passed by mistake is not read
-// completely.
+// maxSize is the maximum size of a file in bytes, so that a device or a large file passed by
+// mistake is not read completely.
 const maxSize = 16 << 20
 
-// Read returns the text of a file in UTF-8 ([Decode]), with LF newlines and without trailing spaces or tabs. The
-// error includes the path.
+// Read returns the text of a file in UTF-8 ([Decode]), with LF newlines and without trailing spaces
+// or tabs. The error includes the path.
 func Read(path string) ([]byte, error) {
 	data, err := read(path)
 	if err != nil {
@@ -70,8 +70,8 @@ func Decode(data []byte) ([]byte, error) {
 	return text, nil
 }
 
-// stripBOM is like Decode, but accepts any bytes, because comments in a certificate file may use a different
-// encoding from the rest.
+// stripBOM is like Decode, but accepts any bytes, because comments in a certificate file may use a
+// different encoding from the rest.
 func stripBOM(data []byte) []byte {
 	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), data)
 	if err != nil {

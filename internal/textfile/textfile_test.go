@@ -126,7 +126,8 @@ func TestCertificateEncodings(t *testing.T) {
 	}
 }
 
-// TestEncryptedKey checks that a key with a passphrase is rejected with this reason, in both formats.
+// TestEncryptedKey checks that a key with a passphrase is rejected with this reason, in both
+// formats.
 func TestEncryptedKey(t *testing.T) {
 	der, _ := newCert(t)
 	cert := write(t, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))

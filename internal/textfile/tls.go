@@ -27,7 +27,8 @@ func KeyPair(cert, key string) (tls.Certificate, error) {
 	return pair, err
 }
 
-// isEncrypted reports whether a PEM file contains a private key that is encrypted with a passphrase.
+// isEncrypted reports whether a PEM file contains a private key that is encrypted with a
+// passphrase.
 func isEncrypted(text []byte) bool {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if strings.HasPrefix(block.Type, "ENCRYPTED ") || block.Headers["DEK-Info"] != "" {

@@ -22,8 +22,9 @@ func settable(field reflect.Value) reflect.Value {
 	return reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
 }
 
-// cloner copies whatever encoding/json or an unmarshal method may modify in a value, so that they can start from the
-// caller's defaults without changing them. It maps each pointer and map to its copy, because values may have cycles.
+// cloner copies whatever encoding/json or an unmarshal method may modify in a value, so that they
+// can start from the caller's defaults without changing them. It maps each pointer and map to its
+// copy, because values may have cycles.
 type cloner map[reference]reflect.Value
 
 type reference struct {
@@ -31,8 +32,9 @@ type reference struct {
 	address uintptr
 }
 
-// unshare replaces the maps, slices and pointers in v with copies. private is true inside the unexported fields of a
-// type that decodes itself. In other types, unexported fields and those tagged json:"-" are out of a decoder's reach.
+// unshare replaces the maps, slices and pointers in v with copies. private is true inside the
+// unexported fields of a type that decodes itself. In other types, unexported fields and those
+// tagged json:"-" are out of a decoder's reach.
 func (c cloner) unshare(v reflect.Value, private bool) {
 	t := v.Type()
 	switch t.Kind() {
@@ -78,7 +80,8 @@ func (c cloner) clone(v reflect.Value, private bool) reflect.Value {
 	return v
 }
 
-// replace sets a map or a pointer to its copy. If it has none yet, that is empty, and replace returns true.
+// replace sets a map or a pointer to its copy. If it has none yet, that is empty, and replace
+// returns true.
 func (c cloner) replace(v, empty reflect.Value) bool {
 	ref := reference{v.Type(), v.Pointer()}
 	_, seen := c[ref]
@@ -89,8 +92,8 @@ func (c cloner) replace(v, empty reflect.Value) bool {
 	return !seen
 }
 
-// isOpaque reports whether t is a struct that no decoder can fill, such as a logger or a time zone. A pointer to it must
-// keep its identity.
+// isOpaque reports whether t is a struct that no decoder can fill, such as a logger or a time zone.
+// A pointer to it must keep its identity.
 func isOpaque(t reflect.Type) bool {
 	if t.Kind() != reflect.Struct || decodesItself(t) || t.PkgPath() == "sync/atomic" {
 		return false

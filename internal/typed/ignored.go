@@ -8,15 +8,16 @@ import (
 // foreignTags are the struct tags of other configuration libraries, which decoding ignores.
 var foreignTags = []string{"mapstructure", "yaml", "toml", "koanf"}
 
-// Checked is a target for [Node.Decode] that decodes into Target, and calls Ignored for each member of a struct that sets no field.
-// tag is the foreign tag that the member matches, or zero. It is a target instead of a parameter so that it can pass through
-// fanout.State.Decode.
+// Checked is a target for [Node.Decode] that decodes into Target, and calls Ignored for each member
+// of a struct that sets no field. tag is the foreign tag that the member matches, or zero. It is a
+// target instead of a parameter so that it can pass through fanout.State.Decode.
 type Checked struct {
 	Target  any
 	Ignored func(member *Node, tag ForeignTag)
 }
 
-// Part returns where n is inside the JSON value of its key, such as [0].host, or "" if n is a key or a prefix.
+// Part returns where n is inside the JSON value of its key, such as [0].host, or "" if n is a key
+// or a prefix.
 func (n *Node) Part() string { return n.part }
 
 // ForeignTag is the name that a field has in another library.
@@ -32,7 +33,8 @@ func (n *Node) ignore(tags map[string]ForeignTag) {
 	}
 }
 
-// foreignTagsOf returns the foreign tags of a struct by their folded names. If several share a name, the first wins.
+// foreignTagsOf returns the foreign tags of a struct by their folded names. If several share a
+// name, the first wins.
 var foreignTagsOf = perType(func(t reflect.Type) map[string]ForeignTag {
 	tags := make(map[string]ForeignTag)
 	for _, f := range reflect.VisibleFields(t) {

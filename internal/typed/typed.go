@@ -1,5 +1,6 @@
-// Package typed defines what typed keys and values mean. The commands' --typed flag and fanout.State.Decode both use it,
-// and the Python and JavaScript clients follow the same rule for values.
+// Package typed defines what typed keys and values mean. The commands' --typed flag and
+// fanout.State.Decode both use it, and the Python and JavaScript clients follow the same rule for
+// values.
 //
 // The rule needs no metadata, so a value that is set by hand does what one expects:
 //
@@ -55,8 +56,8 @@ func KindOf(value []byte) Kind {
 	return Number
 }
 
-// Text returns a value for a reader that has only strings, such as an environment variable: a string without its quotes,
-// null as empty, and any other value as JSON.
+// Text returns a value for a reader that has only strings, such as an environment variable: a
+// string without its quotes, null as empty, and any other value as JSON.
 func Text(value []byte) []byte {
 	if !IsJSON(value) {
 		return value
@@ -76,8 +77,8 @@ var placeholder = regexp.MustCompile(`^[ \t\r\n]*(null|\{[ \t\r\n]*\})[ \t\r\n]*
 
 const escapedDot = "%2E"
 
-// An escaped dot in a name is escaped once more, and so on. Other percent signs stay, so that every name has exactly one
-// token, and every token one name.
+// An escaped dot in a name is escaped once more, and so on. Other percent signs stay, so that every
+// name has exactly one token, and every token one name.
 var (
 	dotInName  = regexp.MustCompile(`\.|%(25)*2E`)
 	dotInToken = regexp.MustCompile(`%(25)*2E`)
@@ -170,7 +171,8 @@ func (n *Node) At(key string) *Node {
 // Set sets the value of n.
 func (n *Node) Set(value []byte) { n.Value, n.Exists = value, true }
 
-// Clash returns a key under n if n would have to be both a value and a map. Otherwise it returns "".
+// Clash returns a key under n if n would have to be both a value and a map. Otherwise it returns
+// "".
 func (n *Node) Clash() string {
 	if !n.Exists || len(n.Members) == 0 || IsPlaceholder(n.Value) {
 		return ""

@@ -8,9 +8,10 @@ import (
 	"strings"
 )
 
-// Anchor returns an absolute path with the meaning that path has now. Unlike [filepath.Abs], it resolves the links to the working
-// directory, which a deploy may repoint, and from which a leading .. leads elsewhere. It returns path itself if that is empty, or
-// if this process cannot reach its working directory from the root.
+// Anchor returns an absolute path with the meaning that path has now. Unlike [filepath.Abs], it
+// resolves the links to the working directory, which a deploy may repoint, and from which a leading
+// .. leads elsewhere. It returns path itself if that is empty, or if this process cannot reach its
+// working directory from the root.
 func Anchor(path string) string {
 	if path == "" || filepath.IsAbs(path) {
 		return path

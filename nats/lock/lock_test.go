@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/nats/internal/kvtest"
 )
 
-// TestDeletedWaiterDoesNotAcquire checks that a contender whose key is gone does not get the lock, even with no predecessor.
+// TestDeletedWaiterDoesNotAcquire checks that a contender whose key is gone does not get the lock,
+// even with no predecessor.
 func TestDeletedWaiterDoesNotAcquire(t *testing.T) {
 	t.Parallel()
 	ctx := natstest.Context(t)
@@ -67,8 +68,8 @@ func TestAcquireRejectsBadNameOrTTL(t *testing.T) {
 	}
 }
 
-// TestLongOutage checks that a lock is held for its whole lease, although the client abandons each request after
-// four minutes, and that it is lost as soon as the lease ends.
+// TestLongOutage checks that a lock is held for its whole lease, although the client abandons each
+// request after four minutes, and that it is lost as soon as the lease ends.
 func TestLongOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -92,7 +93,8 @@ func TestLongOutage(t *testing.T) {
 	})
 }
 
-// TestLeaseEndsWhileARenewalHangs checks that the context ends on time even if a renewal ignores its context.
+// TestLeaseEndsWhileARenewalHangs checks that the context ends on time even if a renewal ignores
+// its context.
 func TestLeaseEndsWhileARenewalHangs(t *testing.T) {
 	t.Parallel()
 	for successes := range 3 {

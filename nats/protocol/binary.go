@@ -23,8 +23,8 @@ func appendBytes[T string | []byte](b []byte, field T) []byte {
 // largeValue is the smallest value that a decoder avoids copying.
 const largeValue = 4 << 10
 
-// detach returns a value that can be retained without pinning the rest of its payload, whose size is given. It
-// copies the value, unless the value is large and makes up most of the payload.
+// detach returns a value that can be retained without pinning the rest of its payload, whose size
+// is given. It copies the value, unless the value is large and makes up most of the payload.
 func detach(value []byte, payload int) []byte {
 	if n := len(value); n >= largeValue && n >= payload-payload/8 {
 		return value[:n:n]
@@ -83,8 +83,8 @@ func (r *reader) bytes() []byte {
 	return b
 }
 
-// keyAndValue reads the last two fields of an entry, and checks them against its operation. The value shares the
-// memory of the payload.
+// keyAndValue reads the last two fields of an entry, and checks them against its operation. The
+// value shares the memory of the payload.
 func (r *reader) keyAndValue(op fanout.Op) (key string, value []byte) {
 	key, value = string(r.bytes()), r.bytes()
 	switch {

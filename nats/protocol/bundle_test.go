@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/nats/internal/chain"
 )
 
-// TestBundleSubjects checks which patterns have bundles, and on which subjects. Permissions for the subjects under
-// "_watch" must not cover them.
+// TestBundleSubjects checks which patterns have bundles, and on which subjects. Permissions for the
+// subjects under "_watch" must not cover them.
 func TestBundleSubjects(t *testing.T) {
 	s := checked(t)
 	for pattern, want := range map[string]string{
@@ -64,7 +64,8 @@ func TestBundleRoundTrip(t *testing.T) {
 	})
 }
 
-// TestBadBundle: the events before a malformed one are valid, and the error names the malformed one.
+// TestBadBundle: the events before a malformed one are valid, and the error names the malformed
+// one.
 func TestBadBundle(t *testing.T) {
 	good := fanout.Event{Op: fanout.Put, Key: "k", Value: []byte("v"), Revision: 7, PrevRevision: 6, Time: time.Unix(1, 0)}
 	begin := AppendEvent(nil, &good)

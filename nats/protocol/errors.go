@@ -12,13 +12,13 @@ import (
 	"github.com/watchcast/watchcast/internal/kverr"
 )
 
-// Code identifies why a request failed. Over NATS it is the value of the header Nats-Service-Error-Code, over
-// HTTP the status.
+// Code identifies why a request failed. Over NATS it is the value of the header
+// Nats-Service-Error-Code, over HTTP the status.
 type Code int
 
-// Codes of failed requests. A request that failed has changed nothing, with two exceptions. After CodeUnknown
-// the write may have taken effect, and likewise after CodeUnavailable, because the next leader may have
-// received the same request.
+// Codes of failed requests. A request that failed has changed nothing, with two exceptions. After
+// CodeUnknown the write may have taken effect, and likewise after CodeUnavailable, because the next
+// leader may have received the same request.
 const (
 	CodeBadRequest  Code = 400 // malformed key, header or value; do not retry
 	CodeNotFound    Code = 404 // the key does not exist
@@ -53,7 +53,8 @@ func (e *Error) Is(target error) bool {
 	return is != nil && errors.Is(is, target)
 }
 
-// codes maps each code to its name and the sentinel error that it matches. Some codes are used only over HTTP.
+// codes maps each code to its name and the sentinel error that it matches. Some codes are used only
+// over HTTP.
 var codes = map[Code]struct {
 	name string
 	is   error
@@ -90,10 +91,11 @@ func KeyError(err error) *Error {
 	return &Error{CodeBadRequest, description}
 }
 
-// GoneError is the [CodeGone] error of a since request whose revision is too old. The client must request a list,
-// and can then request the changes since the list's revision.
+// GoneError is the [CodeGone] error of a since request whose revision is too old. The client must
+// request a list, and can then request the changes since the list's revision.
 //
-// A read from the history returns it only for a revision that a restore has discarded. Oldest is then the restore's revision.
+// A read from the history returns it only for a revision that a restore has discarded. Oldest is
+// then the restore's revision.
 type GoneError struct {
 	Description string    // as in an [Error]
 	Oldest      uint64    // lowest revision that a since request may specify: [HeaderOldest]
@@ -109,8 +111,8 @@ func (e *GoneError) Unwrap() error { return &Error{CodeGone, e.Description} }
 // ConflictError is the error of a write whose condition is false, with [CodeConflict].
 type ConflictError struct {
 	Description string // as in an [Error]
-	// Revision is the key's current revision, or 0 if it does not exist: [HeaderPresentRev]. After a batch it
-	// is that of the first key whose condition is false.
+	// Revision is the key's current revision, or 0 if it does not exist: [HeaderPresentRev]. After
+	// a batch it is that of the first key whose condition is false.
 	Revision uint64
 }
 

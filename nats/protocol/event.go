@@ -19,21 +19,23 @@ const (
 	HeaderTime  = "Watch-Time"  // time of the change, RFC 3339 with nanoseconds, UTC
 	HeaderBatch = "Watch-Batch" // position in an atomic batch: i/n, i from 0
 
-	// HeaderAfterRev reveals a lost change to any key under a prefix. For the whole store, and then for each prefix of the key
-	// with up to four tokens, it lists a revision: no key under that prefix has changed between it and the event's. If only some
-	// events of a batch are under the prefix, their number follows a slash, as in "41 40/2 12/1". The header is missing if
-	// the message only fits without it, and up to release 0.11. A bundle has one such revision, for its own prefix and its first
-	// event, in place of a reply subject.
+	// HeaderAfterRev reveals a lost change to any key under a prefix. For the whole store, and then
+	// for each prefix of the key with up to four tokens, it lists a revision: no key under that
+	// prefix has changed between it and the event's. If only some events of a batch are under the
+	// prefix, their number follows a slash, as in "41 40/2 12/1". The header is missing if the
+	// message only fits without it, and up to release 0.11. A bundle has one such revision, for its
+	// own prefix and its first event, in place of a reply subject.
 	HeaderAfterRev = "Watch-After"
 
-	// HeaderMsgID is <revision>.<position in the batch>. A change that is published again has the same ID, so
-	// a JetStream stream that captures the events stores the change once. [Subjects.DecodeEvent] ignores this
-	// header.
+	// HeaderMsgID is <revision>.<position in the batch>. A change that is published again has the
+	// same ID, so a JetStream stream that captures the events stores the change once.
+	// [Subjects.DecodeEvent] ignores this header.
 	HeaderMsgID = nats.MsgIdHdr // Nats-Msg-Id
 )
 
-// EncodeEvent returns the message that carries e. Its payload is the value; everything else is
-// in headers, to which the publisher adds [HeaderAfterRev]. e must be a change of a key, not a control event.
+// EncodeEvent returns the message that carries e. Its payload is the value; everything else is in
+// headers, to which the publisher adds [HeaderAfterRev]. e must be a change of a key, not a control
+// event.
 func (s Subjects) EncodeEvent(e *fanout.Event) *nats.Msg {
 	return EventMessage(s.Event(e.Key), e)
 }
@@ -68,8 +70,8 @@ func EventMessage(subject string, e *fanout.Event) *nats.Msg {
 	return m
 }
 
-// DecodeEvent decodes a message of [Subjects.EncodeEvent]. PrevValue is not sent, so it is nil.
-// A large value shares the memory of m.Data. The error identifies the malformed part of the message.
+// DecodeEvent decodes a message of [Subjects.EncodeEvent]. PrevValue is not sent, so it is nil. A
+// large value shares the memory of m.Data. The error identifies the malformed part of the message.
 func (s Subjects) DecodeEvent(m *nats.Msg) (*fanout.Event, error) {
 	key, err := s.Key(m.Subject)
 	if err != nil {

@@ -75,8 +75,8 @@ func TestEventRoundTrip(t *testing.T) {
 	})
 }
 
-// TestEventRoundTripOverTheWire is TestEventRoundTrip through a NATS server, where headers and subjects are lines
-// of text.
+// TestEventRoundTripOverTheWire is TestEventRoundTrip through a NATS server, where headers and
+// subjects are lines of text.
 func TestEventRoundTripOverTheWire(t *testing.T) {
 	t.Parallel()
 	s, ctx := checked(t), natstest.Context(t)

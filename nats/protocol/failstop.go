@@ -66,9 +66,9 @@ func (d FailStopDialer) Dial(network, address string) (net.Conn, error) {
 	return failStopConn{conn}, nil
 }
 
-// InProcess returns the option that connects to a NATS server in the same process. As with [FailStop], the
-// connection closes itself when a write fails. With [nats.InProcessServer] alone, a process that is suspended
-// for seconds during a write may lose messages without an error.
+// InProcess returns the option that connects to a NATS server in the same process. As with
+// [FailStop], the connection closes itself when a write fails. With [nats.InProcessServer] alone, a
+// process that is suspended for seconds during a write may lose messages without an error.
 func InProcess(broker nats.InProcessConnProvider) nats.Option {
 	return nats.InProcessServer(failStopProvider{broker})
 }

@@ -12,11 +12,13 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonline"
 )
 
-// Headers for the history. They extend existing requests instead of adding subjects, so the permission to
-// read or delete a key also covers its history. Older nodes reject those that start with Kv-.
+// Headers for the history. They extend existing requests instead of adding subjects, so the
+// permission to read or delete a key also covers its history. Older nodes reject those that start
+// with Kv-.
 const (
-	// HeaderHistory is "true" in a get request for the versions of the key; see [EncodeHistory]. In a since
-	// request it selects the changes recorded in the history, which excludes keys with a TTL.
+	// HeaderHistory is "true" in a get request for the versions of the key; see [EncodeHistory]. In
+	// a since request it selects the changes recorded in the history, which excludes keys with a
+	// TTL.
 	HeaderHistory = "Kv-History"
 	// HeaderAtRev in a get request asks for the value that the key had at this revision.
 	HeaderAtRev = "Kv-At-Rev"
@@ -34,7 +36,8 @@ type Author struct {
 	Verified bool
 }
 
-// ParseAuthor returns the author that a client claims in the values of [HeaderAuthor]. The error is an [*Error].
+// ParseAuthor returns the author that a client claims in the values of [HeaderAuthor]. The error is
+// an [*Error].
 func ParseAuthor(values []string) (Author, error) {
 	switch len(values) {
 	case 0:
@@ -87,8 +90,9 @@ type wireVersion struct {
 	Base64   []byte      `json:"base64,omitempty"` // the value, if it is not valid UTF-8
 }
 
-// EncodeHistory returns the JSON reply to a history request, over NATS and HTTP. It includes values up to a
-// total of inline bytes. The others have only a size, and the client fetches them by revision.
+// EncodeHistory returns the JSON reply to a history request, over NATS and HTTP. It includes values
+// up to a total of inline bytes. The others have only a size, and the client fetches them by
+// revision.
 func EncodeHistory(key string, versions []Version, inline int) ([]byte, error) {
 	wire := wireHistory{Key: fanout.SubjectForm(key), Versions: make([]wireVersion, len(versions))}
 	for i, v := range versions {

@@ -5,8 +5,8 @@ import "time"
 // OperationKind is the kind of an [Operation].
 type OperationKind uint8
 
-// Kinds of operations. Clusters with nodes of releases 0.1 and 0.2 support only the first, and reject the
-// others with [CodeOldMember] or [CodeBadRequest].
+// Kinds of operations. Clusters with nodes of releases 0.1 and 0.2 support only the first, and
+// reject the others with [CodeOldMember] or [CodeBadRequest].
 const (
 	// OpWrite is a put, or a delete if Operation.Delete is set.
 	OpWrite OperationKind = iota
@@ -25,8 +25,8 @@ type Operation struct {
 	TTL        time.Duration // TTL of a put or renewal; 0 if the key does not expire
 	Kind       OperationKind // the zero value is a put or a delete
 	Purge      bool          // a delete also drops the key's history
-	// Author is set by the node that receives the request, and is the same for all operations of a batch.
-	// Clients send [HeaderAuthor] instead.
+	// Author is set by the node that receives the request, and is the same for all operations of a
+	// batch. Clients send [HeaderAuthor] instead.
 	Author Author
 }
 
@@ -74,7 +74,8 @@ func (o Operation) Name() string { return o.form().name }
 // HasValue reports whether the operation has a value.
 func (o Operation) HasValue() bool { return o.form().value == must }
 
-// Writes yields one operation of each kind that has its own request, with the headers that the request accepts.
+// Writes yields one operation of each kind that has its own request, with the headers that the
+// request accepts.
 func Writes(yield func(o Operation, headers []string) bool) {
 	for _, f := range forms {
 		if f.headers != nil && !yield(f.kind, f.headers) {

@@ -32,18 +32,19 @@ const (
 	ReportFailing ReportState = "failing" // the keys were rejected, or a health check fails
 )
 
-// Report is the JSON value of the key that a consumer holds to show which state it has applied. It is an ordinary value,
-// which nodes do not interpret.
+// Report is the JSON value of the key that a consumer holds to show which state it has applied. It
+// is an ordinary value, which nodes do not interpret.
 type Report struct {
 	Name     string      `json:"name,omitempty"` // for display
 	State    ReportState `json:"state"`
 	Revision uint64      `json:"revision,omitempty"` // of the keys; only for display
-	// Digests maps each pattern to the [Digest] of the keys that were applied or rejected. It is empty in the report of a
-	// health check.
+	// Digests maps each pattern to the [Digest] of the keys that were applied or rejected. It is
+	// empty in the report of a health check.
 	Digests map[string]string `json:"digests"`
 	Reason  string            `json:"reason,omitempty"` // of a failure, or why the report is still pending
-	// UptimeMillis is how long the consumer had been running when it wrote the report, or 0 if that is unknown. Readers subtract
-	// it from the time of the put, so the consumer's clock does not matter.
+	// UptimeMillis is how long the consumer had been running when it wrote the report, or 0 if that
+	// is unknown. Readers subtract it from the time of the put, so the consumer's clock does not
+	// matter.
 	UptimeMillis int64 `json:"uptime_ms,omitempty"`
 	// Exited marks the last report of a consumer that has failed, and has left it to expire.
 	Exited bool `json:"exited,omitempty"`
@@ -67,8 +68,8 @@ const maxUptimeMillis = 1e12
 
 var digestSyntax = regexp.MustCompile(`^(0|[1-9][0-9]*)-[0-9a-f]{8}$`)
 
-// ParseReport decodes the value of a key under prefix. The name and the reason of the result are single lines of
-// printable text within their limits. The error never quotes the value.
+// ParseReport decodes the value of a key under prefix. The name and the reason of the result are
+// single lines of printable text within their limits. The error never quotes the value.
 func ParseReport(prefix string, value []byte) (Report, error) {
 	if len(value) > MaxReportBytes {
 		return Report{}, fmt.Errorf("the report is larger than %d bytes", MaxReportBytes)
@@ -126,8 +127,8 @@ func Printable(text string, limit int) string {
 // maxReportPrefix leaves room in a key for the consumer's name and process.
 const maxReportPrefix = fanout.MaxKeyBytes - 2*MaxReportName
 
-// CheckReportPrefix returns an error unless a consumer of patterns can report under prefix, which is a key in subject
-// form.
+// CheckReportPrefix returns an error unless a consumer of patterns can report under prefix, which
+// is a key in subject form.
 func CheckReportPrefix(prefix string, patterns ...string) error {
 	if _, err := fanout.ParseSubjectForm(prefix); err != nil || fanout.CheckPattern(prefix+".>") != nil || len(prefix) > maxReportPrefix {
 		return fmt.Errorf("%q is not a valid report prefix; pass a key without wildcards, such as status.web", prefix)
@@ -160,8 +161,9 @@ func coversReports(pattern, prefix string) bool {
 	return false
 }
 
-// Digest identifies a set of keys by the last write to each. A key's revision and time identify that write in any cluster,
-// so digests remain comparable after a restore. Values are omitted, so that a report reveals nothing about a secret.
+// Digest identifies a set of keys by the last write to each. A key's revision and time identify
+// that write in any cluster, so digests remain comparable after a restore. Values are omitted, so
+// that a report reveals nothing about a secret.
 //
 // The zero value is the digest of no keys.
 type Digest struct {
@@ -183,7 +185,8 @@ func DigestOf(s *fanout.State) Digest {
 // String returns the digest as it appears in a report.
 func (d Digest) String() string { return fmt.Sprintf("%d-%08x", d.Keys, d.Sum) }
 
-// WriteChecksum returns the CRC-32 of a put's key, revision and time, spelled as in the HTTP API and separated by spaces.
+// WriteChecksum returns the CRC-32 of a put's key, revision and time, spelled as in the HTTP API
+// and separated by spaces.
 func WriteChecksum(e *fanout.Event) uint32 {
 	return crc32.ChecksumIEEE(appendWrite(make([]byte, 0, usualWriteBytes), e))
 }

@@ -6,18 +6,20 @@ import (
 	"strings"
 )
 
-// Rights are the key prefixes of a user with keys, in subject form. The prefix > covers every key, and Read includes Write.
+// Rights are the key prefixes of a user with keys, in subject form. The prefix > covers every key,
+// and Read includes Write.
 type Rights struct {
 	Read  []string `json:"read"`
 	Write []string `json:"write"`
 }
 
-// Rights returns the subject on which a user with keys requests its own [Rights], as JSON. The reply subject identifies the
-// user, so it must be in the user's [PrivateInbox].
+// Rights returns the subject on which a user with keys requests its own [Rights], as JSON. The
+// reply subject identifies the user, so it must be in the user's [PrivateInbox].
 func (s Subjects) Rights() string { return s.kvRoot() + ".rights" }
 
-// Explain describes what the user may do, in place of a denied subject. It returns "" unless the subject is that of a
-// request for keys or of a watch, or if the rights cover it and so cannot be the reason.
+// Explain describes what the user may do, in place of a denied subject. It returns "" unless the
+// subject is that of a request for keys or of a watch, or if the rights cover it and so cannot be
+// the reason.
 func (r Rights) Explain(s Subjects, denied string) string {
 	verb, prefixes := "read", r.Read
 	keys, isWatch := strings.CutPrefix(denied, s.watchRoot()+".")

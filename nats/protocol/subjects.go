@@ -45,8 +45,9 @@ func (s *Subjects) Check() error {
 		}
 	}
 	if under(s.Watch, "INBOX") || under(s.Watch, "GR_") {
-		// Beacons would go to "_INBOX" or "_GR_". Under the first, only a node's publisher could then publish, so
-		// no reply would arrive. Under the second, NATS servers let no client publish, not even a node.
+		// Beacons would go to "_INBOX" or "_GR_". Under the first, only a node's publisher could
+		// then publish, so no reply would arrive. Under the second, NATS servers let no client
+		// publish, not even a node.
 		return fmt.Errorf("%w: subject root %q; it is reserved, choose another", fanout.ErrBadOption, s.Watch)
 	}
 	if under(s.Watch, s.KV) || under(s.KV, s.Watch) {
@@ -63,7 +64,8 @@ func under(subject, root string) bool {
 	return subject == root || strings.HasPrefix(subject, root+".")
 }
 
-// Event returns the subject of a key's events: watch.<subject form>, with whitespace percent-encoded.
+// Event returns the subject of a key's events: watch.<subject form>, with whitespace
+// percent-encoded.
 func (s Subjects) Event(key string) string {
 	return s.watchRoot() + "." + fanout.EscapeBlanks(fanout.SubjectForm(key))
 }
@@ -85,11 +87,13 @@ func (s Subjects) Key(subject string) (string, error) {
 // Beacon returns the subject on which the leader publishes a [Beacon].
 func (s Subjects) Beacon() string { return "_" + s.watchRoot() + ".beacon" }
 
-// SlowBeacon returns the subject on which the leader repeats some beacons while they have a [Beacon.Period].
+// SlowBeacon returns the subject on which the leader repeats some beacons while they have a
+// [Beacon.Period].
 func (s Subjects) SlowBeacon() string { return "_" + s.watchRoot() + ".slow" }
 
-// Progress returns the subject on which the leader reports the published revision to the other nodes between
-// beacons. The message is the last [Beacon] with newer revisions, and its After equals its Seq.
+// Progress returns the subject on which the leader reports the published revision to the other
+// nodes between beacons. The message is the last [Beacon] with newer revisions, and its After
+// equals its Seq.
 func (s Subjects) Progress() string { return "_" + s.watchRoot() + ".progress" }
 
 // Ack returns the subject on which nodes acknowledge beacons with an [Ack].
@@ -104,8 +108,8 @@ func (s Subjects) Request(op, key string) string {
 	return s.kvRoot() + "." + op + "." + fanout.SubjectForm(key)
 }
 
-// Batch returns the subject of a batch whose keys are all within a scope: kv.batch.<scope>. The empty scope contains
-// every key.
+// Batch returns the subject of a batch whose keys are all within a scope: kv.batch.<scope>. The
+// empty scope contains every key.
 func (s Subjects) Batch(scope string) string {
 	if scope == "" {
 		return s.kvRoot() + ".batch"
@@ -122,8 +126,8 @@ func BatchScope(operations []Operation) string {
 	return CommonScope(forms)
 }
 
-// CommonScope returns the smallest scope that contains all patterns: the tokens that they have in common
-// before the first wildcard.
+// CommonScope returns the smallest scope that contains all patterns: the tokens that they have in
+// common before the first wildcard.
 func CommonScope(patterns []string) string {
 	var common []string
 	for i, pattern := range patterns {
@@ -140,8 +144,9 @@ func CommonScope(patterns []string) string {
 	return strings.Join(common, ".")
 }
 
-// CheckBatchScope returns an [*Error] if a key is outside the scope that the subject of a batch specifies. NATS
-// permissions see only the subject, so this check is what confines a user to a prefix.
+// CheckBatchScope returns an [*Error] if a key is outside the scope that the subject of a batch
+// specifies. NATS permissions see only the subject, so this check is what confines a user to a
+// prefix.
 func (s Subjects) CheckBatchScope(subject string, operations []Operation) error {
 	scope, scoped := strings.CutPrefix(fanout.PlainBlanks(subject), fanout.PlainBlanks(s.Batch(""))+".")
 	if !scoped {
@@ -161,15 +166,15 @@ func (s Subjects) PublishedByNodes() []string {
 	return []string{s.watchRoot() + ".>", "_" + s.watchRoot() + ".>", s.AllBundles()}
 }
 
-// AnsweredByNodes returns the subjects to which only nodes may subscribe. A client with that permission could
-// read requests, or reply to them in place of the leader.
+// AnsweredByNodes returns the subjects to which only nodes may subscribe. A client with that
+// permission could read requests, or reply to them in place of the leader.
 func (s Subjects) AnsweredByNodes() []string {
 	return []string{s.kvRoot() + ".>"}
 }
 
-// PrivateInbox returns the inbox prefix that is reserved for a user, such as _INBOX_shop. The name of an NKey user is
-// its public key. Bytes other than ASCII letters, digits, - and _ become = and two hex digits, so that the prefix is a
-// single token and no two users share one.
+// PrivateInbox returns the inbox prefix that is reserved for a user, such as _INBOX_shop. The name
+// of an NKey user is its public key. Bytes other than ASCII letters, digits, - and _ become = and
+// two hex digits, so that the prefix is a single token and no two users share one.
 func PrivateInbox(user string) string {
 	prefix := []byte("_INBOX_")
 	for _, c := range []byte(user) {

@@ -159,8 +159,9 @@ func exoticKeys(seed uint64, n int) []string {
 	return keys
 }
 
-// TestExoticKeysReachSubscribers checks that a key with any bytes arrives at subscriptions to its subject and to wildcards,
-// and at no others. It uses the client library and a NATS server, because both parse subjects, too.
+// TestExoticKeysReachSubscribers checks that a key with any bytes arrives at subscriptions to its
+// subject and to wildcards, and at no others. It uses the client library and a NATS server, because
+// both parse subjects, too.
 func TestExoticKeysReachSubscribers(t *testing.T) {
 	t.Parallel()
 	const n = 3000

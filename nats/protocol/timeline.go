@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 )
 
-// HeaderTimeline in a since request asks for the [Timeline] of the pattern. Its value is an encoded [TimelineQuery].
-// The reply is a single message.
+// HeaderTimeline in a since request asks for the [Timeline] of the pattern. Its value is an encoded
+// [TimelineQuery]. The reply is a single message.
 const HeaderTimeline = "Kv-Timeline"
 
 // Limits of a [Timeline].
@@ -22,7 +22,8 @@ const (
 
 // TimelineQuery selects a page of a [Timeline]. Over NATS and HTTP it is written as a URL query.
 type TimelineQuery struct {
-	// Limit is the maximum number of revisions, up to MaxTimelineRevisions. Default: DefaultTimelineRevisions.
+	// Limit is the maximum number of revisions, up to MaxTimelineRevisions. Default:
+	// DefaultTimelineRevisions.
 	Limit int
 	// Before selects only lower revisions. Default: start with the newest.
 	Before uint64
@@ -45,7 +46,8 @@ func (q TimelineQuery) Encode() string {
 	return values.Encode()
 }
 
-// ParseTimelineQuery parses the parameters limit, before and at, and rejects all others. The error is an [*Error].
+// ParseTimelineQuery parses the parameters limit, before and at, and rejects all others. The error
+// is an [*Error].
 func ParseTimelineQuery(values url.Values) (TimelineQuery, error) {
 	q := TimelineQuery{Limit: DefaultTimelineRevisions}
 	for name, all := range values {
@@ -69,20 +71,22 @@ func ParseTimelineQuery(values url.Values) (TimelineQuery, error) {
 	return q, nil
 }
 
-// Timeline is a page of the history of all keys that match a pattern. It is sent as JSON, over NATS and HTTP.
+// Timeline is a page of the history of all keys that match a pattern. It is sent as JSON, over NATS
+// and HTTP.
 type Timeline struct {
 	// Revision is that of the store, or the result for [TimelineQuery].At.
 	Revision uint64 `json:"revision"`
-	// Floor is the revision up to which changes may be missing, because they were evicted or history was off. After
-	// it, only a key's own limit and purges drop versions.
+	// Floor is the revision up to which changes may be missing, because they were evicted or
+	// history was off. After it, only a key's own limit and purges drop versions.
 	Floor uint64 `json:"floor"`
 	// Revisions lists the changes, newest first. A revision is never split between pages.
 	Revisions []TimelineRevision `json:"revisions"`
-	// More means that there are older revisions. Pass the last one as [TimelineQuery].Before to get them.
+	// More means that there are older revisions. Pass the last one as [TimelineQuery].Before to get
+	// them.
 	More bool `json:"more"`
-	// Gaps lists the keys whose own limit has dropped changes from this page or the following ones: the newest
-	// MaxTimelineGaps, newest first. It is nil only if the node runs version 0.5, which reports neither gaps nor
-	// [TimelineRevision].NoUndo.
+	// Gaps lists the keys whose own limit has dropped changes from this page or the following ones:
+	// the newest MaxTimelineGaps, newest first. It is nil only if the node runs version 0.5, which
+	// reports neither gaps nor [TimelineRevision].NoUndo.
 	Gaps []TimelineGap `json:"gaps"`
 }
 
@@ -99,11 +103,14 @@ type TimelineRevision struct {
 	Author   string           `json:"author,omitempty"`
 	Verified bool             `json:"verified,omitempty"`
 	Changes  []TimelineChange `json:"changes"` // in key order
-	// NoUndo means that the matching keys cannot be reverted to the revision before this one, because a version is gone.
+	// NoUndo means that the matching keys cannot be reverted to the revision before this one,
+	// because a version is gone.
 	NoUndo bool `json:"no_undo,omitempty"`
-	// Continued reports whether this revision and the next newer one, or [TimelineQuery].Before for the first of a page, appear
-	// to be batches of one large write: "yes", "no", or "maybe" if separate writes of large values would look the same. If it is
-	// empty, as from nodes up to version 0.7, a client can assume "yes" for [MaxOperations] changes by the same author within 2 s.
+	// Continued reports whether this revision and the next newer one, or [TimelineQuery].Before for
+	// the first of a page, appear to be batches of one large write: "yes", "no", or "maybe" if
+	// separate writes of large values would look the same. If it is empty, as from nodes up to
+	// version 0.7, a client can assume "yes" for [MaxOperations] changes by the same author within
+	// 2 s.
 	Continued string `json:"continued,omitempty"`
 }
 

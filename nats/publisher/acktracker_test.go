@@ -24,7 +24,8 @@ func newTestAckTracker(now time.Time) *AckTracker {
 	return a
 }
 
-// TestAckTrackerUnreached checks that a new leader waits neither for itself nor for nodes that do not run, such as the old leader.
+// TestAckTrackerUnreached checks that a new leader waits neither for itself nor for nodes that do
+// not run, such as the old leader.
 func TestAckTrackerUnreached(t *testing.T) {
 	a := newTestAckTracker(time.Unix(1, 0))
 	if got := a.unreached(func(node string) bool { return node != "c" }); !slices.Equal(got, []string{"b"}) {
@@ -233,8 +234,8 @@ func TestAckTrackerAcknowledged(t *testing.T) {
 	want(AckPatience+2, true) // no node answers, so the leader no longer waits
 }
 
-// TestReceivedByAll checks that a follower knows what has reached all NATS servers once every member has
-// acknowledged a beacon of the term.
+// TestReceivedByAll checks that a follower knows what has reached all NATS servers once every
+// member has acknowledged a beacon of the term.
 func TestReceivedByAll(t *testing.T) {
 	a := NewAckTracker("a")
 	a.SetMembers([]string{"a", "b", "c"})
@@ -256,8 +257,8 @@ func TestReceivedByAll(t *testing.T) {
 	}
 }
 
-// TestAckTrackerBundles checks that a NATS server without bundle support disables bundles while its node
-// acknowledges beacons, even if the node is not a member.
+// TestAckTrackerBundles checks that a NATS server without bundle support disables bundles while its
+// node acknowledges beacons, even if the node is not a member.
 func TestAckTrackerBundles(t *testing.T) {
 	a := NewAckTracker("a")
 	a.SetMembers([]string{"a", "b"})
@@ -285,7 +286,8 @@ func TestAckTrackerBundles(t *testing.T) {
 	}
 }
 
-// TestNothingIsReceivedWithoutMembers: a joining node must not conclude that every revision is safe.
+// TestNothingIsReceivedWithoutMembers: a joining node must not conclude that every revision is
+// safe.
 func TestNothingIsReceivedWithoutMembers(t *testing.T) {
 	if revision, ok := NewAckTracker("a").ReceivedByAll(testTerm); ok {
 		t.Errorf("ReceivedByAll() = %d, want no revision", revision)

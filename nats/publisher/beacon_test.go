@@ -45,8 +45,8 @@ func TestBeaconContent(t *testing.T) {
 	}
 }
 
-// TestBeaconsOfOneTerm checks that a second publisher in a term names the last beacon of the first one as the previous one.
-// Otherwise nodes would not notice that they have missed it.
+// TestBeaconsOfOneTerm checks that a second publisher in a term names the last beacon of the first
+// one as the previous one. Otherwise nodes would not notice that they have missed it.
 func TestBeaconsOfOneTerm(t *testing.T) {
 	t.Parallel()
 	b, client := interested(t, Options{Beacons: 7})
@@ -82,7 +82,8 @@ func TestBeaconPace(t *testing.T) {
 	})
 }
 
-// TestBeaconRestartsTheEventCount checks that events cause no beacon while others are frequent enough.
+// TestBeaconRestartsTheEventCount checks that events cause no beacon while others are frequent
+// enough.
 func TestBeaconRestartsTheEventCount(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{inProcess: true})
@@ -145,8 +146,8 @@ func TestBeaconsAcrossConnections(t *testing.T) {
 	}
 }
 
-// TestProgressBetweenBeacons checks that the other nodes learn the published revision between beacons, so that the
-// next leader has less to republish.
+// TestProgressBetweenBeacons checks that the other nodes learn the published revision between
+// beacons, so that the next leader has less to republish.
 func TestProgressBetweenBeacons(t *testing.T) {
 	t.Parallel()
 	b := newLeaderBridge(t, 0).run()
@@ -158,8 +159,8 @@ func TestProgressBetweenBeacons(t *testing.T) {
 	})
 }
 
-// TestProgressBeforePause checks that after two changes in quick succession and then none, the other nodes learn
-// of the second change before the next beacon.
+// TestProgressBeforePause checks that after two changes in quick succession and then none, the
+// other nodes learn of the second change before the next beacon.
 func TestProgressBeforePause(t *testing.T) {
 	t.Parallel()
 	b := newLeaderBridge(t, 0).run()
@@ -176,8 +177,8 @@ func TestProgressBeforePause(t *testing.T) {
 	})
 }
 
-// TestProgressNotPermitted uses an external NATS server whose permissions predate the progress subject. The publisher
-// detects that once, and then stops sending progress.
+// TestProgressNotPermitted uses an external NATS server whose permissions predate the progress
+// subject. The publisher detects that once, and then stops sending progress.
 func TestProgressNotPermitted(t *testing.T) {
 	t.Parallel()
 	acks := NewAckTracker(testNode)
@@ -216,7 +217,8 @@ func newLeaderBridge(t *testing.T, after uint64) *bridge {
 // silence ages the other nodes' last acknowledgements until the leader no longer waits for them.
 func (b *bridge) silence() { b.heardAgo(AckPatience + time.Millisecond) }
 
-// present makes the leader wait for the other nodes until the test ends, even if they acknowledge nothing.
+// present makes the leader wait for the other nodes until the test ends, even if they acknowledge
+// nothing.
 func (b *bridge) present() { b.heardAgo(-natstest.Timeout) }
 
 // heardAgo sets the time of the last acknowledgements of the other nodes.
@@ -269,8 +271,8 @@ func TestPublisherSafe(t *testing.T) {
 	}
 }
 
-// TestPublisherAnnouncesWhatANodeLost checks that a reset is published immediately for a loss that a node reports,
-// and only once if the node repeats the report.
+// TestPublisherAnnouncesWhatANodeLost checks that a reset is published immediately for a loss that
+// a node reports, and only once if the node repeats the report.
 func TestPublisherAnnouncesWhatANodeLost(t *testing.T) {
 	t.Parallel()
 	b := newLeaderBridge(t, 0).run()
@@ -348,8 +350,8 @@ func TestPublisherWaitsForRunningNodes(t *testing.T) {
 	b.listener.untilCovered(b.ctx, 10)
 }
 
-// TestNewRouteTriggersBeacon checks that a node gets a beacon immediately when it reports a new route, because
-// it can acknowledge events only after a beacon has listed that route.
+// TestNewRouteTriggersBeacon checks that a node gets a beacon immediately when it reports a new
+// route, because it can acknowledge events only after a beacon has listed that route.
 func TestNewRouteTriggersBeacon(t *testing.T) {
 	t.Parallel()
 	b := newLeaderBridge(t, 0)

@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestBeaconTrackerModel checks that every event up to the revision that a node reports as received has reached
-// its NATS server, or was reported as lost by the node or by a reset.
+// TestBeaconTrackerModel checks that every event up to the revision that a node reports as received
+// has reached its NATS server, or was reported as lost by the node or by a reset.
 func TestBeaconTrackerModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -72,9 +72,10 @@ type leader struct {
 	route            route
 }
 
-// simulation is the cluster of TestBeaconTrackerModel. Two nodes can be the leader, and each has a NATS server and
-// a publisher. A third node's server has a route to both, and that node's BeaconTracker is under test. Each
-// connection is a queue of packets, which can be delivered one by one, truncated or lost.
+// simulation is the cluster of TestBeaconTrackerModel. Two nodes can be the leader, and each has a
+// NATS server and a publisher. A third node's server has a route to both, and that node's
+// BeaconTracker is under test. Each connection is a queue of packets, which can be delivered one by
+// one, truncated or lost.
 type simulation struct {
 	now       time.Time
 	committed uint64
@@ -166,8 +167,8 @@ func (c *leader) finishBeacon(seq uint64) *protocol.Beacon {
 
 func (c *leader) receivePong(p packet) { c.confirmed, c.confirmedSeq = p.ping.revision, p.ping.seq }
 
-// brokerReceives delivers a packet from the publisher of c to its NATS server. Live is false on a connection that
-// was lost.
+// brokerReceives delivers a packet from the publisher of c to its NATS server. Live is false on a
+// connection that was lost.
 func (sim *simulation) brokerReceives(c *leader, p packet, live bool) {
 	if p.ping != nil {
 		if live {
@@ -206,7 +207,8 @@ func (sim *simulation) thirdBrokerReceives(p packet) {
 	}
 }
 
-// thirdNodeReceives delivers a packet from the third NATS server to its node, which answers beacons.
+// thirdNodeReceives delivers a packet from the third NATS server to its node, which answers
+// beacons.
 func (sim *simulation) thirdNodeReceives(p packet) {
 	if p.reset != nil {
 		sim.beacons.Reset(*p.reset)
@@ -251,9 +253,9 @@ func (sim *simulation) leaderReceives(c *leader, p packet) {
 	}
 }
 
-// missing returns the first event after revision after, and up to revision, that the third NATS server has not
-// received and that was not reported as lost, neither in a reset nor in the range known. It returns 0 if there is
-// none.
+// missing returns the first event after revision after, and up to revision, that the third NATS
+// server has not received and that was not reported as lost, neither in a reset nor in the range
+// known. It returns 0 if there is none.
 func (sim *simulation) missing(after, revision uint64, known *protocol.Range) uint64 {
 	covered := sim.covered
 	if known != nil {
@@ -450,8 +452,8 @@ func (sim *simulation) draw(t *rapid.T) {
 	choices[rapid.SampledFrom(names).Draw(t, "step")](t)
 }
 
-// wantSafe checks that everything that c has published and reports as safe has reached the third NATS server,
-// provided that the third node has recently acknowledged a beacon.
+// wantSafe checks that everything that c has published and reports as safe has reached the third
+// NATS server, provided that the third node has recently acknowledged a beacon.
 func (sim *simulation) wantSafe(t *rapid.T, c *leader) {
 	safe := c.acks.safeRevision(c.confirmed, sim.now)
 	c.conn[len(c.conn)-1].beacon.Safe = safe

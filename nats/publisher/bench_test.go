@@ -13,8 +13,9 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// BenchmarkPublish compares a publisher with direct calls of the client library. Both send the same messages by
-// turns in one run, on connections of the same kind, until the NATS server has them all.
+// BenchmarkPublish compares a publisher with direct calls of the client library. Both send the same
+// messages by turns in one run, on connections of the same kind, until the NATS server has them
+// all.
 //
 //   - bare-ns/event: PublishMsg with messages that exist already
 //   - encode-ns/event: EncodeEvent and PublishMsg in one loop

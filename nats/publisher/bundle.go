@@ -37,11 +37,12 @@ func (p *Publisher) bundling() bool {
 	return p.o.Bundles && p.o.Interest != nil && p.o.Acks.allowBundles(time.Now())
 }
 
-// bundle adds an event to the bundles that have subscribers, and reports whether there are any. Form is the subject
-// form of the key, and alone reports whether the event also has subscribers of its own.
+// bundle adds an event to the bundles that have subscribers, and reports whether there are any.
+// Form is the subject form of the key, and alone reports whether the event also has subscribers of
+// its own.
 //
-// Those may be watches that have seen no change yet. They receive each change twice until their first bundle arrives, so the
-// first change of a large batch is then published immediately.
+// Those may be watches that have seen no change yet. They receive each change twice until their
+// first bundle arrives, so the first change of a large batch is then published immediately.
 func (s *session) bundle(e *fanout.Event, form string, alone bool) (subscribed bool, err error) {
 	for tokens, prefix := range prefixes(form) {
 		b := s.bundles[prefix]
@@ -80,7 +81,8 @@ func (s *session) bundle(e *fanout.Event, form string, alone bool) (subscribed b
 	return subscribed, nil
 }
 
-// publishBundles flushes all bundles. Call it before publishing anything that must follow their events.
+// publishBundles flushes all bundles. Call it before publishing anything that must follow their
+// events.
 func (s *session) publishBundles() error {
 	for _, b := range s.bundles {
 		if err := s.publishBundle(b); err != nil {
@@ -95,7 +97,8 @@ func (s *session) publishBundle(b *bundle) error {
 	if len(b.data) == 0 {
 		return nil
 	}
-	// The link takes the place of the reply subject, because a header would nearly double what each subscriber allocates.
+	// The link takes the place of the reply subject, because a header would nearly double what each
+	// subscriber allocates.
 	m := nats.Msg{Subject: b.subject, Reply: strconv.FormatUint(b.after, 10), Data: b.data}
 	if len(b.matching) > 0 {
 		m.Header = nats.Header{protocol.HeaderMatching: {string(b.matching[1:])}}

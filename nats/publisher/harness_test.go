@@ -19,8 +19,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// bridge is the test harness: a running publisher with its ring, a connection through a proxy, a NATS server, and
-// a listener that is connected to the server directly.
+// bridge is the test harness: a running publisher with its ring, a connection through a proxy, a
+// NATS server, and a listener that is connected to the server directly.
 type bridge struct {
 	t          testing.TB
 	ctx        context.Context
@@ -200,10 +200,10 @@ func (b *bridge) wantConfirmedGrew(last uint64) {
 	}
 }
 
-// listener receives all of a publisher's messages on one connection, in order and without loss. It checks the
-// invariants that hold under any fault: beacon numbers increase, the published revision never decreases, and
-// everything that a beacon reports as published has arrived before it or was covered by a reset. A node that
-// receives the same messages therefore misses nothing either.
+// listener receives all of a publisher's messages on one connection, in order and without loss. It
+// checks the invariants that hold under any fault: beacon numbers increase, the published revision
+// never decreases, and everything that a beacon reports as published has arrived before it or was
+// covered by a reset. A node that receives the same messages therefore misses nothing either.
 type listener struct {
 	t        testing.TB
 	conn     *nats.Conn
@@ -270,7 +270,8 @@ func (l *listener) untilCovered(ctx context.Context, revision uint64) {
 	l.until(ctx, "every revision is received or announced as lost", func() bool { return l.through >= revision })
 }
 
-// settle processes all messages that are in flight: it publishes its own message and stops when that arrives.
+// settle processes all messages that are in flight: it publishes its own message and stops when
+// that arrives.
 func (l *listener) settle(ctx context.Context) {
 	l.t.Helper()
 	mark := "_" + protocol.DefaultWatchRoot + ".mark"

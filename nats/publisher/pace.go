@@ -14,12 +14,13 @@ const (
 	forgetAfter   = 500 * time.Millisecond // the average is reset after this long without a ping; an idle publisher pings once per second
 )
 
-// pace makes publishing pause while deliveries are backing up. The NATS server writes to every subscriber's socket after
-// each publication, and that system call costs as much as several events, so events that wait can share it.
+// pace makes publishing pause while deliveries are backing up. The NATS server writes to every
+// subscriber's socket after each publication, and that system call costs as much as several events,
+// so events that wait can share it.
 //
-// A pause requires both a slow server and several queued writes. A slow server alone only indicates many
-// subscribers. A pause that collects at most one write was useless, so it is not repeated. The deliveries in the
-// peers benchmark depend on it.
+// A pause requires both a slow server and several queued writes. A slow server alone only indicates
+// many subscribers. A pause that collects at most one write was useless, so it is not repeated. The
+// deliveries in the peers benchmark depend on it.
 type pace struct {
 	roundTrip atomic.Int64 // smoothed round-trip time of a ping, in nanoseconds
 	last      time.Time    // time of the last reply; used only by observe

@@ -12,7 +12,8 @@ import (
 // writes returns the events of n separate writes.
 func writes(n int) []*fanout.Event { return slices.Repeat([]*fanout.Event{{}}, n) }
 
-// TestPauseOnlyForBacklog: however slowly the server replies, publishing pauses only if several writes were waiting.
+// TestPauseOnlyForBacklog: however slowly the server replies, publishing pauses only if several
+// writes were waiting.
 func TestPauseOnlyForBacklog(t *testing.T) {
 	t.Parallel()
 	p := &Publisher{o: Options{Interest: func(string) bool { return true }}}
@@ -74,8 +75,8 @@ func TestPauseWhileBusy(t *testing.T) {
 	}
 }
 
-// TestPauseBetweenPublications checks that under CPU load the next event is published after a pause, unless the
-// publisher stops.
+// TestPauseBetweenPublications checks that under CPU load the next event is published after a
+// pause, unless the publisher stops.
 func TestPauseBetweenPublications(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{inProcess: true})

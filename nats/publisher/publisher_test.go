@@ -74,8 +74,8 @@ func TestPublisherInOrder(t *testing.T) {
 	}
 }
 
-// TestPublisherConfirmsOnlyAfterPong checks that events are confirmed when the NATS server has answered a
-// ping after them, not when they were passed to the connection.
+// TestPublisherConfirmsOnlyAfterPong checks that events are confirmed when the NATS server has
+// answered a ping after them, not when they were passed to the connection.
 func TestPublisherConfirmsOnlyAfterPong(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{}).run()
@@ -107,8 +107,8 @@ func TestPublisherConfirmsOnlyAfterPong(t *testing.T) {
 	b.wantConfirmedGrew(5010)
 }
 
-// TestPublisherStalledBrokerDelaysNoWrite checks that a NATS server that accepts no data delays only the
-// publisher.
+// TestPublisherStalledBrokerDelaysNoWrite checks that a NATS server that accepts no data delays
+// only the publisher.
 func TestPublisherStalledBrokerDelaysNoWrite(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{}).run()
@@ -171,8 +171,9 @@ func TestPublisherContinuesAfterConfirmed(t *testing.T) {
 	}
 }
 
-// TestNoEventOvertakesAfterReconnect stops the publisher just before it sends an event, while its connection breaks with
-// two earlier ones unconfirmed. That event must not be the first on the next connection.
+// TestNoEventOvertakesAfterReconnect stops the publisher just before it sends an event, while its
+// connection breaks with two earlier ones unconfirmed. That event must not be the first on the next
+// connection.
 func TestNoEventOvertakesAfterReconnect(t *testing.T) {
 	t.Parallel()
 	attempted := make(chan struct{}, 1)
@@ -229,8 +230,8 @@ func TestPublisherManyCuts(t *testing.T) {
 	}
 }
 
-// TestPublisherAnnouncesWhatTheRingLost checks that events which the ring has dropped while the NATS server was
-// unreachable are announced with their exact range.
+// TestPublisherAnnouncesWhatTheRingLost checks that events which the ring has dropped while the
+// NATS server was unreachable are announced with their exact range.
 func TestPublisherAnnouncesWhatTheRingLost(t *testing.T) {
 	t.Parallel()
 	const slots = 64
@@ -258,8 +259,8 @@ func TestPublisherAnnouncesWhatTheRingLost(t *testing.T) {
 	})
 }
 
-// TestPublisherAnnouncesLostUntilConfirmed checks that Options.Lost is announced before anything else, again in
-// each session until the NATS server has confirmed it.
+// TestPublisherAnnouncesLostUntilConfirmed checks that Options.Lost is announced before anything
+// else, again in each session until the NATS server has confirmed it.
 func TestPublisherAnnouncesLostUntilConfirmed(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{after: 50, lost: &protocol.Range{From: 20, To: 50}})
@@ -312,8 +313,8 @@ func TestPublisherBeaconConfirmsNothing(t *testing.T) {
 	}
 }
 
-// TestPublisherConnBuffersNothing checks that the connection rejects messages while it is disconnected. Buffered
-// ones would be sent out of order.
+// TestPublisherConnBuffersNothing checks that the connection rejects messages while it is
+// disconnected. Buffered ones would be sent out of order.
 func TestPublisherConnBuffersNothing(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{})
@@ -362,8 +363,8 @@ func TestPublisherAnnouncesReset(t *testing.T) {
 	b.wantRevisions(b.listener.revisions()[10:], 501, 510)
 }
 
-// TestPublisherResetsOversizedEvent checks that an event which exceeds the NATS server's maximum payload is announced
-// as lost.
+// TestPublisherResetsOversizedEvent checks that an event which exceeds the NATS server's maximum
+// payload is announced as lost.
 func TestPublisherResetsOversizedEvent(t *testing.T) {
 	t.Parallel()
 	const limit = 1024
@@ -461,8 +462,9 @@ func TestPublisherDroppedWrites(t *testing.T) {
 	}
 }
 
-// TestPublisherWithoutPermission checks that an event which the NATS server rejects is not confirmed, although the
-// NATS server answers pings, and that publishing continues when the permission is granted.
+// TestPublisherWithoutPermission checks that an event which the NATS server rejects is not
+// confirmed, although the NATS server answers pings, and that publishing continues when the
+// permission is granted.
 func TestPublisherWithoutPermission(t *testing.T) {
 	t.Parallel()
 	var options *server.Options
@@ -495,8 +497,8 @@ func TestPublisherWithoutPermission(t *testing.T) {
 	b.listener.untilCovered(b.ctx, 60)
 }
 
-// TestPublisherEndsWithItsConnection checks that Run returns an error if the connection is closed permanently, and
-// does not wait for another one.
+// TestPublisherEndsWithItsConnection checks that Run returns an error if the connection is closed
+// permanently, and does not wait for another one.
 func TestPublisherEndsWithItsConnection(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{}).run()
@@ -509,8 +511,8 @@ func TestPublisherEndsWithItsConnection(t *testing.T) {
 	}
 }
 
-// interested returns a publisher that knows of the NATS server's subscriptions, with the given options, and a
-// client.
+// interested returns a publisher that knows of the NATS server's subscriptions, with the given
+// options, and a client.
 func interested(t *testing.T, o Options, broker ...func(*server.Options)) (*bridge, *nats.Conn) {
 	t.Helper()
 	b := &bridge{t: t, ctx: natstest.Context(t)}
@@ -528,9 +530,9 @@ func interested(t *testing.T, o Options, broker ...func(*server.Options)) (*brid
 	return b, natstest.Dial(t, b.broker.ClientURL())
 }
 
-// TestPublisherSkipsWithoutSubscription checks that an event without a subscription is not sent to the NATS server
-// and counts as published. A client that has subscribed, to a key or a pattern, and has flushed its connection
-// gets the next event.
+// TestPublisherSkipsWithoutSubscription checks that an event without a subscription is not sent to
+// the NATS server and counts as published. A client that has subscribed, to a key or a pattern, and
+// has flushed its connection gets the next event.
 func TestPublisherSkipsWithoutSubscription(t *testing.T) {
 	t.Parallel()
 	b, client := interested(t, Options{})
@@ -598,8 +600,8 @@ func TestPublisherDrain(t *testing.T) {
 	}
 }
 
-// TestPublisherAbandonsSilentServer checks that the publisher abandons a server that accepts data but never
-// replies, even while there are no events.
+// TestPublisherAbandonsSilentServer checks that the publisher abandons a server that accepts data
+// but never replies, even while there are no events.
 func TestPublisherAbandonsSilentServer(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{})
@@ -646,8 +648,8 @@ func TestPublisherEndsWhileStalled(t *testing.T) {
 	natstest.WantNoGoroutineIn(t, "publisher.(*Publisher)", "publisher.(*session)")
 }
 
-// TestPublisherStopKeepsConnectionOpen checks that a publisher that stops during a ping leaves the connection open,
-// because closing it would lose the messages in flight.
+// TestPublisherStopKeepsConnectionOpen checks that a publisher that stops during a ping leaves the
+// connection open, because closing it would lose the messages in flight.
 func TestPublisherStopKeepsConnectionOpen(t *testing.T) {
 	b := newBridge(t, bridgeOptions{}).run()
 	b.push(1)
@@ -662,7 +664,8 @@ func TestPublisherStopKeepsConnectionOpen(t *testing.T) {
 	}
 }
 
-// TestPublisherEndsUnderLoad checks that a publisher stops without first publishing everything in the ring.
+// TestPublisherEndsUnderLoad checks that a publisher stops without first publishing everything in
+// the ring.
 func TestPublisherEndsUnderLoad(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{inProcess: true})

@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
-// TestResetFollowsEarlierBundles checks that a subscriber to bundles receives a reset between the changes before it and those
-// after it, as a subscriber to events does.
+// TestResetFollowsEarlierBundles checks that a subscriber to bundles receives a reset between the
+// changes before it and those after it, as a subscriber to events does.
 func TestResetFollowsEarlierBundles(t *testing.T) {
 	t.Parallel()
 	b, client := interested(t, Options{Bundles: true})
@@ -25,8 +25,8 @@ func TestResetFollowsEarlierBundles(t *testing.T) {
 	}
 	natstest.Flush(t, b.ctx, client)
 
-	// Ring.Reset would evict the first event. Without the eviction, the publisher reads all three together, as it does if the
-	// ring is reset in the middle of a read.
+	// Ring.Reset would evict the first event. Without the eviction, the publisher reads all three
+	// together, as it does if the ring is reset in the middle of a read.
 	b.ring.Push(b.event(nil))
 	b.revision = 500
 	b.ring.Push(&fanout.Event{Op: fanout.Reset, Revision: b.revision})

@@ -21,7 +21,8 @@ func (b *bridge) newSession() *session {
 	}
 }
 
-// TestSessionEndsWithItsConnection: on the next one, its events would overtake those that must be republished.
+// TestSessionEndsWithItsConnection: on the next one, its events would overtake those that must be
+// republished.
 func TestSessionEndsWithItsConnection(t *testing.T) {
 	t.Parallel()
 	for name, inProcess := range map[string]bool{"with the link's epoch": false, "with a replaced dialer": true} {
@@ -51,7 +52,8 @@ func TestFailedEventIsNotSkipped(t *testing.T) {
 	}
 }
 
-// TestSessionConfirmsOnlyItsOwnEvents: its first ping proves nothing about those that were sent on a lost connection.
+// TestSessionConfirmsOnlyItsOwnEvents: its first ping proves nothing about those that were sent on
+// a lost connection.
 func TestSessionConfirmsOnlyItsOwnEvents(t *testing.T) {
 	t.Parallel()
 	b := newBridge(t, bridgeOptions{})
@@ -81,7 +83,8 @@ func TestIdleSessionNoticesALostConnection(t *testing.T) {
 	wait.Eventually(t, "the next session's beacon is confirmed", func() bool { return b.publisher.confirmedSeq.Load() > 1 })
 }
 
-// TestNewPublisherContinuesItsPredecessor: it follows the earlier beacons, and does not summarize changes that it never read.
+// TestNewPublisherContinuesItsPredecessor: it follows the earlier beacons, and does not summarize
+// changes that it never read.
 func TestNewPublisherContinuesItsPredecessor(t *testing.T) {
 	t.Parallel()
 	b, _ := interested(t, Options{After: 50, Lost: &protocol.Range{From: 20, To: 50}, Beacons: 7})
@@ -93,7 +96,8 @@ func TestNewPublisherContinuesItsPredecessor(t *testing.T) {
 	}
 }
 
-// TestDrainWaitsForTheServerFirst: an earlier beacon would not report the revision, so no node could acknowledge it.
+// TestDrainWaitsForTheServerFirst: an earlier beacon would not report the revision, so no node
+// could acknowledge it.
 func TestDrainWaitsForTheServerFirst(t *testing.T) {
 	t.Parallel()
 	b, _ := interested(t, Options{})

@@ -33,8 +33,8 @@ func TestPingsArePaced(t *testing.T) {
 	}
 }
 
-// TestBundles checks that a subscriber to a pattern's bundles receives each matching event once and in order,
-// until a node joins whose NATS server does not apply permissions to bundles.
+// TestBundles checks that a subscriber to a pattern's bundles receives each matching event once and
+// in order, until a node joins whose NATS server does not apply permissions to bundles.
 func TestBundles(t *testing.T) {
 	t.Parallel()
 	acks := NewAckTracker("a")
@@ -136,7 +136,8 @@ func TestBundles(t *testing.T) {
 	}
 }
 
-// TestLargeValuesInBundles checks that events that each fit in a message never make a bundle too large to publish.
+// TestLargeValuesInBundles checks that events that each fit in a message never make a bundle too
+// large to publish.
 func TestLargeValuesInBundles(t *testing.T) {
 	t.Parallel()
 	b, client := interested(t, Options{Bundles: true})
@@ -170,7 +171,8 @@ func TestLargeValuesInBundles(t *testing.T) {
 	}
 }
 
-// TestBundleTooLarge checks that a reset is published for the changes in a bundle that exceeds max_payload.
+// TestBundleTooLarge checks that a reset is published for the changes in a bundle that exceeds
+// max_payload.
 func TestBundleTooLarge(t *testing.T) {
 	t.Parallel()
 	b, client := interested(t, Options{Bundles: true}, func(o *server.Options) { o.MaxPayload = 4 << 10 })
@@ -190,8 +192,8 @@ func TestBundleTooLarge(t *testing.T) {
 	}
 }
 
-// TestBundlesCountMatchingEvents checks that each bundle with a part of a batch gives the number of the batch's events under
-// its prefix, and that other bundles have no header.
+// TestBundlesCountMatchingEvents checks that each bundle with a part of a batch gives the number of
+// the batch's events under its prefix, and that other bundles have no header.
 func TestBundlesCountMatchingEvents(t *testing.T) {
 	t.Parallel()
 	b, client := interested(t, Options{Bundles: true})
@@ -230,7 +232,8 @@ func TestBundlesCountMatchingEvents(t *testing.T) {
 	}
 }
 
-// A watch that has seen no change subscribes to both, and leaves the events when its first bundle arrives.
+// A watch that has seen no change subscribes to both, and leaves the events when its first bundle
+// arrives.
 func TestLargeBatchStartsWithAShortBundle(t *testing.T) {
 	t.Parallel()
 	b, client := interested(t, Options{Bundles: true})

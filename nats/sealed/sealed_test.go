@@ -62,7 +62,8 @@ func options(id interface {
 	return nats.MirrorOptions{Identity: id, Logger: slog.New(slog.DiscardHandler)}
 }
 
-// TestRecordedValueOpens: every later version must open what the first one with sealed values has stored.
+// TestRecordedValueOpens: every later version must open what the first one with sealed values has
+// stored.
 func TestRecordedValueOpens(t *testing.T) {
 	const dir = "../../e2e/testdata/released/sealed/"
 	got, err := must(sealed.ReadIdentity(dir+"identity.txt")).Open("shop.db main.password", must(os.ReadFile(dir+"value.txt")))
@@ -119,7 +120,8 @@ func TestReadIdentity(t *testing.T) {
 	}
 }
 
-// TestIdentityAppendedWithoutANewline: a running consumer and its next start either use the new key, or name the broken line.
+// TestIdentityAppendedWithoutANewline: a running consumer and its next start either use the new
+// key, or name the broken line.
 func TestIdentityAppendedWithoutANewline(t *testing.T) {
 	added := must(age.GenerateX25519Identity())
 	generated := "# created: 2027-01-01T00:00:00Z\n# public key: " + added.Recipient().String() + "\n" + added.String() + "\n"
@@ -144,8 +146,8 @@ func TestIdentityAppendedWithoutANewline(t *testing.T) {
 	}
 }
 
-// TestSettingsNeedOnlyTheValuesOfTheirFields: with or without an identity, a value for another program blocks nothing, and a field
-// never gets ciphertext.
+// TestSettingsNeedOnlyTheValuesOfTheirFields: with or without an identity, a value for another
+// program blocks nothing, and a field never gets ciphertext.
 func TestSettingsNeedOnlyTheValuesOfTheirFields(t *testing.T) {
 	key, id, path := newIdentity(t)
 	other, _, _ := newIdentity(t)
@@ -249,7 +251,8 @@ func TestAChangeDecryptsOnlyItsOwnKey(t *testing.T) {
 	}
 }
 
-// TestIdentityOutlastsChdir: a relative path keeps its meaning, so a key that is added later is still found.
+// TestIdentityOutlastsChdir: a relative path keeps its meaning, so a key that is added later is
+// still found.
 func TestIdentityOutlastsChdir(t *testing.T) {
 	_, _, path := newIdentity(t)
 	t.Chdir(filepath.Dir(path))

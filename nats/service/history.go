@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// Historian is implemented by a [Backend] or [ReplicaBackend] that keeps past versions of keys. Other backends
-// reject requests for them.
+// Historian is implemented by a [Backend] or [ReplicaBackend] that keeps past versions of keys.
+// Other backends reject requests for them.
 type Historian interface {
 	// History returns the versions of a key, newest first.
 	History(key string) ([]protocol.Version, error)
@@ -52,7 +52,8 @@ type getter interface {
 	Get(key string) (protocol.Entry, error)
 }
 
-// serveLookup replies to a get request from the local state. A history is a bulk read, so it waits for a turn.
+// serveLookup replies to a get request from the local state. A history is a bulk read, so it waits
+// for a turn.
 func (r *responder) serveLookup(ctx context.Context, c caller, b getter, q lookup) {
 	var e protocol.Entry
 	var err error
@@ -84,7 +85,8 @@ func (r *responder) sendHistory(ctx context.Context, c caller, past Historian, k
 	if err != nil {
 		return r.errStopped
 	}
-	// JSON needs up to 6 bytes for each byte of a value, and half of the message is left for the other fields.
+	// JSON needs up to 6 bytes for each byte of a value, and half of the message is left for the
+	// other fields.
 	data, err := protocol.EncodeHistory(key, versions, int(min(protocol.InlineBytes, r.conn.MaxPayload()/12)))
 	release()
 	if err == nil && errors.Is(r.send(c, nil, data), nats.ErrMaxPayload) {

@@ -101,7 +101,8 @@ type oneList struct {
 
 func (l oneList) List(fanout.Filter) (Listing, error) { return l.listing, nil }
 
-// mutedListings returns listings whose messages nobody receives, with some slots taken. Call it in a synctest bubble.
+// mutedListings returns listings whose messages nobody receives, with some slots taken. Call it in
+// a synctest bubble.
 func mutedListings(t *testing.T, taken int) *listings {
 	t.Helper()
 	conn, err := nats.Connect("", nats.InProcessServer(muteBroker{}))
@@ -119,7 +120,8 @@ func mutedListings(t *testing.T, taken int) *listings {
 	return l
 }
 
-// TestWindowShrinksWithManyLists: the more lists are open, the less of each can queue ahead of writes and events.
+// TestWindowShrinksWithManyLists: the more lists are open, the less of each can queue ahead of
+// writes and events.
 func TestWindowShrinksWithManyLists(t *testing.T) {
 	t.Parallel()
 	for open, want := range map[int]uint64{1: protocol.MaxOpenChunks, MaxListings: 4} {
@@ -144,8 +146,8 @@ func TestWindowShrinksWithManyLists(t *testing.T) {
 	}
 }
 
-// TestListWaitsForASlot: a request takes the next free place. After a second it is rejected instead, because its
-// client would soon retry, and both requests would be served.
+// TestListWaitsForASlot: a request takes the next free place. After a second it is rejected
+// instead, because its client would soon retry, and both requests would be served.
 func TestListWaitsForASlot(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -162,8 +164,9 @@ func TestListWaitsForASlot(t *testing.T) {
 	})
 }
 
-// TestAbandonedListsDoNotJam simulates released clients, which neither acknowledge nor end a list that they have given
-// up. After a burst of such lists, callers that wait for only 2 s are served again, however many there are.
+// TestAbandonedListsDoNotJam simulates released clients, which neither acknowledge nor end a list
+// that they have given up. After a burst of such lists, callers that wait for only 2 s are served
+// again, however many there are.
 func TestAbandonedListsDoNotJam(t *testing.T) {
 	t.Parallel()
 	const burst, timeout, recovery, seconds = 3000, 2 * time.Second, 3, 20

@@ -12,7 +12,8 @@ import (
 	"github.com/watchcast/watchcast/nats/service"
 )
 
-// startScanning starts a service with three keys, whose lists of kvtest.Scan continue until the test ends them.
+// startScanning starts a service with three keys, whose lists of kvtest.Scan continue until the
+// test ends them.
 func startScanning(t *testing.T) (*kvtest.Backend, *kvtest.KV) {
 	backend := kvtest.NewBackend()
 	backend.Fill(3, 1)
@@ -25,7 +26,8 @@ func asGoClient(h nats.Header) nats.Header {
 	return h
 }
 
-// TestScansBlockNoSmallList: more scans than there are slots take neither the turn nor the slot of another list.
+// TestScansBlockNoSmallList: more scans than there are slots take neither the turn nor the slot of
+// another list.
 func TestScansBlockNoSmallList(t *testing.T) {
 	t.Parallel()
 	backend, k := startScanning(t)
@@ -50,7 +52,8 @@ func TestScansBlockNoSmallList(t *testing.T) {
 	wait.Eventually(t, "all slots are free", func() bool { return k.Service.LongScans() == 0 && k.Service.OpenListings() == 0 })
 }
 
-// TestScanWaitsForSilentClient: a scan stops once its empty chunks fill the window, and completes if the client returns.
+// TestScanWaitsForSilentClient: a scan stops once its empty chunks fill the window, and completes
+// if the client returns.
 func TestScanWaitsForSilentClient(t *testing.T) {
 	t.Parallel()
 	backend, k := startScanning(t)
@@ -67,7 +70,8 @@ func TestScanWaitsForSilentClient(t *testing.T) {
 	}
 }
 
-// TestPlainScanStartsWithItsEntries: nats req prints only the first chunk, so that must not be empty.
+// TestPlainScanStartsWithItsEntries: nats req prints only the first chunk, so that must not be
+// empty.
 func TestPlainScanStartsWithItsEntries(t *testing.T) {
 	t.Parallel()
 	backend, k := startScanning(t)

@@ -37,7 +37,8 @@ func listsOpened(b *kvtest.Backend) int {
 	return b.Listed
 }
 
-// TestSmallListDoesNotWait: small lists are served while large ones hold every slot and wait for a turn.
+// TestSmallListDoesNotWait: small lists are served while large ones hold every slot and wait for a
+// turn.
 func TestSmallListDoesNotWait(t *testing.T) {
 	t.Parallel()
 	k, pace := startBoth(t)
@@ -75,7 +76,8 @@ func TestSmallListDoesNotWait(t *testing.T) {
 	}
 }
 
-// TestSmallListsLeaveRoomForGets: lists that wait for their trials are bounded, and hold up neither gets nor further lists.
+// TestSmallListsLeaveRoomForGets: lists that wait for their trials are bounded, and hold up neither
+// gets nor further lists.
 func TestSmallListsLeaveRoomForGets(t *testing.T) {
 	t.Parallel()
 	k, _ := startBoth(t)
@@ -115,7 +117,8 @@ func TestSmallListNeedsProofOfLeadership(t *testing.T) {
 	}
 }
 
-// TestEagerBackendGetsNoExtraLists: another program's backend may run a whole query for each list, so neither shortcut applies.
+// TestEagerBackendGetsNoExtraLists: another program's backend may run a whole query for each list,
+// so neither shortcut applies.
 func TestEagerBackendGetsNoExtraLists(t *testing.T) {
 	t.Parallel()
 	b := kvtest.NewBackend()
@@ -133,7 +136,8 @@ func TestEagerBackendGetsNoExtraLists(t *testing.T) {
 	}
 }
 
-// TestConcurrentListsKeepTheirEntries: replies reuse buffers, but never one that another reply or the cache still needs.
+// TestConcurrentListsKeepTheirEntries: replies reuse buffers, but never one that another reply or
+// the cache still needs.
 func TestConcurrentListsKeepTheirEntries(t *testing.T) {
 	t.Parallel()
 	k, _ := startBoth(t)
@@ -164,7 +168,8 @@ func TestConcurrentListsKeepTheirEntries(t *testing.T) {
 	}
 }
 
-// TestCachedListNeedsNoTrial: in a fleet that starts, only the first requests find out that their list is large.
+// TestCachedListNeedsNoTrial: in a fleet that starts, only the first requests find out that their
+// list is large.
 func TestCachedListNeedsNoTrial(t *testing.T) {
 	t.Parallel()
 	k, _ := startBoth(t)

@@ -8,8 +8,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// oversizedEntry is an entry that did not fit into a NATS message. An application with package raftwatch can store
-// one, and so can a node whose external NATS server had a higher limit before.
+// oversizedEntry is an entry that did not fit into a NATS message. An application with package
+// raftwatch can store one, and so can a node whose external NATS server had a higher limit before.
 type oversizedEntry struct {
 	key        string
 	revision   uint64
@@ -27,8 +27,9 @@ func (e oversizedEntry) err() error {
 // maxOversized is how many oversized entries a service remembers.
 const maxOversized = 1024
 
-// oversized remembers the entries on which replies have failed. A watch retries such a request until the key changes, so
-// the service rejects it without [Backend.Linearize], which may append an entry to the Raft log each time.
+// oversized remembers the entries on which replies have failed. A watch retries such a request
+// until the key changes, so the service rejects it without [Backend.Linearize], which may append an
+// entry to the Raft log each time.
 type oversized struct {
 	mu      sync.Mutex
 	entries []oversizedEntry // oldest first

@@ -73,8 +73,8 @@ func TestReplicaReads(t *testing.T) {
 	}
 }
 
-// patientBackend keeps reads waiting beyond [service.AwaitTime] until release is called, so that a busy host cannot make them
-// expire while a test sets them up.
+// patientBackend keeps reads waiting beyond [service.AwaitTime] until release is called, so that a
+// busy host cannot make them expire while a test sets them up.
 type patientBackend struct {
 	*kvtest.ReplicaBackend
 	released context.Context
@@ -158,7 +158,8 @@ func TestReplicaLimitsWaitingReads(t *testing.T) {
 	}
 }
 
-// TestReplicaStopInterruptsWaitingReads: Stop does not wait for reads to expire, which also results in a 503.
+// TestReplicaStopInterruptsWaitingReads: Stop does not wait for reads to expire, which also results
+// in a 503.
 func TestReplicaStopInterruptsWaitingReads(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
@@ -204,8 +205,8 @@ func TestReplicasShareRequests(t *testing.T) {
 	}
 }
 
-// TestReplicaAwaitsForMany: requests that wait for a revision take no slots of open lists, so many clients
-// can ask simultaneously what they have missed.
+// TestReplicaAwaitsForMany: requests that wait for a revision take no slots of open lists, so many
+// clients can ask simultaneously what they have missed.
 func TestReplicaAwaitsForMany(t *testing.T) {
 	t.Parallel()
 	const requests = service.MaxAwaiting
@@ -236,7 +237,8 @@ func TestReplicaAwaitsForMany(t *testing.T) {
 	}
 }
 
-// TestReplicaQueuesLists checks that lists whose clients offer to wait are queued beyond MaxAwaiting instead of rejected.
+// TestReplicaQueuesLists checks that lists whose clients offer to wait are queued beyond
+// MaxAwaiting instead of rejected.
 func TestReplicaQueuesLists(t *testing.T) {
 	t.Parallel()
 	const requests = service.MaxAwaiting + 100

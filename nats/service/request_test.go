@@ -148,10 +148,10 @@ func TestForeignHeaders(t *testing.T) {
 	}
 }
 
-// TestBrokenHeadersAreRejected checks that every operation refuses a request if the client
-// library has dropped some of its headers, so that no condition is ignored. The library drops
-// all headers if it cannot parse a line, and those after an empty line, such as one from a value
-// that ends with a line feed. However many such requests arrive, the log gains a single line per period.
+// TestBrokenHeadersAreRejected checks that every operation refuses a request if the client library
+// has dropped some of its headers, so that no condition is ignored. The library drops all headers
+// if it cannot parse a line, and those after an empty line, such as one from a value that ends with
+// a line feed. However many such requests arrive, the log gains a single line per period.
 func TestBrokenHeadersAreRejected(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())
@@ -210,9 +210,9 @@ func TestMissingHeadersAreAccepted(t *testing.T) {
 	}
 }
 
-// TestBothSpellingsOfWhiteSpace checks that a request may contain blanks beyond ASCII either as they
-// are, as older programs send them, or percent-encoded. Lists contain them as they are, for the
-// same programs. Subjects of events contain them percent-encoded.
+// TestBothSpellingsOfWhiteSpace checks that a request may contain blanks beyond ASCII either as
+// they are, as older programs send them, or percent-encoded. Lists contain them as they are, for
+// the same programs. Subjects of events contain them percent-encoded.
 func TestBothSpellingsOfWhiteSpace(t *testing.T) {
 	t.Parallel()
 	k := kvtest.Start(t, kvtest.NewBackend())

@@ -12,9 +12,9 @@ import (
 
 // slots limits the lists that are being sent to [MaxListings].
 //
-// A free slot goes to the newest request. A node cannot see whether a caller has given up, and the longer a request has
-// waited, the likelier that is. In the order of arrival, a long queue would serve only callers that have left, and their
-// retries would keep it long.
+// A free slot goes to the newest request. A node cannot see whether a caller has given up, and the
+// longer a request has waited, the likelier that is. In the order of arrival, a long queue would
+// serve only callers that have left, and their retries would keep it long.
 type slots struct {
 	mu      sync.Mutex
 	taken   int
@@ -52,8 +52,8 @@ func (s *slots) take(ctx context.Context, wait time.Duration) error {
 	}
 }
 
-// retake returns a slot to a list that has released its own. It may exceed the limit, because a list that has started
-// must not fail for lack of a slot. New requests wait in the meantime.
+// retake returns a slot to a list that has released its own. It may exceed the limit, because a
+// list that has started must not fail for lack of a slot. New requests wait in the meantime.
 func (s *slots) retake() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,6 +1,6 @@
-// Package history compares what the clients of a cluster observe with what its nodes have applied ([Log]), or with what its
-// writers know ([Ledger]). Each error names the guarantee that was broken. The package takes no locks, and needs no
-// simulation.
+// Package history compares what the clients of a cluster observe with what its nodes have applied
+// ([Log]), or with what its writers know ([Ledger]). Each error names the guarantee that was
+// broken. The package takes no locks, and needs no simulation.
 package history
 
 import "fmt"

@@ -11,11 +11,12 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// Ledger judges a set of keys by what their writers know. Unlike [Log], it trusts no node and needs no complete watcher, so it
-// survives lost events and restores.
+// Ledger judges a set of keys by what their writers know. Unlike [Log], it trusts no node and needs
+// no complete watcher, so it survives lost events and restores.
 //
-// Each write is a batch that also sets the key Head to a new ID, on the condition that Head is unchanged. The value and revision of
-// that key therefore determine all other keys. The states form a tree, in which a restore jumps to any earlier one.
+// Each write is a batch that also sets the key Head to a new ID, on the condition that Head is
+// unchanged. The value and revision of that key therefore determine all other keys. The states form
+// a tree, in which a restore jumps to any earlier one.
 type Ledger struct {
 	Head   string
 	empty  *State
@@ -121,7 +122,8 @@ func (l *Ledger) see(s *State) error {
 	return nil
 }
 
-// acknowledge notes that a write or a restore has led to a state. That supersedes everything that was applied before it was sent.
+// acknowledge notes that a write or a restore has led to a state. That supersedes everything that
+// was applied before it was sent.
 func (l *Ledger) acknowledge(s *State, cause *fanout.Event, sent moment) error {
 	if cause.Revision <= sent.shown {
 		return Ordered.Errorf("the cluster has acknowledged %s, although a client saw revision %d before it was sent", describe(cause), sent.shown)
@@ -228,7 +230,8 @@ func (l *Ledger) Read(s *State, start time.Time) error {
 	return l.see(s)
 }
 
-// Sequence checks a consumer that must show only whole states, in their order, each with a revision at which it was current.
+// Sequence checks a consumer that must show only whole states, in their order, each with a revision
+// at which it was current.
 type Sequence struct {
 	ledger   *Ledger
 	revision uint64
@@ -258,8 +261,8 @@ func (q *Sequence) Show(revision uint64, entries iter.Seq[*fanout.Event]) error 
 	return l.see(s)
 }
 
-// Missing returns a function like [Copy.Missing], for a consumer of all keys, or only of Head. The consumer may show a mix of
-// states, but then lacks a change from the first call that finds it so.
+// Missing returns a function like [Copy.Missing], for a consumer of all keys, or only of Head. The
+// consumer may show a mix of states, but then lacks a change from the first call that finds it so.
 func (l *Ledger) Missing(onlyHead bool, entries func() iter.Seq[*fanout.Event]) func() *Change {
 	var mixedSince time.Time
 	return func() *Change {

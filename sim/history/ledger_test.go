@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// testLedger has two acknowledged writes. The first sets a and b at revision 10, and the second deletes b at revision 20.
+// testLedger has two acknowledged writes. The first sets a and b at revision 10, and the second
+// deletes b at revision 20.
 type testLedger struct {
 	*Ledger
 	t             *testing.T

@@ -25,8 +25,9 @@ func (c *Change) equals(e *fanout.Event) bool {
 	return c.Key == e.Key && c.Revision == e.Revision && c.Op == e.Op && bytes.Equal(c.Value, e.Value)
 }
 
-// Log is the order of all changes. It comes from the nodes' own watchers, but is not taken on trust: every node must report the
-// same changes ([Stream.Record]), and they must match what the writers were told ([Log.Stored]).
+// Log is the order of all changes. It comes from the nodes' own watchers, but is not taken on
+// trust: every node must report the same changes ([Stream.Record]), and they must match what the
+// writers were told ([Log.Stored]).
 type Log struct {
 	changes []*Change
 	byKey   map[string][]*Change
@@ -83,8 +84,8 @@ func (l *Log) deletedSince(key string, revision uint64) bool {
 	return slices.ContainsFunc(l.byKey[key], func(c *Change) bool { return c.Op != fanout.Put && c.Revision >= revision })
 }
 
-// Compact forgets the changes that had been superseded by the given time, so that the log does not look like a leak. Every watcher
-// must have passed them.
+// Compact forgets the changes that had been superseded by the given time, so that the log does not
+// look like a leak. Every watcher must have passed them.
 func (l *Log) Compact(before time.Time) {
 	last := make(map[string]*Change)
 	for _, c := range l.changes {

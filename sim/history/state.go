@@ -82,7 +82,8 @@ func (c Copy) Missing() *Change {
 	})
 }
 
-// Receive checks a change that the consumer is about to apply. The revision of a repaired delete can be that of the repair.
+// Receive checks a change that the consumer is about to apply. The revision of a repaired delete
+// can be that of the repair.
 func (c Copy) Receive(e *fanout.Event) error {
 	log, old := c.stream.log, c.entry(e.Key)
 	undone := func(d *Change) bool { return d.Revision > e.Revision && !c.stream.precedes(d.Event) }

@@ -53,7 +53,8 @@ func (s *Stream) skip(done func(*Change) bool) *Change {
 	return nil
 }
 
-// FirstSince returns the first change under a pattern that was applied after the given time, or nil.
+// FirstSince returns the first change under a pattern that was applied after the given time, or
+// nil.
 func (l *Log) FirstSince(pattern string, t time.Time) *Change {
 	return l.Stream(pattern, 0).skip(func(c *Change) bool { return !c.Applied.After(t) })
 }
@@ -86,7 +87,8 @@ func (s *Stream) Lost(first, last uint64) error {
 	return nil
 }
 
-// Record is like Receive, for a node's watcher of all keys. It adds the change to the log if no other node has applied it yet.
+// Record is like Receive, for a node's watcher of all keys. It adds the change to the log if no
+// other node has applied it yet.
 func (s *Stream) Record(e *fanout.Event) (isNew bool, err error) {
 	isNew = s.Missing() == nil && s.precedes(e) && e.Revision > s.log.floor
 	if isNew {

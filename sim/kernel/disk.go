@@ -24,12 +24,15 @@ const (
 // SyncTime is the least time that a sync takes. Up to as much again is added at random.
 var SyncTime = time.Millisecond
 
-// Disk remembers what a power cut would leave of one directory. The real files stand for the page cache.
+// Disk remembers what a power cut would leave of one directory. The real files stand for the page
+// cache.
 //
-// It promises only what POSIX does: a sync of a file stores its data and size, and a sync of a directory stores its names. That is
-// stricter than ext4. However, a write during a sync counts as synced, and nothing that was synced is ever corrupted.
+// It promises only what POSIX does: a sync of a file stores its data and size, and a sync of a
+// directory stores its names. That is stricter than ext4. However, a write during a sync counts as
+// synced, and nothing that was synced is ever corrupted.
 //
-// Inode numbers and real paths differ between runs, so they must stay out of maps and allocated strings.
+// Inode numbers and real paths differ between runs, so they must stay out of maps and allocated
+// strings.
 type Disk struct {
 	Full                    bool    // nothing can grow
 	WriteErrors, ReadErrors float64 // the share of the calls that fail with EIO; syncs count as writes
@@ -42,7 +45,8 @@ type Disk struct {
 	observers []*func(path []byte)
 }
 
-// inode is a file or a directory. It keeps the real one alive, so that a deleted one can return, and no other gets its number.
+// inode is a file or a directory. It keeps the real one alive, so that a deleted one can return,
+// and no other gets its number.
 type inode struct {
 	number uint64
 
@@ -100,7 +104,8 @@ func newDisk(dir string) *Disk {
 	return d
 }
 
-// OnSync calls observe at the start of each sync, with the file's real path, until undo is called. It must not block.
+// OnSync calls observe at the start of each sync, with the file's real path, until undo is called.
+// It must not block.
 func (d *Disk) OnSync(observe func(path []byte)) (undo func()) {
 	return install(&d.observers, &observe)
 }
@@ -211,7 +216,8 @@ func changeFile(fd int, at, length int64) (_ int64, err error) {
 	if d := callersDisk(); d != nil {
 		length, err = d.change(fd, at, length)
 	}
-	// The caller then creates a sparse file. In preallocated space, the result of SEEK_DATA would depend on the real page cache.
+	// The caller then creates a sparse file. In preallocated space, the result of SEEK_DATA would
+	// depend on the real page cache.
 	if err == nil && at == allocate && fd >= 0 {
 		err = syscall.ENOTSUP
 	}
@@ -366,7 +372,8 @@ func (n *inode) revert(pages map[int64][]byte, piece int64, isLost func() bool) 
 	return lost
 }
 
-// Cut loses all or a part of what was not synced, and describes that. No process may be using the disk.
+// Cut loses all or a part of what was not synced, and describes that. No process may be using the
+// disk.
 func (d *Disk) Cut() string {
 	d.DropCache()
 	defer enterKernel()()

@@ -1,8 +1,8 @@
-// Package kernel simulates hosts, processes, clocks, disks, and TCP with Linux's default timers. It knows nothing about
-// Watchcast, and works only in a program that is built with overlay.Stdlib.
+// Package kernel simulates hosts, processes, clocks, disks, and TCP with Linux's default timers. It
+// knows nothing about Watchcast, and works only in a program that is built with overlay.Stdlib.
 //
-// In such a program, one goroutine runs at a time, until it blocks or yields. Neither this package nor its users need locks,
-// but any call that blocks lets everything else run.
+// In such a program, one goroutine runs at a time, until it blocks or yields. Neither this package
+// nor its users need locks, but any call that blocks lets everything else run.
 package kernel
 
 import (
@@ -16,7 +16,8 @@ import (
 	_ "unsafe" // for go:linkname
 )
 
-// The overlay defines these variables. Without it they are nil, so ordinary builds and the linters still work.
+// The overlay defines these variables. Without it they are nil, so ordinary builds and the linters
+// still work.
 var (
 	//go:linkname newGroup runtime.simNewGroup
 	newGroup func(owner any) any
@@ -51,14 +52,15 @@ func Boot(h *Host) error {
 	return syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: maxOpenFiles, Max: maxOpenFiles})
 }
 
-// useHugePages saves the CPU time of most page faults. It marks a part of the address space, which the heap then reuses.
+// useHugePages saves the CPU time of most page faults. It marks a part of the address space, which
+// the heap then reuses.
 func useHugePages() {
 	syscall.Madvise(make([]byte, 512<<20), syscall.MADV_HUGEPAGE)
 	runtime.GC()
 }
 
-// collectGarbage replaces Go's own trigger, which would switch goroutines at any allocation. It relies on GOGC=off and
-// GODEBUG=gcstoptheworld=2.
+// collectGarbage replaces Go's own trigger, which would switch goroutines at any allocation. It
+// relies on GOGC=off and GODEBUG=gcstoptheworld=2.
 func collectGarbage() {
 	heap := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/gc/heap/live:bytes"}}
 	for range time.Tick(time.Second) {

@@ -24,10 +24,12 @@ const (
 	keepAliveProbes = 9
 )
 
-// maxBacklog is lower than in Linux, or the connections that wait for a paused process would look like a leak in the shared heap.
+// maxBacklog is lower than in Linux, or the connections that wait for a paused process would look
+// like a leak in the shared heap.
 const maxBacklog = 256
 
-// socket is a listener, or one end of a TCP connection. The edited package net calls its exported methods.
+// socket is a listener, or one end of a TCP connection. The edited package net calls its exported
+// methods.
 type socket struct {
 	owner          *Process
 	local          *net.TCPAddr
@@ -60,8 +62,8 @@ func (p *Process) newSocket(port int) *socket {
 	return s
 }
 
-// descriptor returns a reference for package net. As with a real connection, the garbage collector closes one that is no longer
-// reachable, and nats.go relies on that after a failed handshake.
+// descriptor returns a reference for package net. As with a real connection, the garbage collector
+// closes one that is no longer reachable, and nats.go relies on that after a failed handshake.
 func (s *socket) descriptor() any {
 	d := &struct{ *socket }{s}
 	runtime.AddCleanup(d, func(s *socket) {
@@ -195,7 +197,8 @@ func (s *socket) transmit(rto, waited time.Duration) {
 	s.unsent = slices.Delete(s.unsent, 0, len(s.unsent))
 }
 
-// getsThrough reports whether new data reaches the peer. If only the acknowledgements are lost, it does until the first timeout.
+// getsThrough reports whether new data reaches the peer. If only the acknowledgements are lost, it
+// does until the first timeout.
 func (s *socket) getsThrough() bool {
 	switch {
 	case !s.route.passes():
@@ -309,7 +312,8 @@ func (s *socket) probe(missed int) {
 	})
 }
 
-// waiter blocks the goroutine that reads a socket, or the one that writes it. A zero time means never.
+// waiter blocks the goroutine that reads a socket, or the one that writes it. A zero time means
+// never.
 type waiter struct {
 	turn     sync.Mutex // held throughout a read or a write
 	deadline time.Time

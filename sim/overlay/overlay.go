@@ -1,5 +1,5 @@
-// Package overlay builds a program against edited copies of source files, through go build -overlay. It changes neither Go's
-// installation nor the checkout.
+// Package overlay builds a program against edited copies of source files, through go build
+// -overlay. It changes neither Go's installation nor the checkout.
 package overlay
 
 import (
@@ -10,7 +10,8 @@ import (
 	"strings"
 )
 
-// Edit replaces text that occurs exactly once in a file. In With, § stands for that text. An edit without Find adds a file.
+// Edit replaces text that occurs exactly once in a file. In With, § stands for that text. An edit
+// without Find adds a file.
 type Edit struct{ File, Find, With string }
 
 // Overlay holds the new contents of files, by absolute path.

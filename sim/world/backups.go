@@ -25,7 +25,8 @@ type backup struct {
 // backups holds those that an operator can restore, the newest last.
 var backups []backup
 
-// takeBackup checks a backup like a list, and keeps it if it contains only committed writes. That of a follower is stale.
+// takeBackup checks a backup like a list, and keeps it if it contains only committed writes. That
+// of a follower is stale.
 func takeBackup(m *member) error {
 	var file bytes.Buffer
 	var opts []node.ReadOption
@@ -78,7 +79,8 @@ func (b backup) ahead(revisions uint64) backup {
 	return backup{file.Bytes(), b.states}
 }
 
-// checkBackupsEqual compares the nodes' whole states byte for byte, including history, TTLs, deleted keys and request IDs.
+// checkBackupsEqual compares the nodes' whole states byte for byte, including history, TTLs,
+// deleted keys and request IDs.
 func checkBackupsEqual() {
 	recoveryLimit.await(func() error {
 		time.Sleep(rand.N(100 * time.Millisecond))

@@ -15,8 +15,8 @@ import (
 // slowPeriod is the beacon period in "Lengthen the beacon period" in docs/scaling.md.
 const slowPeriod = 10 * time.Second
 
-// silences are faults that cut a client off from the leader, with that page's limits for noticing them.
-// The sample runs the first three.
+// silences are faults that cut a client off from the leader, with that page's limits for noticing
+// them. The sample runs the first three.
 var silences = []struct {
 	name, fault string
 	atPeers     bool // it hits every node except the client's
@@ -31,8 +31,9 @@ var silences = []struct {
 	{"a lost quorum with working routes", "no-raft", true, 18 * time.Second},
 }
 
-// noticeSilence takes each of the silences in turn, first for a client of the leader and then for one of a follower. That client
-// only watches, because a failed request would reveal the fault sooner.
+// noticeSilence takes each of the silences in turn, first for a client of the leader and then for
+// one of a follower. That client only watches, because a failed request would reveal the fault
+// sooner.
 func noticeSilence(round int) {
 	s, m := silences[round/2%len(silences)], leader()
 	if round%2 == 1 {

@@ -66,7 +66,8 @@ func (m *member) loseUnsynced() {
 	}
 }
 
-// cutTogether cuts the power of several members simultaneously, except for those that are paused or closing.
+// cutTogether cuts the power of several members simultaneously, except for those that are paused or
+// closing.
 func cutTogether(victims []*member) (ends []func()) {
 	ends = slices.Repeat([]func(){nothing}, len(victims))
 	var all sync.WaitGroup
@@ -98,8 +99,9 @@ func blackout(*member) func() {
 	}
 }
 
-// otherQuorum tests that a write is on every disk that has counted towards its quorum. A bare quorum commits while one member's
-// disk is slow, and then loses power. That member returns first, and forms a quorum with those that were left behind.
+// otherQuorum tests that a write is on every disk that has counted towards its quorum. A bare
+// quorum commits while one member's disk is slow, and then loses power. That member returns first,
+// and forms a quorum with those that were left behind.
 func otherQuorum(m *member) func() {
 	peers := m.peers()
 	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
@@ -119,7 +121,8 @@ func otherQuorum(m *member) func() {
 	}
 }
 
-// inSync delays a fault until one of the next syncs. Most often it waits for a rare one, as of a vote, a snapshot or a directory.
+// inSync delays a fault until one of the next syncs. Most often it waits for a rare one, as of a
+// vote, a snapshot or a directory.
 func inSync(f fault) func(*member) func() {
 	return func(m *member) func() {
 		left, anyFile := 1+rand.N(12), rand.N(4) == 0
@@ -157,8 +160,8 @@ func failSome(share *float64) (end func()) {
 	return func() { *share = 0 }
 }
 
-// appClock is the wall clock of all clients, and of the goroutines that call their mirrors. They cannot differ, because package nats
-// keeps one record of that clock per program.
+// appClock is the wall clock of all clients, and of the goroutines that call their mirrors. They
+// cannot differ, because package nats keeps one record of that clock per program.
 var appClock kernel.Clock
 
 // step sets a clock right, or wrong by any amount. A host without a battery starts in 1970.

@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/sim/kernel"
 )
 
-// resource is something that a node or an application uses. After a warm-up, it may grow by its slack, however much time passes.
-// Only a counter may also grow at a steady rate.
+// resource is something that a node or an application uses. After a warm-up, it may grow by its
+// slack, however much time passes. Only a counter may also grow at a steady rate.
 type resource struct {
 	name             string
 	slack, perMinute int
@@ -88,7 +88,8 @@ func (u usage) checkGrowth(before usage, heapSlack int) {
 	}
 }
 
-// endure lets the current faults last, and checks that they accumulate nothing once queues and timeouts have settled.
+// endure lets the current faults last, and checks that they accumulate nothing once queues and
+// timeouts have settled.
 func endure(d time.Duration) {
 	const warmUp = 5 * time.Minute
 	if d < 2*warmUp {

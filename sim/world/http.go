@@ -96,7 +96,8 @@ func (w *httpWatch) follow(m *member) error {
 	})
 }
 
-// watch passes each line of an HTTP watch to handle, until that fails or the node is stale or silent.
+// watch passes each line of an HTTP watch to handle, until that fails or the node is stale or
+// silent.
 func (m *member) watch(query, lastID string, handle func(field, text string) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -15,7 +15,8 @@ import (
 	"github.com/watchcast/watchcast/sim/history"
 )
 
-// These activities check locks and TTLs without the nodes' log, by "What clients see" in docs/backup.md.
+// These activities check locks and TTLs without the nodes' log, by "What clients see" in
+// docs/backup.md.
 
 // lastHolder is the latest holder of the lock, and when it started to wait for it.
 var lastHolder struct {
@@ -23,7 +24,8 @@ var lastHolder struct {
 	since time.Time
 }
 
-// lockAcrossRestores accepts an overlap only after a restore, and only until the earlier holder's TTL has passed.
+// lockAcrossRestores accepts an overlap only after a restore, and only until the earlier holder's
+// TTL has passed.
 func (a *app) lockAcrossRestores() {
 	const ttl = 5 * time.Second
 	who := a.name + "'s lock"
@@ -51,8 +53,8 @@ func (a *app) lockAcrossRestores() {
 	}
 }
 
-// expireAcrossRestores checks that a key expires neither early nor never, although a restore sets the cluster's time back. It also
-// waits for all earlier keys, which a restore can bring back.
+// expireAcrossRestores checks that a key expires neither early nor never, although a restore sets
+// the cluster's time back. It also waits for all earlier keys, which a restore can bring back.
 func (a *app) expireAcrossRestores() {
 	const ttl = 4 * time.Second
 	who, prefix := a.name+"'s key with a TTL", "ttl."+a.name+"."
@@ -75,7 +77,8 @@ func (a *app) expireAcrossRestores() {
 	}
 }
 
-// holdAcrossRestores holds a key, with a new value from time to time, so that a restore brings back an earlier copy.
+// holdAcrossRestores holds a key, with a new value from time to time, so that a restore brings back
+// an earlier copy.
 func (a *app) holdAcrossRestores() {
 	who, key := a.name+"'s held key", "services."+a.name
 	for ; ; rest(time.Second) {

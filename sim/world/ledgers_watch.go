@@ -71,7 +71,8 @@ func (l *ledger) checkStates(ctx context.Context, who, pattern string, m *fanout
 	}
 }
 
-// watch returns an activity that keeps a copy of all keys, or of the head, with a self-healing watch.
+// watch returns an activity that keeps a copy of all keys, or of the head, with a self-healing
+// watch.
 func (l *ledger) watch(pattern string) func(*app) {
 	return func(a *app) {
 		stale, keys, o := errStarting, make(keySet), watchOptions()
@@ -85,7 +86,8 @@ func (l *ledger) watch(pattern string) func(*app) {
 	}
 }
 
-// watchEveryChange must get each state right after its parent, so it cannot pass a restore that has changed anything.
+// watchEveryChange must get each state right after its parent, so it cannot pass a restore that has
+// changed anything.
 func (l *ledger) watchEveryChange(a *app) {
 	stale, keys, o := errStarting, make(keySet), watchOptions()
 	who := fmt.Sprintf("%s's WatchFrom of %s (backlog %d, %d bytes)", a.name, l.pattern, o.MaxPending, o.MaxPendingBytes)

@@ -19,7 +19,8 @@ var (
 	// "Half-broken nodes" in docs/guarantees.md. A Go client notices silence itself.
 	watchLimit  = limit{"lag of a Go watch", history.Complete, 5 * time.Second}
 	mirrorLimit = limit{"lag of a mirror", history.Mirrored, 5 * time.Second}
-	// "Watches" there: a loss that no event reveals waits for a verification, which takes place every 30 s ± 20%.
+	// "Watches" there: a loss that no event reveals waits for a verification, which takes place
+	// every 30 s ± 20%.
 	hiddenLossLimit = limit{"lag after a hidden loss", history.Complete, 36*time.Second + watchLimit.most}
 	// "After an outage" there.
 	recoveryLimit = limit{"recovery", history.Recovers, 150 * time.Second}
@@ -29,7 +30,8 @@ var (
 	operatorLimit = limit{"change of the members", history.Recovers, time.Minute + recoveryLimit.most}
 )
 
-// promises are what the manual guarantees only under certain faults. A scenario sets them, and settle clears them.
+// promises are what the manual guarantees only under certain faults. A scenario sets them, and
+// settle clears them.
 type promises struct {
 	writes     limit // until an application's write succeeds
 	inProcess  limit // for which an in-process watcher lacks a change without being stale
@@ -43,7 +45,8 @@ type promises struct {
 
 var promised promises
 
-// promisesUnder returns the figures of "Half-broken nodes" in docs/guarantees.md, for one fault or two.
+// promisesUnder returns the figures of "Half-broken nodes" in docs/guarantees.md, for one fault or
+// two.
 func promisesUnder(faults ...fault) promises {
 	under, recovery, plain := " under one fault", 5*time.Second, 5*time.Second
 	if len(faults) > 1 {
@@ -73,8 +76,8 @@ func promisesUnder(faults ...fault) promises {
 	return p
 }
 
-// quorumLimit is how long a write may take once a quorum is back, while the other nodes are still unusable. See "After an outage"
-// in docs/guarantees.md.
+// quorumLimit is how long a write may take once a quorum is back, while the other nodes are still
+// unusable. See "After an outage" in docs/guarantees.md.
 func quorumLimit(unusable int) limit {
 	return limit{"wait for a write after an outage", history.Recovers, 15*time.Second + time.Duration(unusable)*30*time.Second}
 }
@@ -92,7 +95,8 @@ func (l limit) check(who string, took time.Duration, detail any) {
 	}
 }
 
-// await waits until pending returns nil. It waits beyond the limit, so that a near miss shows its size.
+// await waits until pending returns nil. It waits beyond the limit, so that a near miss shows its
+// size.
 func (l limit) await(pending func() error) {
 	const extra = time.Minute
 	var last error

@@ -15,8 +15,8 @@ import (
 // defaultTTL is that of watchcast lock and hold.
 const defaultTTL = 15 * time.Second
 
-// contend returns an activity that takes turns with the other applications at a lock, which is sometimes free. A waiter
-// sometimes gives up.
+// contend returns an activity that takes turns with the other applications at a lock, which is
+// sometimes free. A waiter sometimes gives up.
 func contend(name string, ttl time.Duration) func(*app) {
 	var holder *lock.Lock // the latest
 	return func(a *app) {
@@ -63,7 +63,8 @@ func (a *app) hold(who string, l *lock.Lock, mustSurvive bool) {
 	}
 }
 
-// outliveTTL lets keys expire, and checks that none does before its TTL has passed since its put or renewal was sent.
+// outliveTTL lets keys expire, and checks that none does before its TTL has passed since its put or
+// renewal was sent.
 func (a *app) outliveTTL() {
 	const ttl = 4 * time.Second
 	who := a.name + "'s key with a TTL"

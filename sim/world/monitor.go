@@ -49,7 +49,8 @@ func monitorWatchers() {
 	}
 }
 
-// measure returns for how long the watcher has lacked a change that it could know of, without being stale.
+// measure returns for how long the watcher has lacked a change that it could know of, without being
+// stale.
 func (w *watcher) measure() (time.Duration, *history.Change) {
 	if w.process.Frozen() || w.stale() != nil {
 		w.excused = time.Now()

@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/sim/kernel"
 )
 
-// drawQuotas chooses quotas for prefixes. Only churn reaches one, because the other activities expect their writes to succeed.
+// drawQuotas chooses quotas for prefixes. Only churn reaches one, because the other activities
+// expect their writes to succeed.
 func drawQuotas() map[string]int64 {
 	const ample = 4 << 20
 	quotas := map[string]int64{"churn": pick[int64](20_000, 60_000, ample), "churn.1": pick[int64](5000, 15_000)}
@@ -21,7 +22,8 @@ func drawQuotas() map[string]int64 {
 	return quotas
 }
 
-// countPrefixes checks that the size that a node reports for each prefix is that of its stored keys, and within the quota.
+// countPrefixes checks that the size that a node reports for each prefix is that of its stored
+// keys, and within the quota.
 func countPrefixes(n *node.Node) {
 	who, metrics := n.ID()+"'s quotas", prometheus.NewRegistry()
 	metrics.MustRegister(n.Collector())

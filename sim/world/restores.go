@@ -59,7 +59,8 @@ func abandon(m *member) {
 	named("slow-disk").lastAt(m, 3*time.Second) // it then needs seconds for the new leader's snapshot, as with a large store
 }
 
-// restartPeer abandons the restore, and leaves the former leader with one peer. That one has restarted, so it knows of no commit.
+// restartPeer abandons the restore, and leaves the former leader with one peer. That one has
+// restarted, so it knows of no commit.
 func restartPeer(m *member) {
 	heal := named("no-raft").inject(m)
 	time.Sleep(about(4 * time.Second))
@@ -74,7 +75,8 @@ func restartPeer(m *member) {
 	restartLast()
 }
 
-// leadAfterRollback abandons the restore of a backup with a much higher revision, and makes that node the leader again.
+// leadAfterRollback abandons the restore of a backup with a much higher revision, and makes that
+// node the leader again.
 func leadAfterRollback(round int) {
 	duringRestore(100_000, func(m *member) {
 		named("no-raft").lastAt(m, 2*time.Second)
@@ -99,7 +101,8 @@ func anyBackup() backup { return pick(backups[len(backups)-1], pick(backups...))
 
 var restoring bool
 
-// restore restores a backup at the leader, unless the operator is still waiting for another restore.
+// restore restores a backup at the leader, unless the operator is still waiting for another
+// restore.
 func restore(b backup) error {
 	if restoring {
 		return node.ErrRestoring

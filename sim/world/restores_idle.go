@@ -18,8 +18,8 @@ import (
 	"github.com/watchcast/watchcast/sim/kernel"
 )
 
-// These scenarios restore a backup while nobody writes. The next leader's snapshot can then end at the backup's index, and no later
-// entry repairs a node that has confused the two.
+// These scenarios restore a backup while nobody writes. The next leader's snapshot can then end at
+// the backup's index, and no later entry repairs a node that has confused the two.
 
 // interruptIdleRestore strikes at the leader at any moment of a restore.
 func interruptIdleRestore(int) {
@@ -38,7 +38,8 @@ func interruptIdleRestore(int) {
 	checkIdleRecovery(m)
 }
 
-// returnAfterRestore lets a former leader miss a restore. Its uncommitted entries can reach beyond the backup's index.
+// returnAfterRestore lets a former leader miss a restore. Its uncommitted entries can reach beyond
+// the backup's index.
 func returnAfterRestore(int) {
 	b := outdatedBackup()
 	m := leader()
@@ -79,7 +80,8 @@ func outdatedBackup() backup {
 	return b
 }
 
-// checkIdleRecovery checks that a member has recovered without a write, and then that it gets the next one.
+// checkIdleRecovery checks that a member has recovered without a write, and then that it gets the
+// next one.
 func checkIdleRecovery(m *member) {
 	settle()
 	if rand.N(2) == 0 { // of three nodes, the other two must then vote
@@ -95,7 +97,8 @@ func checkIdleRecovery(m *member) {
 	}
 }
 
-// crashWhileLoading ends a member's process once it has stored a snapshot, and before Raft deletes the log. It does nothing if none arrives.
+// crashWhileLoading ends a member's process once it has stored a snapshot, and before Raft deletes
+// the log. It does nothing if none arrives.
 func (m *member) crashWhileLoading() {
 	written := false // a start also syncs the directory
 	if m.awaitSync(func(path []byte) bool {
@@ -107,7 +110,8 @@ func (m *member) crashWhileLoading() {
 	}
 }
 
-// startWithCorruptSnapshot restarts a member whose newest snapshot is corrupt for a while. It may refuse to start until that ends.
+// startWithCorruptSnapshot restarts a member whose newest snapshot is corrupt for a while. It may
+// refuse to start until that ends.
 func (m *member) startWithCorruptSnapshot() {
 	start := named("kill").inject(m)
 	files := must(filepath.Glob(filepath.Join(m.name, "snapshots", "*[0-9]", "state.bin")))
@@ -124,7 +128,8 @@ func (m *member) startWithCorruptSnapshot() {
 	flipFirstBit(newest)
 }
 
-// positionOf returns the term, index and time in the path of a snapshot's file, by which Raft orders snapshots.
+// positionOf returns the term, index and time in the path of a snapshot's file, by which Raft
+// orders snapshots.
 func positionOf(file string) []uint64 {
 	var term, index, created uint64
 	must(fmt.Sscanf(filepath.Base(filepath.Dir(file)), "%d-%d-%d", &term, &index, &created))

@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// No user can change these two limits, and at their defaults a run would never reach them. sim/build.go defines the variables.
+// No user can change these two limits, and at their defaults a run would never reach them.
+// sim/build.go defines the variables.
 var (
 	//go:linkname keptDeletes github.com/watchcast/watchcast/fsm.simKeptDeletes
 	keptDeletes *int
@@ -32,7 +33,8 @@ var drawn struct {
 	quotas      map[string]int64
 }
 
-// drawSettings chooses a configuration that the manual allows, and extends the time limits as the manual does.
+// drawSettings chooses a configuration that the manual allows, and extends the time limits as the
+// manual does.
 func drawSettings() {
 	for range crc32.ChecksumIEEE([]byte(setup.name)) % 1000 { // otherwise all runs with one seed would choose the same
 		rand.Uint64()
@@ -64,7 +66,8 @@ func (m *member) drawConfig(c *node.Config) {
 	c.MaxLogBytes = pick[int64](1<<20, 1<<20, 1<<20, 4<<20)
 	c.Ring.Slots = pick(2048, 8192) // recordChanges must lose nothing
 	if setup.ledgers {
-		// A batch that exceeds the ring is always lost, so with fewer slots the watches would never settle.
+		// A batch that exceeds the ring is always lost, so with fewer slots the watches would never
+		// settle.
 		c.Ring = fanout.RingOptions{Slots: pick(16, 16, 64, 2048, 2048), MaxBytes: pick[int64](1, 4096, 64<<10, 0, 0, 0)}
 	}
 	c.Watchers.Buffer = pick(1, 8, 0)
@@ -76,7 +79,8 @@ func (m *member) drawConfig(c *node.Config) {
 	}
 }
 
-// dial returns a client with the default options, or with random ones on the application's own connection.
+// dial returns a client with the default options, or with random ones on the application's own
+// connection.
 func (a *app) dial() (*nats.Client, error) {
 	logger := newLogger(a.name, &a.logLines)
 	if !setup.random || rand.N(2) == 0 {
@@ -88,7 +92,8 @@ func (a *app) dial() (*nats.Client, error) {
 	return nats.NewClient(o)
 }
 
-// watchOptions returns the defaults, or a backlog that overflows often. With less than a batch, a watch would always be stale.
+// watchOptions returns the defaults, or a backlog that overflows often. With less than a batch, a
+// watch would always be stale.
 func watchOptions() nats.WatchOptions {
 	if !setup.random {
 		return nats.WatchOptions{}

@@ -1,6 +1,7 @@
-// Command crossvet checks packages and their tests for the platform in GOOS and GOARCH, with the analyzers of go vet.
-// It also checks the types of everything that they import. It reads source code only, whereas go vet would compile all
-// packages for that platform, which takes many times as long.
+// Command crossvet checks packages and their tests for the platform in GOOS and GOARCH, with the
+// analyzers of go vet. It also checks the types of everything that they import. It reads source
+// code only, whereas go vet would compile all packages for that platform, which takes many times as
+// long.
 package main
 
 import (

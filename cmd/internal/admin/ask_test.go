@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestRedirectGetsNoToken: a server that redirects a command receives its token, but the redirect's target does
-// not.
+// TestRedirectGetsNoToken: a server that redirects a command receives its token, but the redirect's
+// target does not.
 func TestRedirectGetsNoToken(t *testing.T) {
 	t.Parallel()
 	elsewhere := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -30,8 +30,8 @@ func TestRedirectGetsNoToken(t *testing.T) {
 	}
 }
 
-// TestProxyResponseIsNotANodes: a command does not mistake a proxy's default route for success, or its gateway error
-// for a rejection.
+// TestProxyResponseIsNotANodes: a command does not mistake a proxy's default route for success, or
+// its gateway error for a rejection.
 func TestProxyResponseIsNotANodes(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) { c.HTTP = "127.0.0.1:0" })
@@ -67,7 +67,8 @@ func TestProxyResponseIsNotANodes(t *testing.T) {
 	}
 }
 
-// TestLoginFallsBackToTheKeyCommandsVariables: the fallback never replaces a token that works, or anonymous access.
+// TestLoginFallsBackToTheKeyCommandsVariables: the fallback never replaces a token that works, or
+// anonymous access.
 func TestLoginFallsBackToTheKeyCommandsVariables(t *testing.T) {
 	t.Setenv("WATCHCAST_USER", "ops")
 	t.Setenv("WATCHCAST_PASSWORD", "secret")
@@ -91,7 +92,8 @@ func TestLoginFallsBackToTheKeyCommandsVariables(t *testing.T) {
 	}
 }
 
-// TestAdminPasswordFile: the password may come from a file, also through the variable of the key commands.
+// TestAdminPasswordFile: the password may come from a file, also through the variable of the key
+// commands.
 func TestAdminPasswordFile(t *testing.T) {
 	t.Setenv("WATCHCAST_USER", "ops")
 	t.Setenv("WATCHCAST_PASSWORD_FILE", clitest.TempFile(t, "password", "of-ops\n"))
@@ -131,7 +133,8 @@ func TestURLMayHaveAPathPrefix(t *testing.T) {
 	}
 }
 
-// TestWildcardAddressBecomesLoopback covers the addresses that a command dials for a local listener.
+// TestWildcardAddressBecomesLoopback covers the addresses that a command dials for a local
+// listener.
 func TestWildcardAddressBecomesLoopback(t *testing.T) {
 	for listen, want := range map[string]string{
 		"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "127.0.0.1",

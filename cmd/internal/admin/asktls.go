@@ -13,7 +13,8 @@ import (
 
 var errOtherCertificate = errors.New("its certificate does not match --http-tls-cert")
 
-// tlsConfig returns the TLS configuration for requests to the node, or nil for requests without TLS.
+// tlsConfig returns the TLS configuration for requests to the node, or nil for requests without
+// TLS.
 func (f httpFlags) tlsConfig() (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if f.Certs != "" {
@@ -35,8 +36,8 @@ func (f httpFlags) tlsConfig() (*tls.Config, error) {
 			return nil, fmt.Errorf("--http-tls-cert: %w", err)
 		}
 		own, _ := pem.Decode(data) // the node's own certificate comes first
-		// On the node's host the certificate itself is available, so pin it instead of verifying it. It often
-		// does not cover the loopback address, and no other server has its key.
+		// On the node's host the certificate itself is available, so pin it instead of verifying
+		// it. It often does not cover the loopback address, and no other server has its key.
 		config.InsecureSkipVerify = true
 		config.VerifyConnection = func(s tls.ConnectionState) error {
 			if !bytes.Equal(s.PeerCertificates[0].Raw, own.Bytes) {

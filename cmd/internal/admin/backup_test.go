@@ -21,8 +21,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestRejectedRestoreUploadsNothing: a follower that rejects a restore receives none of the backup, which may
-// be gigabytes.
+// TestRejectedRestoreUploadsNothing: a follower that rejects a restore receives none of the backup,
+// which may be gigabytes.
 func TestRejectedRestoreUploadsNothing(t *testing.T) {
 	t.Parallel()
 	n, file := nodetest.Start(t), filepath.Join(t.TempDir(), "state.backup")
@@ -55,7 +55,8 @@ func TestRejectedRestoreUploadsNothing(t *testing.T) {
 	}
 }
 
-// TestIncompleteBackup: what is left of a corrupt directory never gets the name of a backup, even with --force.
+// TestIncompleteBackup: what is left of a corrupt directory never gets the name of a backup, even
+// with --force.
 func TestIncompleteBackup(t *testing.T) {
 	t.Parallel()
 	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "state.backup")

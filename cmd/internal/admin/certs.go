@@ -81,8 +81,8 @@ func (p Program) certs(_ context.Context, args []string, stdout, stderr io.Write
 	return cli.OK
 }
 
-// localNames are included in every certificate besides the node's address, for commands that run on the node's
-// host.
+// localNames are included in every certificate besides the node's address, for commands that run on
+// the node's host.
 var localNames = []string{"localhost", "127.0.0.1", "::1"}
 
 func (f *certsFlags) write(stdout io.Writer) error {
@@ -141,7 +141,8 @@ func (f *certsFlags) write(stdout io.Writer) error {
 	return nil
 }
 
-// findPeers sets Peers to the nodes that have a directory, with the addresses in their certificates.
+// findPeers sets Peers to the nodes that have a directory, with the addresses in their
+// certificates.
 func (f *certsFlags) findPeers() error {
 	f.Peers = make(Peers)
 	found, err := filepath.Glob(filepath.Join(f.Dir, "*", "node.pem"))

@@ -19,8 +19,8 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// ConfigFile holds a YAML file's values by flag name. The environment takes precedence over the file, which is
-// the reverse of kong's default.
+// ConfigFile holds a YAML file's values by flag name. The environment takes precedence over the
+// file, which is the reverse of kong's default.
 type ConfigFile map[string]document.Node
 
 // maxConfigBytes prevents reading all of a wrong file, such as a backup or a device.
@@ -111,8 +111,8 @@ func (c ConfigFile) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any
 	return strings.Join(all, ","), err
 }
 
-// rawValues returns a value exactly as it is written, because YAML would read 012 as a number and 2026-11-29 as
-// a date. Lists and maps become the items that the flag takes on the command line.
+// rawValues returns a value exactly as it is written, because YAML would read 012 as a number and
+// 2026-11-29 as a date. Lists and maps become the items that the flag takes on the command line.
 func rawValues(value document.Node, flag *kong.Flag) (all []string, err error) {
 	kind := flag.Target.Kind()
 	isList := kind == reflect.Slice || kind == reflect.Map || kind == reflect.Bool || strings.HasSuffix(flag.PlaceHolder, ",...")

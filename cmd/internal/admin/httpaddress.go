@@ -9,8 +9,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// HTTPAddress converts a value of --http to host:port. The value may be host:port, a bare local port, or a URL.
-// Anything else is returned unchanged, for the caller to reject.
+// HTTPAddress converts a value of --http to host:port. The value may be host:port, a bare local
+// port, or a URL. Anything else is returned unchanged, for the caller to reject.
 func HTTPAddress(text string) (address string, encrypted bool) {
 	if text == node.Off {
 		return text, false
@@ -30,8 +30,8 @@ func HTTPAddress(text string) (address string, encrypted bool) {
 	return net.JoinHostPort(u.Hostname(), port), u.Scheme == "https"
 }
 
-// cutPathPrefix splits a URL with a path, under which a reverse proxy serves a node, into the URL without it and the path.
-// It returns any other value of --http unchanged.
+// cutPathPrefix splits a URL with a path, under which a reverse proxy serves a node, into the URL
+// without it and the path. It returns any other value of --http unchanged.
 func cutPathPrefix(text string) (rest, prefix string) {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" {

@@ -9,8 +9,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestMembersAtRemovedNode: a removed node does not list the members, because its list may be stale. It can
-// restart at any time.
+// TestMembersAtRemovedNode: a removed node does not list the members, because its list may be
+// stale. It can restart at any time.
 func TestMembersAtRemovedNode(t *testing.T) {
 	t.Parallel()
 	first := clitest.StartProcess(t, nil, clitest.MemberArgs(t, "n1")...)

@@ -11,12 +11,12 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-// nodeSettings is the path of a node's config file, from which the HTTP commands read its address, token and
-// certificates.
+// nodeSettings is the path of a node's config file, from which the HTTP commands read its address,
+// token and certificates.
 type nodeSettings string
 
-// BeforeResolve reads the file. kong calls it before it resolves the flags that were not passed. The packaged
-// config file need not exist, or be readable by this user.
+// BeforeResolve reads the file. kong calls it before it resolves the flags that were not passed.
+// The packaged config file need not exist, or be readable by this user.
 func (s nodeSettings) BeforeResolve(ctx *kong.Context, trace *kong.Path) error {
 	path := string(ctx.FlagValue(trace.Flag).(nodeSettings))
 	file, err := os.Open(path)
@@ -34,8 +34,8 @@ func (s nodeSettings) BeforeResolve(ctx *kong.Context, trace *kong.Path) error {
 	return err
 }
 
-// httpSettings resolves only the flags that [httpFlags] shares with a node. A command's other flags may mean
-// something else, as backup's --data does.
+// httpSettings resolves only the flags that [httpFlags] shares with a node. A command's other flags
+// may mean something else, as backup's --data does.
 type httpSettings struct{ kong.Resolver }
 
 // Validate accepts every setting, because the node checks them.

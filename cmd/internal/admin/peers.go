@@ -10,8 +10,8 @@ import (
 // Peers maps node IDs to addresses, as in --peers n1=10.0.0.1,n2=10.0.0.2.
 type Peers map[string]string
 
-// Decode parses a value of the flag, ignoring spaces around IDs and addresses. kong calls it for each
-// occurrence of the flag.
+// Decode parses a value of the flag, ignoring spaces around IDs and addresses. kong calls it for
+// each occurrence of the flag.
 func (p *Peers) Decode(ctx *kong.DecodeContext) error {
 	value, err := ctx.Scan.PopValue("ID=ADDRESS")
 	if err != nil {

@@ -19,8 +19,8 @@ type notYet string
 
 func (e notYet) Error() string { return string(e) }
 
-// retry calls try until it returns something other than a [notYet], or ctx is done. It reports each new reason,
-// except within remindAfter of the last report.
+// retry calls try until it returns something other than a [notYet], or ctx is done. It reports each
+// new reason, except within remindAfter of the last report.
 func retry(ctx context.Context, lastReport time.Time, report func(error), try func(context.Context) error) error {
 	for last := ""; ; {
 		trying, cancel := context.WithTimeout(ctx, attemptTimeout)

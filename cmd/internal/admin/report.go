@@ -40,7 +40,8 @@ func (f reportFlags) fetch(ctx context.Context, path string, report any, valid f
 	return err
 }
 
-// getJSON decodes a response into report. valid then rejects another server's JSON, which would look like an empty report.
+// getJSON decodes a response into report. valid then rejects another server's JSON, which would
+// look like an empty report.
 func (f reportFlags) getJSON(ctx context.Context, path string, report any, valid func() bool) error {
 	resp, err := f.get(ctx, path)
 	if err != nil {

@@ -24,9 +24,9 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestSimultaneousRestartsTakeTurns: three nodes are told to restart simultaneously while a client writes. Each
-// restarts, but never two at a time, and no acknowledged write is lost. Two commands for the same node also
-// take turns.
+// TestSimultaneousRestartsTakeTurns: three nodes are told to restart simultaneously while a client
+// writes. Each restarts, but never two at a time, and no acknowledged write is lost. Two commands
+// for the same node also take turns.
 func TestSimultaneousRestartsTakeTurns(t *testing.T) {
 	t.Parallel()
 	c := clitest.NewCluster(t, 3, nil)
@@ -140,8 +140,9 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// TestTurnInFailingCluster: a node gives up its turn if another has gone down since the first check, or if it
-// does not restart. If only the response that granted its turn was lost, it keeps the turn.
+// TestTurnInFailingCluster: a node gives up its turn if another has gone down since the first
+// check, or if it does not restart. If only the response that granted its turn was lost, it keeps
+// the turn.
 func TestTurnInFailingCluster(t *testing.T) {
 	t.Parallel()
 	take := func(f httpFlags) error { return (&turn{httpFlags: f, token: "1"}).take(t.Context()) }
@@ -171,8 +172,8 @@ func TestTurnInFailingCluster(t *testing.T) {
 	}
 }
 
-// TestNotReadyAfterRestart: the command gives up on a node whose process has been missing for two minutes. One that
-// responds may take longer.
+// TestNotReadyAfterRestart: the command gives up on a node whose process has been missing for two
+// minutes. One that responds may take longer.
 func TestNotReadyAfterRestart(t *testing.T) {
 	refused, busy := fmt.Errorf("no response: %w", errno.ConnRefused), errors.New("it is not ready")
 	for _, c := range []struct {
@@ -215,8 +216,8 @@ func TestUnhealthyVoters(t *testing.T) {
 	}
 }
 
-// TestRestartCommand: a single node restarts without writing a key that watchers would see. A usage error gets
-// one line and an exit code.
+// TestRestartCommand: a single node restarts without writing a key that watchers would see. A usage
+// error gets one line and an exit code.
 func TestRestartCommand(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)

@@ -22,8 +22,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestRestoreOnlyPrefersTheLocalNode: NATS_URL never redirects a restore that the local node would accept, nor a
-// backup to another cluster just because the local node is down.
+// TestRestoreOnlyPrefersTheLocalNode: NATS_URL never redirects a restore that the local node would
+// accept, nor a backup to another cluster just because the local node is down.
 func TestRestoreOnlyPrefersTheLocalNode(t *testing.T) {
 	t.Parallel()
 	local, other, ctx := nodetest.Start(t), nodetest.Start(t), t.Context()
@@ -66,8 +66,8 @@ func TestRestoreOnlyPrefersTheLocalNode(t *testing.T) {
 	}
 }
 
-// TestRestoreOnlyStaysWithALocalNodeThatRejectsIt: production's backup is meant for a scratch node, while NATS_URL points to
-// production, which would accept the same login.
+// TestRestoreOnlyStaysWithALocalNodeThatRejectsIt: production's backup is meant for a scratch node,
+// while NATS_URL points to production, which would accept the same login.
 func TestRestoreOnlyStaysWithALocalNodeThatRejectsIt(t *testing.T) {
 	dir, ctx := t.TempDir(), t.Context()
 	users := func(fields string) string {
@@ -131,13 +131,15 @@ func TestRestoreOnlyStaysWithALocalNodeThatRejectsIt(t *testing.T) {
 	}
 }
 
-// withDefaultConfig parses as if WATCHCAST_CONFIG, which asks for HTTP, were not set, but never reads the host's config file.
+// withDefaultConfig parses as if WATCHCAST_CONFIG, which asks for HTTP, were not set, but never
+// reads the host's config file.
 type withDefaultConfig struct{ restoreFlags }
 
 // BeforeApply runs after kong has read the file that the variable names.
 func (*withDefaultConfig) BeforeApply() error { return os.Unsetenv("WATCHCAST_CONFIG") }
 
-// TestRestoreOnlySkipsChangedKeys: a key that another client changes during the restore keeps its new value.
+// TestRestoreOnlySkipsChangedKeys: a key that another client changes during the restore keeps its
+// new value.
 func TestRestoreOnlySkipsChangedKeys(t *testing.T) {
 	t.Parallel()
 	t.Run("HTTP", func(t *testing.T) { testSkipsChangedKeys(t, false) })
@@ -206,8 +208,8 @@ func testSkipsChangedKeys(t *testing.T, overNATS bool) {
 	}
 }
 
-// TestRestoreOnlyValueTooLarge: a value in the backup is too large for this cluster. The error identifies its
-// key, and how many others were restored.
+// TestRestoreOnlyValueTooLarge: a value in the backup is too large for this cluster. The error
+// identifies its key, and how many others were restored.
 func TestRestoreOnlyValueTooLarge(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) { c.MaxPayload = 64 << 10 })
@@ -221,7 +223,8 @@ func TestRestoreOnlyValueTooLarge(t *testing.T) {
 	}
 }
 
-// TestRestoreOnlyKeepsExpired: --delete keeps an existing key if the backup contains it with an expired TTL.
+// TestRestoreOnlyKeepsExpired: --delete keeps an existing key if the backup contains it with an
+// expired TTL.
 func TestRestoreOnlyKeepsExpired(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -237,8 +240,8 @@ func TestRestoreOnlyKeepsExpired(t *testing.T) {
 	}
 }
 
-// TestAgeOfBackup: a scheduled backup's age comes from its name, whatever copying has done to the file's
-// modification time.
+// TestAgeOfBackup: a scheduled backup's age comes from its name, whatever copying has done to the
+// file's modification time.
 func TestAgeOfBackup(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "watchcast-2026-12-21T09-00-00Z-6b3f1c2e-r1201.backup")

@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestStatusOfBackup: a backup was taken within the second before the time in its name. It lacks the later
-// changes in that second, so status does not claim them.
+// TestStatusOfBackup: a backup was taken within the second before the time in its name. It lacks
+// the later changes in that second, so status does not claim them.
 func TestStatusOfBackup(t *testing.T) {
 	b := &node.Backups{File: "x.backup", Saved: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}
 	if text := backupText(b); !strings.HasSuffix(text, "includes every change until 2026-01-02 03:04:04 UTC") {
@@ -23,8 +23,8 @@ func TestStatusOfBackup(t *testing.T) {
 	}
 }
 
-// TestPrintOntoAFullDisk: a command whose output is truncated fails, so that no script continues with part of
-// it.
+// TestPrintOntoAFullDisk: a command whose output is truncated fails, so that no script continues
+// with part of it.
 func TestPrintOntoAFullDisk(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)

@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestUnreadInputDoesNotDelay: a job finishes while a background process still has most of a large input to read, and
-// that process then gets all of it.
+// TestUnreadInputDoesNotDelay: a job finishes while a background process still has most of a large
+// input to read, and that process then gets all of it.
 func TestUnreadInputDoesNotDelay(t *testing.T) {
 	dir := t.TempDir()
 	cmd := exec.Command("sh", "-c", `exec 3<&0; (until [ -e go ]; do sleep 0.01; done; wc -c <&3 > count) &`)

@@ -1,13 +1,15 @@
 // Package child supervises the commands that lock, hold, run, sync and watch start.
 //
-// A job is a command's process group and, on Linux, the groups that its descendants create. Stopping it sends a signal to
-// the command's group, and to each other group once its parent is gone or time is running out. All get SIGKILL at one
-// deadline, which later calls can only bring forward. Timers enforce that deadline, so it holds even if the caller is
-// blocked. A process that starts a new session is a daemon, and is left alone.
+// A job is a command's process group and, on Linux, the groups that its descendants create.
+// Stopping it sends a signal to the command's group, and to each other group once its parent is
+// gone or time is running out. All get SIGKILL at one deadline, which later calls can only bring
+// forward. Timers enforce that deadline, so it holds even if the caller is blocked. A process that
+// starts a new session is a daemon, and is left alone.
 //
-// The first job changes the calling process permanently. From then on this package handles SIGCHLD and the job control
-// signals, reaps orphans if the process is PID 1, and keeps a watchdog process that stops the jobs if this one is killed.
-// Systems without process groups supervise only the command itself.
+// The first job changes the calling process permanently. From then on this package handles SIGCHLD
+// and the job control signals, reaps orphans if the process is PID 1, and keeps a watchdog process
+// that stops the jobs if this one is killed. Systems without process groups supervise only the
+// command itself.
 package child
 
 import (
@@ -26,12 +28,14 @@ const (
 	settle = 100 * time.Millisecond
 	// killWait limits the wait for processes that survive SIGKILL, such as those of another user.
 	killWait = time.Second
-	// pipeWait is how long background processes can use the command's pipes after the job has finished.
+	// pipeWait is how long background processes can use the command's pipes after the job has
+	// finished.
 	pipeWait = 5 * time.Second
 )
 
-// lastCall returns the time at which a job that is stopped now no longer relies on wrappers to forward the signal. It is
-// late, because for a server whose wrapper did forward it, this is a second one.
+// lastCall returns the time at which a job that is stopped now no longer relies on wrappers to
+// forward the signal. It is late, because for a server whose wrapper did forward it, this is a
+// second one.
 func lastCall(grace time.Duration) time.Time {
 	return time.Now().Add(grace - min(grace/5, 2*time.Second))
 }
@@ -41,17 +45,20 @@ var mu sync.Mutex
 
 // Options configure a job.
 type Options struct {
-	// Grace is the time between SIGTERM and SIGKILL for processes that are still running when the command exits.
+	// Grace is the time between SIGTERM and SIGKILL for processes that are still running when the
+	// command exits.
 	Grace time.Duration
 	// OrphanGrace is the time between SIGTERM and SIGKILL if the supervisor is killed.
 	OrphanGrace time.Duration
-	// KeepBackground leaves the rest of the job running if the command exits without having been stopped.
+	// KeepBackground leaves the rest of the job running if the command exits without having been
+	// stopped.
 	KeepBackground bool
 	// Input, if not nil, replaces the command's standard input. The job need not read it.
 	Input []byte
 }
 
-// Job is a running command and the processes that it has started. Any goroutine may call its methods.
+// Job is a running command and the processes that it has started. Any goroutine may call its
+// methods.
 type Job struct {
 	cmd     *exec.Cmd
 	options Options
@@ -146,7 +153,8 @@ func (j *Job) stopRest() {
 	}
 }
 
-// Stop sends SIGTERM to the job, unless it has already, and kills it after grace or at an earlier deadline.
+// Stop sends SIGTERM to the job, unless it has already, and kills it after grace or at an earlier
+// deadline.
 func (j *Job) Stop(grace time.Duration) {
 	mu.Lock()
 	defer mu.Unlock()
@@ -191,7 +199,8 @@ func (j *Job) limit(grace time.Duration) {
 	updateWatchdog()
 }
 
-// Suspended reports whether the job was suspended together with this process, as by Ctrl-Z, and has not run since.
+// Suspended reports whether the job was suspended together with this process, as by Ctrl-Z, and has
+// not run since.
 func (j *Job) Suspended() bool {
 	mu.Lock()
 	defer mu.Unlock()
@@ -201,11 +210,13 @@ func (j *Job) Suspended() bool {
 // Done is closed when the job has finished. The methods below may be called only then.
 func (j *Job) Done() <-chan struct{} { return j.done }
 
-// ExitCode returns the command's exit code as shells report it: 128 plus the signal's number if a signal killed it.
+// ExitCode returns the command's exit code as shells report it: 128 plus the signal's number if a
+// signal killed it.
 func (j *Job) ExitCode() int { return j.code }
 
 // Err describes how the command failed. It is nil for exit code 0.
 func (j *Job) Err() error { return j.err }
 
-// Interrupted reports whether Ctrl-C ended the job while it had the terminal. This process is then sent SIGINT too.
+// Interrupted reports whether Ctrl-C ended the job while it had the terminal. This process is then
+// sent SIGINT too.
 func (j *Job) Interrupted() bool { return j.interrupted }

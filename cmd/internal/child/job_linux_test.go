@@ -8,7 +8,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// startUntilReleased starts a script whose descriptor 3 reaches its end when the returned function is called.
+// startUntilReleased starts a script whose descriptor 3 reaches its end when the returned function
+// is called.
 func startUntilReleased(t *testing.T, script string) (*Job, func()) {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -25,7 +26,8 @@ func startUntilReleased(t *testing.T, script string) (*Job, func()) {
 	return job, release
 }
 
-// TestJobsWithTheSamePID: a check can get the PID of a program whose workers are still stopping. Both finish, in either order.
+// TestJobsWithTheSamePID: a check can get the PID of a program whose workers are still stopping.
+// Both finish, in either order.
 func TestJobsWithTheSamePID(t *testing.T) {
 	for _, programFirst := range []bool{true, false} {
 		program, stopWorker := startUntilReleased(t, `trap '' TERM; read x <&3 &`)

@@ -22,7 +22,8 @@ var terminal = sync.OnceValue(func() int {
 	return fd
 })
 
-// foreground returns the foreground process group of fd, or -1 if fd is not the controlling terminal.
+// foreground returns the foreground process group of fd, or -1 if fd is not the controlling
+// terminal.
 func foreground(fd int) int {
 	group, err := unix.IoctlGetInt(fd, unix.TIOCGPGRP)
 	if err != nil {
@@ -38,15 +39,16 @@ func ownGroup() int {
 
 func inForeground() bool { return foreground(terminal()) == ownGroup() }
 
-// canSuspend reports whether a shell could resume this process. There is none above the session leader's group, as under
-// "ssh -t", "docker run -t" or a service manager.
+// canSuspend reports whether a shell could resume this process. There is none above the session
+// leader's group, as under "ssh -t", "docker run -t" or a service manager.
 func canSuspend() bool {
 	session, err := unix.Getsid(0)
 	return err == nil && session != ownGroup()
 }
 
-// interactive reports whether a command gets the terminal from the start. Any other command gets it on first use, so that
-// it does not take the keyboard from a pager in the same pipeline, or from a script that started us with "&".
+// interactive reports whether a command gets the terminal from the start. Any other command gets it
+// on first use, so that it does not take the keyboard from a pager in the same pipeline, or from a
+// script that started us with "&".
 func interactive(cmd *exec.Cmd) bool {
 	if out, ok := cmd.Stdout.(*os.File); ok {
 		if info, err := out.Stat(); err == nil && info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0 {
@@ -58,7 +60,8 @@ func interactive(cmd *exec.Cmd) bool {
 }
 
 func setForeground(group int) {
-	// A background process may do this only while it ignores SIGTTOU. Holding mu keeps new jobs from inheriting that.
+	// A background process may do this only while it ignores SIGTTOU. Holding mu keeps new jobs
+	// from inheriting that.
 	signal.Ignore(syscall.SIGTTOU)
 	defer signal.Notify(jobControl, syscall.SIGTTOU)
 	unix.IoctlSetPointerInt(terminal(), unix.TIOCSPGRP, group)
@@ -98,7 +101,8 @@ func (j *Job) handleStop(s syscall.Signal) {
 		soon(j.resume)
 	default:
 		j.suspended = true
-		// Unless we passed on the SIGTSTP ourselves, the rest of our script or pipeline has not received the signal.
+		// Unless we passed on the SIGTSTP ourselves, the rest of our script or pipeline has not
+		// received the signal.
 		whom := os.Getpid()
 		if j.hasTerminal || needsTerminal {
 			whom = 0

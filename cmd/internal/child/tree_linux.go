@@ -12,8 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// refresh replaces t.Groups with the groups that belong to the job now. The ID of a finished group can be reused at any
-// time, so each must prove that again: by a process that was in it before, by jobVariable, or by its parent.
+// refresh replaces t.Groups with the groups that belong to the job now. The ID of a finished group
+// can be reused at any time, so each must prove that again: by a process that was in it before, by
+// jobVariable, or by its parent.
 func (t *tree) refresh() {
 	processes := processesIn(t.Session)
 	groups := make(map[int]*group)
@@ -28,7 +29,8 @@ func (t *tree) refresh() {
 		commandVisible = commandVisible || p.group == t.Command
 		if known := t.Groups[p.group]; known != nil && isNew(p) {
 			leader, led := processes[p.group]
-			// The command's group needs no proof unless another process has the command's PID; see commandGroupExists.
+			// The command's group needs no proof unless another process has the command's PID; see
+			// commandGroupExists.
 			if p.start <= known.Newest || led && leader.start <= known.Newest || !led && p.group == t.Command {
 				add(p.group, known.Nested)
 			}
@@ -109,7 +111,8 @@ func processesIn(session int) map[int]process {
 		if s, err := unix.Getsid(pid); err != nil || s != session { // much cheaper than reading every stat file
 			continue
 		}
-		// It may just have exited, or become a daemon. kill(2) gives other meanings to groups 0 and 1.
+		// It may just have exited, or become a daemon. kill(2) gives other meanings to groups 0
+		// and 1.
 		if p, ok := readProcess(pid); ok && p.session == session && p.group > 1 {
 			processes[pid] = p
 		}
@@ -133,7 +136,8 @@ func readProcess(pid int) (process, bool) {
 	p := process{parent: number(parent), group: number(group), session: number(session)}
 	p.name = string(stat[bytes.IndexByte(stat, '(')+1 : nameEnd])
 	p.start, _ = strconv.ParseUint(fields[start], 10, 64)
-	// A process shows as a zombie once its main thread has exited, while other threads still hold its sockets.
+	// A process shows as a zombie once its main thread has exited, while other threads still hold
+	// its sockets.
 	p.zombie = (fields[state] == "Z" || fields[state] == "X") && number(threads) <= 1
 	return p, true
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestZombiesAreNotAlive: a group whose processes have all exited counts as finished, even if nobody reaps them.
+// TestZombiesAreNotAlive: a group whose processes have all exited counts as finished, even if
+// nobody reaps them.
 func TestZombiesAreNotAlive(t *testing.T) {
 	t.Parallel()
 	c := exec.Command("sh", "-c", "read x")
@@ -31,7 +32,8 @@ func TestZombiesAreNotAlive(t *testing.T) {
 	wait.Eventually(t, "the exited process counts as a zombie", func() bool { return !tree.alive() })
 }
 
-// TestReusedGroupIDIsNotSignaled: the job remembers a group that has finished, and an unrelated process now has its ID.
+// TestReusedGroupIDIsNotSignaled: the job remembers a group that has finished, and an unrelated
+// process now has its ID.
 func TestReusedGroupIDIsNotSignaled(t *testing.T) {
 	t.Parallel()
 	for where, attr := range map[string]*syscall.SysProcAttr{"the same session": {Setpgid: true}, "another session": {Setsid: true}} {

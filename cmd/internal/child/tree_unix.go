@@ -13,12 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// jobVariable marks the processes of a job, so that they can be found after their parent has exited. It lists the IDs
-// of the enclosing jobs, outermost first.
+// jobVariable marks the processes of a job, so that they can be found after their parent has
+// exited. It lists the IDs of the enclosing jobs, outermost first.
 const jobVariable = "WATCHCAST_JOB_IDS"
 
-// tree tracks the process groups of a job: the command's own and, on Linux, those that its descendants create within the
-// session, as timeout(1) does. The fields are exported because the watchdog receives a copy as JSON.
+// tree tracks the process groups of a job: the command's own and, on Linux, those that its
+// descendants create within the session, as timeout(1) does. The fields are exported because the
+// watchdog receives a copy as JSON.
 type tree struct {
 	ID         string // random text and the PIDs of the job's supervisor and watchdog, separated by dots
 	Session    int
@@ -30,10 +31,11 @@ type tree struct {
 
 // group is a process group of a job.
 type group struct {
-	// Newest is the start time of the youngest process seen in the group. If a group with this ID contains only younger
-	// ones, the ID may have been reused.
+	// Newest is the start time of the youngest process seen in the group. If a group with this ID
+	// contains only younger ones, the ID may have been reused.
 	Newest uint64
-	// Nested lists the IDs of the jobs within this one that the group belongs to, as in "lock -- hold -- server".
+	// Nested lists the IDs of the jobs within this one that the group belongs to, as in "lock --
+	// hold -- server".
 	Nested []string
 	Asked  bool // it was sent tree.Stopping
 
@@ -64,15 +66,17 @@ func (t *tree) signal(s syscall.Signal) {
 	}
 }
 
-// stop sends s to the command's group. The other groups get it from [tree.relay] once their parent is gone, because a
-// wrapper such as tini forwards the signal itself, and many servers skip their cleanup on a second one.
+// stop sends s to the command's group. The other groups get it from [tree.relay] once their parent
+// is gone, because a wrapper such as tini forwards the signal itself, and many servers skip their
+// cleanup on a second one.
 func (t *tree) stop(s syscall.Signal) {
 	t.refresh()
 	t.Stopping = s
 	var steps []int
 	for id, g := range t.Groups {
-		// timeout leaves its script's group unasked, so the script will not forward anything. A shell even postpones its
-		// trap until timeout has exited. timeout passes the signal on to its own group.
+		// timeout leaves its script's group unasked, so the script will not forward anything. A
+		// shell even postpones its trap until timeout has exited. timeout passes the signal on to
+		// its own group.
 		g.Asked = g.isTimeout && !g.supervised && id != t.Command
 		if g.Asked {
 			steps = append(steps, id)
@@ -84,8 +88,9 @@ func (t *tree) stop(s syscall.Signal) {
 	}
 }
 
-// relay passes the request to stop to the groups that nobody else will pass it to, as of the last refresh. After the
-// job's [lastCall], that includes those whose parent is still running. It reports whether there were any.
+// relay passes the request to stop to the groups that nobody else will pass it to, as of the last
+// refresh. After the job's [lastCall], that includes those whose parent is still running. It
+// reports whether there were any.
 func (t *tree) relay(late bool) (sent bool) {
 	for id, g := range t.Groups {
 		if t.Stopping != 0 && !g.Asked && (id == t.Command || (late || !g.hasParent) && !g.supervised) {
@@ -102,8 +107,8 @@ func (t *tree) alive() bool {
 	return len(t.Groups) > 0
 }
 
-// commandGroupExists judges the command's group without /proc. That is safe because its ID stays reserved until the
-// command is reaped, and the group is polled from then on.
+// commandGroupExists judges the command's group without /proc. That is safe because its ID stays
+// reserved until the command is reaped, and the group is polled from then on.
 func (t *tree) commandGroupExists() bool {
 	if t.Groups[t.Command] == nil {
 		return false

@@ -14,13 +14,15 @@ import (
 	"time"
 )
 
-// A killed process cannot clean up, so a watchdog does. It is a second copy of this binary, because the container image
-// has no shell. It reads the list of running jobs from a pipe, and stops them when the kernel closes the other end.
+// A killed process cannot clean up, so a watchdog does. It is a second copy of this binary, because
+// the container image has no shell. It reads the list of running jobs from a pipe, and stops them
+// when the kernel closes the other end.
 //
-// Linux's parent-death signal is no safety net, because it is sent each time that one of the supervisor's threads exits,
-// and many programs skip their cleanup on a second SIGTERM.
+// Linux's parent-death signal is no safety net, because it is sent each time that one of the
+// supervisor's threads exits, and many programs skip their cleanup on a second SIGTERM.
 
-// watchdogName is the watchdog's argv[0]. It omits the binary's name, so that killing the supervisor by name spares it.
+// watchdogName is the watchdog's argv[0]. It omits the binary's name, so that killing the
+// supervisor by name spares it.
 const watchdogName = "job-watchdog"
 
 // init takes over before main, so that every binary that can start a job can also be its watchdog.

@@ -8,15 +8,17 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// Describe returns the description, arguments and flags of a command, or nil if the command does not
-// parse its arguments with this package. It runs the command with --help, which has no other effect.
+// Describe returns the description, arguments and flags of a command, or nil if the command does
+// not parse its arguments with this package. It runs the command with --help, which has no other
+// effect.
 func Describe(ctx context.Context, command func(ctx context.Context, args []string, stdout, stderr io.Writer) int) *kong.Application {
 	var r modelRecorder
 	command(ctx, []string{"--help"}, &r, io.Discard)
 	return r.model
 }
 
-// afterDashes is what commands accept after --. They remove it before parsing, so the parser's model lacks it.
+// afterDashes is what commands accept after --. They remove it before parsing, so the parser's
+// model lacks it.
 var afterDashes = map[string]string{
 	"watchcast hold":  " [-- COMMAND ...]",
 	"watchcast lock":  " -- PROGRAM ...",
@@ -38,7 +40,8 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	return kong.DefaultHelpPrinter(options, ctx)
 }
 
-// modelRecorder stands in for standard output. It discards the help, and [Read] stores the parser's model in it.
+// modelRecorder stands in for standard output. It discards the help, and [Read] stores the parser's
+// model in it.
 type modelRecorder struct{ model *kong.Application }
 
 func (*modelRecorder) Write(p []byte) (int, error) { return len(p), nil }

@@ -10,8 +10,8 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// meanings lists, for each command, the flags whose variables mean something else to another command. For example,
-// WATCHCAST_TTL is a lease for lock, but makes put write a key that expires.
+// meanings lists, for each command, the flags whose variables mean something else to another
+// command. For example, WATCHCAST_TTL is a lease for lock, but makes put write a key that expires.
 var meanings = map[string]map[string]string{
 	"watchcast hold": {"ttl": "lease"},
 	"watchcast lock": {"ttl": "lease", "wait": "lock"},
@@ -20,8 +20,9 @@ var meanings = map[string]map[string]string{
 	"watchcast sync": {"wait": "node"},
 }
 
-// usedVariable tells the commands in a job which of those variables the enclosing commands have used. It is a URL query
-// that maps a flag to "meaning:value". The variables themselves stay as they are, because scripts may read them.
+// usedVariable tells the commands in a job which of those variables the enclosing commands have
+// used. It is a URL query that maps a flag to "meaning:value". The variables themselves stay as
+// they are, because scripts may read them.
 const usedVariable = "WATCHCAST_JOB_FLAGS"
 
 // inheritance keeps a command from using a variable that was meant for an enclosing command.
@@ -36,7 +37,8 @@ func newInheritance(command string) *inheritance {
 	return &inheritance{command: command, used: used}
 }
 
-// ignore detaches each flag from its variable if an enclosing command has used the same value with another meaning.
+// ignore detaches each flag from its variable if an enclosing command has used the same value with
+// another meaning.
 func (in *inheritance) ignore(k *kong.Kong) error {
 	for _, f := range k.Model.Flags {
 		own := meanings[in.command][f.Name]
@@ -48,8 +50,9 @@ func (in *inheritance) ignore(k *kong.Kong) error {
 	return nil
 }
 
-// record notes for the job which variables this command has used, and reports those that it has ignored. A variable that
-// the command line overrides is neither, because it can only be meant for the job.
+// record notes for the job which variables this command has used, and reports those that it has
+// ignored. A variable that the command line overrides is neither, because it can only be meant for
+// the job.
 func (in *inheritance) record(parsed *kong.Context) {
 	for _, f := range parsed.Flags() {
 		meaning := meanings[in.command][f.Name]

@@ -13,7 +13,8 @@ var leadingZeros = regexp.MustCompile(`^([+-]?)[0_]+([0-9])`)
 // Decimal strips an integer's leading zeros. Go and YAML 1.1 would read 0100 as octal, which is 64.
 func Decimal(text string) string { return leadingZeros.ReplaceAllString(text, "$1$2") }
 
-// DecimalIntegers returns a parser option that reads integers as decimal, unless they start with 0x, 0o or 0b.
+// DecimalIntegers returns a parser option that reads integers as decimal, unless they start with
+// 0x, 0o or 0b.
 func DecimalIntegers() kong.Option {
 	return kong.OptionFunc(func(k *kong.Kong) error {
 		defaults := kong.NewRegistry().RegisterDefaults()

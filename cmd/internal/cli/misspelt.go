@@ -25,10 +25,10 @@ var ChangeVariables = []string{ChangedKey, ChangedValue, ChangeOp, ChangeRevisio
 // probably meant.
 type Misspelt struct{ Variable, Meant string }
 
-// MisspeltIn returns the environment variables with the prefix that look like a misspelling of a flag's
-// variable. It ignores variables that have the prefix for another reason: those of other commands, which are
-// listed in others without the prefix; those that describe a change; and those that Kubernetes and Docker set
-// for a service.
+// MisspeltIn returns the environment variables with the prefix that look like a misspelling of a
+// flag's variable. It ignores variables that have the prefix for another reason: those of other
+// commands, which are listed in others without the prefix; those that describe a change; and those
+// that Kubernetes and Docker set for a service.
 //
 // closest decides which name was meant: pass [Closest], or [Typo] if others is incomplete.
 func MisspeltIn(
@@ -73,8 +73,9 @@ func within(letters int, name string, names []string) (meant string) {
 	return meant
 }
 
-// Closest returns the entry of names that name was probably meant to be, or "". An entry matches if it differs
-// by at most two letters (one if it is short), if name contains all its words, or if name starts with it.
+// Closest returns the entry of names that name was probably meant to be, or "". An entry matches if
+// it differs by at most two letters (one if it is short), if name contains all its words, or if
+// name starts with it.
 func Closest(name string, names []string) (meant string) {
 	if meant := within(2, name, names); meant != "" {
 		return meant

@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/redact"
 )
 
-// WORKAROUND(alecthomas/kong): remove the matching of messages when its errors have types. TestNoOutputContainsASecret pins them.
+// WORKAROUND(alecthomas/kong): remove the matching of messages when its errors have types.
+// TestNoOutputContainsASecret pins them.
 var (
 	valueLikeAFlag = regexp.MustCompile(`(?s)^(--[a-z-]+): expected .*; perhaps try `)
 	unknownInput   = regexp.MustCompile(`(?s)^(unknown flag|unexpected argument) (.*?)(, did you mean .*)?$`)
@@ -24,11 +25,13 @@ var (
 // shortWord matches an argument that is too short to be a secret, such as a misplaced subcommand.
 var shortWord = regexp.MustCompile(`^[a-z][a-z0-9]{0,4}$`)
 
-// secretFlag matches the flags whose value continues in the next argument if it has a space and no quotes.
+// secretFlag matches the flags whose value continues in the next argument if it has a space and no
+// quotes.
 var secretFlag = regexp.MustCompile(`^--(password|user|cluster-secret)(=|$)`)
 
-// withoutSecrets rewrites an error of the parser, which quotes whatever it does not expect. That is often a secret: one that
-// starts with a dash, as a PEM file does, or one that the shell has split at a space.
+// withoutSecrets rewrites an error of the parser, which quotes whatever it does not expect. That is
+// often a secret: one that starts with a dash, as a PEM file does, or one that the shell has split
+// at a space.
 func withoutSecrets(err error, args []string) error {
 	text := err.Error()
 	if m := valueLikeAFlag.FindStringSubmatch(text); m != nil {
@@ -58,7 +61,8 @@ func withoutSecrets(err error, args []string) error {
 	return fmt.Errorf("%s in position %d", kind, position)
 }
 
-// checkPaths rejects a key in a flag or variable that takes a path, because errors about the file would quote it.
+// checkPaths rejects a key in a flag or variable that takes a path, because errors about the file
+// would quote it.
 func checkPaths(ctx *kong.Context) error {
 	for _, f := range ctx.Flags() {
 		isPath := f.PlaceHolder == "FILE" || f.PlaceHolder == "DIR"

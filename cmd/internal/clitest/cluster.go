@@ -33,12 +33,12 @@ type Cluster struct {
 	Nodes []*Process
 }
 
-// ElectionTimeout is the election timeout. It is longer than the default because a busy test machine
-// pauses. To measure on a quiet machine, set WATCHCAST_TEST_ELECTION to the default.
+// ElectionTimeout is the election timeout. It is longer than the default because a busy test
+// machine pauses. To measure on a quiet machine, set WATCHCAST_TEST_ELECTION to the default.
 var ElectionTimeout = cmp.Or(os.Getenv("WATCHCAST_TEST_ELECTION"), "500ms")
 
-// StartCluster starts nodes and waits until each can serve. The other nodes reach a node at the host of
-// its --raft, unless host returns another one.
+// StartCluster starts nodes and waits until each can serve. The other nodes reach a node at the
+// host of its --raft, unless host returns another one.
 func StartCluster(t *testing.T, size int, host func(i int) string, env ...string) *Cluster {
 	t.Helper()
 	c := NewCluster(t, size, host, env...)
@@ -51,7 +51,8 @@ func StartCluster(t *testing.T, size int, host func(i int) string, env ...string
 	return c
 }
 
-// NewCluster is [StartCluster] without starting the nodes, so that a test can change their arguments first.
+// NewCluster is [StartCluster] without starting the nodes, so that a test can change their
+// arguments first.
 func NewCluster(t *testing.T, size int, host func(i int) string, env ...string) *Cluster {
 	t.Helper()
 	l := proctest.NewLayout(t, size)
@@ -107,8 +108,9 @@ func (c *Cluster) Restart(i int) {
 	c.Nodes[i].AwaitReady()
 }
 
-// WantAll checks that every node has all acknowledged writes. A wrong reply fails the test immediately. A 503 or a timeout
-// says nothing about a write, so that read is retried, but every node must serve before long.
+// WantAll checks that every node has all acknowledged writes. A wrong reply fails the test
+// immediately. A 503 or a timeout says nothing about a write, so that read is retried, but every
+// node must serve before long.
 func (c *Cluster) WantAll(acknowledged map[string]uint64) {
 	c.T.Helper()
 	last := slices.Max(slices.Collect(maps.Values(acknowledged)))
@@ -164,7 +166,8 @@ func TryPut(conn *natsgo.Conn, key, value string) (uint64, error) {
 	return strconv.ParseUint(reply.Header.Get(protocol.HeaderRev), 10, 64)
 }
 
-// attemptTimeout limits a request that is retried, because it may have gone to a node that was just killed.
+// attemptTimeout limits a request that is retried, because it may have gone to a node that was just
+// killed.
 const attemptTimeout = 2 * time.Second
 
 // StopAll stops every node.

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// OpenTerminal returns both ends of a new pseudo-terminal. The first is its keyboard and screen; closing it is like
-// closing the window.
+// OpenTerminal returns both ends of a new pseudo-terminal. The first is its keyboard and screen;
+// closing it is like closing the window.
 func OpenTerminal(t *testing.T) (window, inside *os.File) {
 	t.Helper()
 	window, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)

@@ -66,8 +66,8 @@ func TestSilentServersGetMostOfTheTimeout(t *testing.T) {
 	}
 }
 
-// TestHTTPPortIsDiagnosed: an HTTP server waits for a request while a NATS client waits for the greeting, so a
-// node's HTTP port that is used as its NATS port just looks silent.
+// TestHTTPPortIsDiagnosed: an HTTP server waits for a request while a NATS client waits for the
+// greeting, so a node's HTTP port that is used as its NATS port just looks silent.
 func TestHTTPPortIsDiagnosed(t *testing.T) {
 	t.Parallel()
 	web := httptest.NewServer(http.NotFoundHandler())

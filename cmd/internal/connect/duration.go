@@ -9,8 +9,8 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// durationMapper returns a parser option for durations such as 250ms. A bare number means seconds, as for
-// --ttl.
+// durationMapper returns a parser option for durations such as 250ms. A bare number means seconds,
+// as for --ttl.
 func durationMapper() kong.Option {
 	return kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
 		var text string

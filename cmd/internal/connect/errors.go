@@ -18,8 +18,8 @@ func ErrorText(err error) string {
 	return strings.TrimPrefix(text, "nats: ")
 }
 
-// IsPermanent reports whether retrying is pointless, because the flags are invalid or the server rejects this
-// client.
+// IsPermanent reports whether retrying is pointless, because the flags are invalid or the server
+// rejects this client.
 func IsPermanent(err error) bool {
 	return IsUsageError(err) || rejectionAdvice(err) != "" || errors.Is(err, natsgo.ErrPermissionViolation)
 }

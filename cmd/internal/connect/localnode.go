@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// localNodeURL returns the local node's URL, from its environment or its config file. Without either, it
-// returns the default.
+// localNodeURL returns the local node's URL, from its environment or its config file. Without
+// either, it returns the default.
 func localNodeURL() string {
 	listens := os.Getenv(cli.Environment + "_NATS")
 	if listens == "" {

@@ -15,7 +15,8 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// pipedPasswords holds the passwords that came from pipes, by path, because a pipe can be read only once.
+// pipedPasswords holds the passwords that came from pipes, by path, because a pipe can be read only
+// once.
 var pipedPasswords sync.Map
 
 // ReadPassword returns the password in the file of --password-file, without trailing whitespace.
@@ -37,8 +38,8 @@ func ReadPassword(path string) (string, error) {
 	return password, nil
 }
 
-// ChoosePassword clears either --password or --password-file if both are set, because a flag overrides a variable.
-// variable is the name of the variable of --password, without the prefix.
+// ChoosePassword clears either --password or --password-file if both are set, because a flag
+// overrides a variable. variable is the name of the variable of --password, without the prefix.
 func ChoosePassword(password, file *string, variable string) error {
 	if *password == "" || *file == "" {
 		return nil
@@ -56,8 +57,9 @@ func ChoosePassword(password, file *string, variable string) error {
 	return nil
 }
 
-// passwordFromFile returns the option that logs in with the password in a file, which it reads again for each connection.
-// While the file is unusable, for example because it is being replaced, the last password stays in use.
+// passwordFromFile returns the option that logs in with the password in a file, which it reads
+// again for each connection. While the file is unusable, for example because it is being replaced,
+// the last password stays in use.
 func passwordFromFile(user, path string, reporter *Reporter) (natsgo.Option, error) {
 	first, err := ReadPassword(path)
 	if err != nil {

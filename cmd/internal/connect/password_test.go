@@ -19,7 +19,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// nodeWithPassword starts a node whose user app has the password "old", and returns a function that changes it to "new".
+// nodeWithPassword starts a node whose user app has the password "old", and returns a function that
+// changes it to "new".
 func nodeWithPassword(t *testing.T) (n *node.Node, change func()) {
 	users := func(password string) string {
 		return `authorization { users = [{user: app, password: ` + password + `, keys: {write: [app, svc, job]}}] }`
@@ -64,8 +65,8 @@ func startCommands(t *testing.T, n *node.Node, login ...string) (c commands) {
 	return c
 }
 
-// TestCommandsPickUpANewPassword: every long-running command reports that it is rejected, and continues once its
-// --password-file is updated.
+// TestCommandsPickUpANewPassword: every long-running command reports that it is rejected, and
+// continues once its --password-file is updated.
 func TestCommandsPickUpANewPassword(t *testing.T) {
 	t.Parallel()
 	n, change := nodeWithPassword(t)
@@ -97,7 +98,8 @@ func TestCommandsPickUpANewPassword(t *testing.T) {
 	c.holder.Wait()
 }
 
-// TestCommandsWithAnOldPasswordExit: a command whose password cannot change exits, unless that would stop a program.
+// TestCommandsWithAnOldPasswordExit: a command whose password cannot change exits, unless that
+// would stop a program.
 func TestCommandsWithAnOldPasswordExit(t *testing.T) {
 	t.Parallel()
 	n, change := nodeWithPassword(t)

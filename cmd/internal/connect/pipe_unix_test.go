@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestPollRequestsEvents: macOS ignores a descriptor for which no event is requested, so a piped watch would never exit.
+// TestPollRequestsEvents: macOS ignores a descriptor for which no event is requested, so a piped
+// watch would never exit.
 func TestPollRequestsEvents(t *testing.T) {
 	system := poll
 	defer func() { poll = system }()

@@ -12,8 +12,9 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 )
 
-// rejectionTimeout is how long a command keeps trying with credentials that only a restart can replace. It outlasts a
-// mistake in the server's users that is corrected immediately. It is a variable for tests.
+// rejectionTimeout is how long a command keeps trying with credentials that only a restart can
+// replace. It outlasts a mistake in the server's users that is corrected immediately. It is a
+// variable for tests.
 var rejectionTimeout = 30 * time.Second
 
 // rejectionReminder is the interval between two warnings about the same rejection.
@@ -21,16 +22,18 @@ const rejectionReminder = time.Minute
 
 var errGaveUp = errors.New("restart this command with the current credentials, or pass --password-file, which is read again on every reconnect")
 
-// UntilRejected returns a context that also ends once the servers keep rejecting credentials that are not in a file, so that
-// the command exits and its supervisor restarts it with new ones. Call it before [Open], and use [Rejection] for the reason.
-// A command that would have to stop the user's program does not call it, and keeps trying.
+// UntilRejected returns a context that also ends once the servers keep rejecting credentials that
+// are not in a file, so that the command exits and its supervisor restarts it with new ones. Call
+// it before [Open], and use [Rejection] for the reason. A command that would have to stop the
+// user's program does not call it, and keeps trying.
 func (c *ServerFlags) UntilRejected(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	c.giveUp = cancel
 	return ctx, func() { cancel(nil) }
 }
 
-// Rejection returns the error with which a context of [ServerFlags.UntilRejected] has ended, or nil if it was not a rejection.
+// Rejection returns the error with which a context of [ServerFlags.UntilRejected] has ended, or nil
+// if it was not a rejection.
 func Rejection(ctx context.Context) error {
 	if err := context.Cause(ctx); errors.Is(err, errGaveUp) {
 		return err
@@ -38,7 +41,8 @@ func Rejection(ctx context.Context) error {
 	return nil
 }
 
-// credentialsFile returns the file that holds the credentials, or "" if they cannot change while the command runs.
+// credentialsFile returns the file that holds the credentials, or "" if they cannot change while
+// the command runs.
 func (c *ServerFlags) credentialsFile() string {
 	if c.User != "" || strings.Contains(c.Server, "@") {
 		if _, piped := pipedPasswords.Load(c.PasswordFile); piped {
@@ -49,8 +53,8 @@ func (c *ServerFlags) credentialsFile() string {
 	return cmp.Or(c.Creds, c.Nkey, c.TLSCert)
 }
 
-// rejections reports the attempts to reconnect that a server has rejected. Only the connection's handlers use it, and they
-// run one at a time.
+// rejections reports the attempts to reconnect that a server has rejected. Only the connection's
+// handlers use it, and they run one at a time.
 type rejections struct {
 	reporter *Reporter
 	file     string      // see [ServerFlags.credentialsFile]

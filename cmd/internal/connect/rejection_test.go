@@ -17,8 +17,8 @@ import (
 // So that the tests of the commands need not wait.
 func init() { rejectionTimeout = time.Millisecond }
 
-// TestRejectionIsRepeatedEveryMinute: a command that keeps trying neither falls silent nor floods its log. Only rejected
-// logins in a row make it give up.
+// TestRejectionIsRepeatedEveryMinute: a command that keeps trying neither falls silent nor floods
+// its log. Only rejected logins in a row make it give up.
 func TestRejectionIsRepeatedEveryMinute(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
@@ -48,7 +48,8 @@ func TestRejectionIsRepeatedEveryMinute(t *testing.T) {
 	}
 }
 
-// TestPipedPasswordCannotChange: a command does not wait for a new password in a pipe that it has already read.
+// TestPipedPasswordCannotChange: a command does not wait for a new password in a pipe that it has
+// already read.
 func TestPipedPasswordCannotChange(t *testing.T) {
 	t.Parallel()
 	r, w, err := os.Pipe()
@@ -70,7 +71,8 @@ func TestPipedPasswordCannotChange(t *testing.T) {
 	}
 }
 
-// TestReconnectDoesNotAdviseAgainstTLS: behind a balancer, a command also tries the nodes' own addresses, which lack TLS.
+// TestReconnectDoesNotAdviseAgainstTLS: behind a balancer, a command also tries the nodes' own
+// addresses, which lack TLS.
 func TestReconnectDoesNotAdviseAgainstTLS(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder

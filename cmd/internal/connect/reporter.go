@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// QueueLog returns the standard error for a long-running command, which keeps running if the reader stalls or exits. The
-// command must call flush before it returns.
+// QueueLog returns the standard error for a long-running command, which keeps running if the reader
+// stalls or exits. The command must call flush before it returns.
 func QueueLog(name string, stderr io.Writer) (_ io.Writer, flush func()) {
 	q := logging.NewQueue(WithoutSIGPIPE(stderr), func(w io.Writer, dropped int) {
 		fmt.Fprintf(w, "%s: dropped log lines because standard error was not being read: %d\n", name, dropped)
@@ -41,8 +41,8 @@ func (s *Reporter) Printf(format string, args ...any) {
 	s.interrupted = true
 }
 
-// WarnOnce prints an error, unless it is the same as the last one. A client whose credentials are rejected gets
-// the same error on every reconnect.
+// WarnOnce prints an error, unless it is the same as the last one. A client whose credentials are
+// rejected gets the same error on every reconnect.
 func (s *Reporter) WarnOnce(text string) {
 	s.mu.Lock()
 	again := s.lastWarning == text
@@ -60,8 +60,8 @@ func (s *Reporter) ClearWarning() {
 	s.lastWarning = ""
 }
 
-// Draw calls do while holding back other messages. interrupted reports whether one was printed since the last
-// draw, which has moved the cursor.
+// Draw calls do while holding back other messages. interrupted reports whether one was printed
+// since the last draw, which has moved the cursor.
 func (s *Reporter) Draw(do func(interrupted bool) error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -70,8 +70,8 @@ func (s *Reporter) Draw(do func(interrupted bool) error) error {
 	return do(interrupted)
 }
 
-// Enabled, Handle, WithAttrs and WithGroup make a Reporter a [slog.Handler] that prints warnings for people,
-// with attribute values but without their names.
+// Enabled, Handle, WithAttrs and WithGroup make a Reporter a [slog.Handler] that prints warnings
+// for people, with attribute values but without their names.
 
 func (s *Reporter) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelWarn }
 

@@ -14,10 +14,12 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// rightsTimeout limits the request for the user's rights, to which older nodes and external NATS do not reply.
+// rightsTimeout limits the request for the user's rights, to which older nodes and external NATS do
+// not reply.
 const rightsTimeout = 2 * time.Second
 
-// Explain restates a permission error in terms of key prefixes, if the user has keys. It returns other errors unchanged.
+// Explain restates a permission error in terms of key prefixes, if the user has keys. It returns
+// other errors unchanged.
 func (s *Session) Explain(ctx context.Context, err error) error {
 	denied, ok := errors.AsType[*natserr.Forbidden](err)
 	if !ok || denied.Subject == "" {
@@ -33,10 +35,12 @@ func (s *Session) Explain(ctx context.Context, err error) error {
 	return kverr.New(strings.Replace(err.Error(), denied.Error(), reason, 1), err)
 }
 
-// MayRead reports whether the user can probably read a key and all keys under it, for reads that are only advisory.
+// MayRead reports whether the user can probably read a key and all keys under it, for reads that
+// are only advisory.
 //
-// Trying the read would cost a timeout, and the node would log the violation as an error. MayRead tests the subscription to
-// the key's bundles instead. Clients have a fallback for that, so the node does not log it, and the result takes one round trip.
+// Trying the read would cost a timeout, and the node would log the violation as an error. MayRead
+// tests the subscription to the key's bundles instead. Clients have a fallback for that, so the
+// node does not log it, and the result takes one round trip.
 func (s *Session) MayRead(ctx context.Context, key string) bool {
 	if !s.loggedIn {
 		return true

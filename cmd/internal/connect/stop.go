@@ -10,9 +10,9 @@ import (
 // StopTimeout is how long a command may take to exit after a signal.
 const StopTimeout = time.Second
 
-// Interruptible runs a command and returns its exit code. Once ctx is done, the command has wait to return. It
-// may be blocked on a pipe that nobody reads or a server that does not respond, in which case Interruptible
-// returns the code stuck, and the command dies with the process.
+// Interruptible runs a command and returns its exit code. Once ctx is done, the command has wait to
+// return. It may be blocked on a pipe that nobody reads or a server that does not respond, in which
+// case Interruptible returns the code stuck, and the command dies with the process.
 func Interruptible(ctx context.Context, wait time.Duration, stuck int, command func() int) int {
 	done := make(chan int, 1)
 	go func() { done <- command() }()
@@ -29,8 +29,8 @@ func Interruptible(ctx context.Context, wait time.Duration, stuck int, command f
 	}
 }
 
-// CancelOnHangup returns a context that is also canceled when the terminal closes, so that a child process does
-// not outlive this one.
+// CancelOnHangup returns a context that is also canceled when the terminal closes, so that a child
+// process does not outlive this one.
 func CancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 	if signal.Ignored(syscall.SIGHUP) { // by nohup
 		return ctx, func() {}
@@ -38,8 +38,8 @@ func CancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 	return signal.NotifyContext(ctx, syscall.SIGHUP)
 }
 
-// WaitAtMost calls f, and abandons it after limit. Any call into nats.go can block for seconds on a dead connection,
-// whatever its context says, and must not delay an exit.
+// WaitAtMost calls f, and abandons it after limit. Any call into nats.go can block for seconds on a
+// dead connection, whatever its context says, and must not delay an exit.
 func WaitAtMost(limit time.Duration, f func()) {
 	done := make(chan struct{})
 	go func() {

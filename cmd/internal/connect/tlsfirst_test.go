@@ -21,7 +21,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// localhostTLS returns a server's configuration with a certificate for localhost only, and the file of its CA.
+// localhostTLS returns a server's configuration with a certificate for localhost only, and the file
+// of its CA.
 func localhostTLS(t *testing.T) (config *tls.Config, ca string) {
 	dir := t.TempDir()
 	authority, err := certs.OpenAuthority(dir)
@@ -62,7 +63,8 @@ func terminateTLS(t *testing.T, config *tls.Config, url string) (port string) {
 	return port
 }
 
-// TestTLSFirst: a command reaches a node without TLS through a balancer that terminates TLS, and verifies the balancer.
+// TestTLSFirst: a command reaches a node without TLS through a balancer that terminates TLS, and
+// verifies the balancer.
 func TestTLSFirst(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
@@ -94,7 +96,8 @@ func TestTLSFirst(t *testing.T) {
 	}
 }
 
-// TestTLSFirstFromContext: tls_first in a nats CLI context works, here with an external NATS server that has handshake_first.
+// TestTLSFirstFromContext: tls_first in a nats CLI context works, here with an external NATS server
+// that has handshake_first.
 func TestTLSFirstFromContext(t *testing.T) {
 	config, ca := localhostTLS(t)
 	s, _ := natstest.Serve(t, &server.Options{Port: -1, TLSConfig: config, TLSHandshakeFirst: true, TLSTimeout: clitest.Timeout.Seconds()})

@@ -1,9 +1,9 @@
 // Package document parses JSON, YAML and TOML that users provide into one kind of tree.
 //
-// It is the only reader of these formats for imports and config files, and it bounds what a small or mistaken file can
-// cost: the number of values, the size of lists, and what aliases expand to. Scalars keep their spelling, so 0100 and
-// 1.10 survive. An error is one line, with the line number and, for common mistakes, advice. It never quotes a value,
-// which may be a secret.
+// It is the only reader of these formats for imports and config files, and it bounds what a small
+// or mistaken file can cost: the number of values, the size of lists, and what aliases expand to.
+// Scalars keep their spelling, so 0100 and 1.10 survive. An error is one line, with the line number
+// and, for common mistakes, advice. It never quotes a value, which may be a secret.
 package document
 
 import (
@@ -51,8 +51,8 @@ func (n Node) Member(name string) Node {
 	return Node{}
 }
 
-// Literal returns a number or boolean in JSON's notation: 31 for 0x1F, true for True. It returns false for other kinds,
-// and for infinity and NaN.
+// Literal returns a number or boolean in JSON's notation: 31 for 0x1F, true for True. It returns
+// false for other kinds, and for infinity and NaN.
 func (n Node) Literal() (string, bool) {
 	switch {
 	case n.Kind == Bool:
@@ -94,11 +94,13 @@ func Errorf[L int | int32](line L, format string, args ...any) error {
 	return fmt.Errorf("line %d: %w", line, fmt.Errorf(format, args...))
 }
 
-// A parsed value takes about 100 times the memory of its shortest spelling, so a limit on the file size is not enough.
+// A parsed value takes about 100 times the memory of its shortest spelling, so a limit on the file
+// size is not enough.
 const (
 	// MaxValues is the maximum number of values in a file.
 	MaxValues = 5_000_000
-	// maxListed is the maximum number of values inside lists. A list is stored as one value, so more cannot be useful.
+	// maxListed is the maximum number of values inside lists. A list is stored as one value, so
+	// more cannot be useful.
 	maxListed = 1_000_000
 )
 

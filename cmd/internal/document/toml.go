@@ -17,15 +17,18 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// MaxTOMLBytes is the maximum size of a TOML file. The library builds its whole tree before values can be counted.
+// MaxTOMLBytes is the maximum size of a TOML file. The library builds its whole tree before values
+// can be counted.
 const MaxTOMLBytes = 4 << 20
 
-// ParseTOML parses TOML. Unlike the other parsers it sorts names, normalizes numbers, and records no lines.
+// ParseTOML parses TOML. Unlike the other parsers it sorts names, normalizes numbers, and records
+// no lines.
 func ParseTOML(data []byte) (Node, error) {
 	if len(data) > MaxTOMLBytes {
 		return Node{}, fmt.Errorf("a TOML file is limited to %d MiB; split it, or use JSON", MaxTOMLBytes>>20)
 	}
-	// TOML lets a multi-line string keep CRLF, but a value must not depend on the editor that saved the file.
+	// TOML lets a multi-line string keep CRLF, but a value must not depend on the editor that saved
+	// the file.
 	data = bytes.ReplaceAll(data, []byte("\r\n"), []byte("\n"))
 	root := map[string]any{}
 	err := toml.Unmarshal(data, &root)

@@ -16,9 +16,11 @@ import (
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
-// ParseYAML returns the documents of a YAML stream, with aliases and merge keys expanded. It omits empty documents.
+// ParseYAML returns the documents of a YAML stream, with aliases and merge keys expanded. It omits
+// empty documents.
 func ParseYAML(data []byte) (documents []Node, err error) {
-	// JSON with comments is often valid YAML as well, in which the comments are parts of names and values.
+	// JSON with comments is often valid YAML as well, in which the comments are parts of names and
+	// values.
 	if text := bytes.TrimSpace(data); len(text) > 0 && (text[0] == '{' || text[0] == '/') && json.Valid(standardize(data)) {
 		root, err := ParseJSON(data)
 		return []Node{root}, err
@@ -48,10 +50,12 @@ func ParseYAML(data []byte) (documents []Node, err error) {
 	}
 }
 
-// version12 matches the directive for YAML 1.2. The library reads that version, but accepts only the directive for 1.1.
+// version12 matches the directive for YAML 1.2. The library reads that version, but accepts only
+// the directive for 1.1.
 var version12 = regexp.MustCompile(`(?m)^(%YAML[ \t]+1\.)2\b`)
 
-// maxAliasBytes limits the bytes that aliases may add, because a few lines of them can exhaust any memory.
+// maxAliasBytes limits the bytes that aliases may add, because a few lines of them can exhaust any
+// memory.
 const maxAliasBytes = 64 << 20
 
 // yamlReader converts the parser's nodes.
@@ -107,7 +111,8 @@ var yamlKinds = map[string]Kind{
 	"!!null": Null, "!!str": String, "!!merge": String, "!!int": Number, "!!float": Number, "!!bool": Bool, "!!timestamp": Time, "!!binary": Binary,
 }
 
-// checkTag rejects a tag that [Node] cannot represent. Dropping one, such as !override, would change the file's meaning.
+// checkTag rejects a tag that [Node] cannot represent. Dropping one, such as !override, would
+// change the file's meaning.
 func checkTag(y *yaml.Node) error {
 	tag := y.ShortTag()
 	_, scalar := yamlKinds[tag]
@@ -149,7 +154,8 @@ func checkPlain(y *yaml.Node, flow bool) error {
 	if flow && slashComment.MatchString(y.Value) {
 		return slashCommentError(y)
 	}
-	// A no-break space is a mistake where YAML expects a space: as indentation, or after a colon or a dash.
+	// A no-break space is a mistake where YAML expects a space: as indentation, or after a colon or
+	// a dash.
 	afterColon := false
 	for i, r := range y.Value {
 		if err := textfile.CheckRune(r); err != nil && (i == 0 || afterColon) {
@@ -164,7 +170,8 @@ func slashCommentError(y *yaml.Node) error {
 	return Errorf(y.Line, "// and /* do not start a comment in YAML; use #, or put the text in quotes")
 }
 
-// members returns the members of a mapping. Those merged by << come last, unless the mapping overrides them.
+// members returns the members of a mapping. Those merged by << come last, unless the mapping
+// overrides them.
 func (r *yamlReader) members(y *yaml.Node, flow bool) ([]Node, error) {
 	all, seen := make([]Node, 0, len(y.Content)/2), make(nameSet)
 	var merged []Node

@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// countYAML enforces the budget before parsing, because the YAML library builds its whole tree in one call. It estimates
-// the values from the indicators outside of quotes, comments and block scalars.
+// countYAML enforces the budget before parsing, because the YAML library builds its whole tree in
+// one call. It estimates the values from the indicators outside of quotes, comments and block
+// scalars.
 func countYAML(data []byte) error {
 	if len(data) <= maxListed {
 		return nil

@@ -14,8 +14,8 @@ import (
 
 // yamlSyntaxError returns the parser's error with its line, and advice for common mistakes.
 //
-// WORKAROUND(go.yaml.in/yaml): remove the matching of messages when the parser's errors have codes. Only one of them quotes the
-// file, and that is replaced before the advice is chosen.
+// WORKAROUND(go.yaml.in/yaml): remove the matching of messages when the parser's errors have codes.
+// Only one of them quotes the file, and that is replaced before the advice is chosen.
 func yamlSyntaxError(data []byte, err error) error {
 	e, ok := errors.AsType[*yaml.LoadError](err)
 	if !ok {

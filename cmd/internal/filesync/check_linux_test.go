@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 )
 
-// A deleted file that a rollback recreates has its own ACL again, and does not inherit the directory's. Without its ACL,
-// the mask would become the permissions of its group.
+// A deleted file that a rollback recreates has its own ACL again, and does not inherit the
+// directory's. Without its ACL, the mask would become the permissions of its group.
 func TestRollbackRestoresACL(t *testing.T) {
 	t.Parallel()
 	const access, none = "system.posix_acl_access", 1<<32 - 1

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// A rejected update leaves no trace: changed and deleted files are back with their modes, new ones are gone, and the
-// command does not run. A restart does not put the rejected files in place again.
+// A rejected update leaves no trace: changed and deleted files are back with their modes, new ones
+// are gone, and the command does not run. A restart does not put the rejected files in place again.
 func TestCheckKeepsTheLastGoodFiles(t *testing.T) {
 	t.Parallel()
 	for _, checked := range []string{"conf", "{}"} {
@@ -66,7 +66,8 @@ func TestCheckKeepsTheLastGoodFiles(t *testing.T) {
 	}
 }
 
-// With {}, the live file is untouched during the check, and the copy has the same name and neighbors.
+// With {}, the live file is untouched during the check, and the copy has the same name and
+// neighbors.
 func TestCheckOfACopy(t *testing.T) {
 	n, dir, temp := clitest.StartNode(t), t.TempDir(), filepath.Join(t.TempDir(), "it's $odd")
 	if err := os.Mkdir(temp, 0o700); err != nil {
@@ -86,7 +87,8 @@ func TestCheckOfACopy(t *testing.T) {
 	}
 }
 
-// The copy has the mode of the live file, or --mode if there is none yet, so a script can check itself.
+// The copy has the mode of the live file, or --mode if there is none yet, so a script can check
+// itself.
 func TestCopyHasTheFileMode(t *testing.T) {
 	n, dir := clitest.StartNode(t), t.TempDir()
 	clitest.Put(t, n, "app.a", "#!/bin/sh\n")
@@ -97,7 +99,8 @@ func TestCopyHasTheFileMode(t *testing.T) {
 	mustSync(t, n, "app.>", dir, "--check", "{}/a && {}/b && test ! -x {}/new")
 }
 
-// A rejection can have a cause outside the files, so they are checked again soon, without a change to the keys.
+// A rejection can have a cause outside the files, so they are checked again soon, without a change
+// to the keys.
 func TestRejectedFilesAreCheckedAgain(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -240,7 +243,8 @@ func TestUndoAcceptsAnyPadding(t *testing.T) {
 	}
 }
 
-// Each file reserves a block, however small it is. The test is not parallel, because it measures the whole process.
+// Each file reserves a block, however small it is. The test is not parallel, because it measures
+// the whole process.
 func TestUndoPaddingTakesNoMemory(t *testing.T) {
 	const blocks = 8192
 	dir, err := atomicfile.Lock(t.TempDir())

@@ -11,8 +11,9 @@ import (
 	"github.com/watchcast/watchcast/internal/clusterid"
 )
 
-// A directory records the ID of the cluster that its files came from. Otherwise, a sync that starts while only a node with
-// the wrong data directory is reachable would delete the files of all keys that this node lacks.
+// A directory records the ID of the cluster that its files came from. Otherwise, a sync that starts
+// while only a node with the wrong data directory is reachable would delete the files of all keys
+// that this node lacks.
 
 // readCluster returns the recorded ID, or "" if there is none.
 func readCluster(f *atomicfile.Dir) (string, error) {
@@ -23,8 +24,8 @@ func readCluster(f *atomicfile.Dir) (string, error) {
 	return strings.TrimSpace(string(data)), nil
 }
 
-// checkCluster returns an error from [follow.KeptErrorf] if the files came from another cluster, and this one lacks more than
-// half of their keys.
+// checkCluster returns an error from [follow.KeptErrorf] if the files came from another cluster,
+// and this one lacks more than half of their keys.
 func (d *syncedDir) checkCluster(keys *follow.Keys) error {
 	f, err := atomicfile.Lock(d.path)
 	if errors.Is(err, fs.ErrNotExist) { // the directory behind a removed link is still written

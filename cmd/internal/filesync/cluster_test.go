@@ -16,7 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// nodeWithData returns functions that start and stop a node with a given data directory, always at the same address.
+// nodeWithData returns functions that start and stop a node with a given data directory, always at
+// the same address.
 func nodeWithData(t *testing.T) (start func(data string) *node.Node, stop func(*node.Node)) {
 	t.Helper()
 	address, err := freeport.Find()
@@ -34,9 +35,9 @@ func nodeWithData(t *testing.T) (start func(data string) *node.Node, stop func(*
 	}
 }
 
-// TestAnotherClusterDeletesNothing: if the node restarts with another data directory that lacks the keys, sync keeps its
-// files and watch reports no deletions, even though that cluster once had the same keys at higher revisions. Once it has
-// most of the keys, it replaces the first cluster.
+// TestAnotherClusterDeletesNothing: if the node restarts with another data directory that lacks the
+// keys, sync keeps its files and watch reports no deletions, even though that cluster once had the
+// same keys at higher revisions. Once it has most of the keys, it replaces the first cluster.
 func TestAnotherClusterDeletesNothing(t *testing.T) {
 	t.Parallel()
 	start, stop := nodeWithData(t)
@@ -103,9 +104,10 @@ func TestAnotherClusterDeletesNothing(t *testing.T) {
 	stop(n)
 }
 
-// TestSyncStartsAtAnotherCluster: if sync starts while the only reachable node has another data directory that lacks most
-// of the keys, it keeps all files until the right node is back. It adopts the other cluster if that has most of the keys,
-// or if the user has deleted the recorded cluster ID.
+// TestSyncStartsAtAnotherCluster: if sync starts while the only reachable node has another data
+// directory that lacks most of the keys, it keeps all files until the right node is back. It adopts
+// the other cluster if that has most of the keys, or if the user has deleted the recorded cluster
+// ID.
 func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	t.Parallel()
 	start, stop := nodeWithData(t)
@@ -166,8 +168,9 @@ func TestSyncStartsAtAnotherCluster(t *testing.T) {
 	stop(n)
 }
 
-// TestSyncKeepsFilesOfItsCluster: while sync runs, a node with another data directory gets more keys than the first
-// cluster had. The first cluster's files stay, and are the only ones once its node is back.
+// TestSyncKeepsFilesOfItsCluster: while sync runs, a node with another data directory gets more
+// keys than the first cluster had. The first cluster's files stay, and are the only ones once its
+// node is back.
 func TestSyncKeepsFilesOfItsCluster(t *testing.T) {
 	t.Parallel()
 	start, stop := nodeWithData(t)
@@ -195,7 +198,8 @@ func TestSyncKeepsFilesOfItsCluster(t *testing.T) {
 	s.Await("a change of the first cluster", func() bool { return files(t, dir) == "a=3 b=1 " })
 }
 
-// TestSyncLeavesTheWrongCluster: sync starts at a node of another cluster, which keeps running, and moves to the right one.
+// TestSyncLeavesTheWrongCluster: sync starts at a node of another cluster, which keeps running, and
+// moves to the right one.
 func TestSyncLeavesTheWrongCluster(t *testing.T) {
 	t.Parallel()
 	start, stop := nodeWithData(t)

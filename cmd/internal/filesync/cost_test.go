@@ -15,8 +15,9 @@ import (
 	"github.com/watchcast/watchcast/internal/sealing"
 )
 
-// A change does not visit every file, which would take many allocations for each. Local edits are still reverted
-// eventually, and immediately once the list shows that someone else has changed the directory.
+// A change does not visit every file, which would take many allocations for each. Local edits are
+// still reverted eventually, and immediately once the list shows that someone else has changed the
+// directory.
 func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	const keys = 8000
 	dir, ready := t.TempDir(), make(chan *fanout.MirrorWriter)

@@ -28,7 +28,8 @@ func files(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// TestSyncDirectory: the directory gets a file for each key, catches up after sync was stopped, and keeps unrelated files.
+// TestSyncDirectory: the directory gets a file for each key, catches up after sync was stopped, and
+// keeps unrelated files.
 func TestSyncDirectory(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), filepath.Join(t.TempDir(), "conf")+"/"
@@ -73,8 +74,8 @@ func TestSyncRepairsDirectory(t *testing.T) {
 	s.Stop()
 }
 
-// TestSyncKeepsForeignFiles: sync never replaces a file that it has not written, and changes nothing else in that case. It
-// adopts a file that already contains its key's value.
+// TestSyncKeepsForeignFiles: sync never replaces a file that it has not written, and changes
+// nothing else in that case. It adopts a file that already contains its key's value.
 func TestSyncKeepsForeignFiles(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -134,8 +135,8 @@ func TestSyncStaysInItsDirectory(t *testing.T) {
 	}
 }
 
-// TestSyncRenameThatChangesOnlyCase: on a case-insensitive file system, renaming Host to host keeps the file. On other
-// file systems, two links to one file simulate that.
+// TestSyncRenameThatChangesOnlyCase: on a case-insensitive file system, renaming Host to host keeps
+// the file. On other file systems, two links to one file simulate that.
 func TestSyncRenameThatChangesOnlyCase(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -152,7 +153,8 @@ func TestSyncRenameThatChangesOnlyCase(t *testing.T) {
 	}
 }
 
-// TestSyncRetriesFailedDeletion: a file that could not be deleted still belongs to sync, and is deleted on the next run.
+// TestSyncRetriesFailedDeletion: a file that could not be deleted still belongs to sync, and is
+// deleted on the next run.
 func TestSyncRetriesFailedDeletion(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()+"/"

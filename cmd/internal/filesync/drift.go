@@ -7,16 +7,17 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// Drift is a change that something else has made to a synced file. Sync polls for it, because notifications can be lost, and
-// do not work on network file systems.
+// Drift is a change that something else has made to a synced file. Sync polls for it, because
+// notifications can be lost, and do not work on network file systems.
 const (
 	driftInterval = 2 * time.Second
-	// Each poll covers driftFiles files, or as many as it takes to cover a directory in driftPolls polls.
+	// Each poll covers driftFiles files, or as many as it takes to cover a directory in driftPolls
+	// polls.
 	driftFiles = 1000
 	driftPolls = 10
 
-	// timestampStep is the coarsest resolution of a file system's timestamps. A file that has changed more recently can change
-	// again and keep its stamp.
+	// timestampStep is the coarsest resolution of a file system's timestamps. A file that has
+	// changed more recently can change again and keep its stamp.
 	timestampStep = 2 * time.Second
 )
 
@@ -27,7 +28,8 @@ type stamp struct {
 	changed int64 // Unix time in nanoseconds
 }
 
-// inspector compares the files of one directory with what they should contain. It reads only those with a new stamp.
+// inspector compares the files of one directory with what they should contain. It reads only those
+// with a new stamp.
 type inspector struct {
 	path    string
 	repairs *repairer
@@ -35,7 +37,8 @@ type inspector struct {
 	opened  bool            // close must release dir
 }
 
-// intact reports whether a file is as wanted. *verified is the stamp with which it was last found intact.
+// intact reports whether a file is as wanted. *verified is the stamp with which it was last found
+// intact.
 func (in *inspector) intact(want atomicfile.File, verified *stamp) bool {
 	now, current := time.Now(), stampOf(filepath.Join(in.path, want.Name))
 	if current == (stamp{}) {

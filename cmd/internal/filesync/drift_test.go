@@ -18,7 +18,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// A poll inspects a part of a large directory, and reads no file whose stamp it knows. Reading takes many allocations.
+// A poll inspects a part of a large directory, and reads no file whose stamp it knows. Reading
+// takes many allocations.
 func TestDriftInALargeDirectory(t *testing.T) {
 	const keys = 3 * driftFiles
 	dir := t.TempDir()

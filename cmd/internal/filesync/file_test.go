@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestSyncBacksUpHandwrittenFile: a single file's handwritten content is saved next to it, and stays there. Content that
-// sync wrote itself, even before a restart, is simply replaced.
+// TestSyncBacksUpHandwrittenFile: a single file's handwritten content is saved next to it, and
+// stays there. Content that sync wrote itself, even before a restart, is simply replaced.
 func TestSyncBacksUpHandwrittenFile(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), resolvedTempDir(t)
@@ -51,7 +51,8 @@ func TestSyncBacksUpHandwrittenFile(t *testing.T) {
 	}
 }
 
-// TestSyncRerunsStoppedCommand: a command that sync has stopped runs again at the next start, even if it exited with 0.
+// TestSyncRerunsStoppedCommand: a command that sync has stopped runs again at the next start, even
+// if it exited with 0.
 func TestSyncRerunsStoppedCommand(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -65,7 +66,8 @@ func TestSyncRerunsStoppedCommand(t *testing.T) {
 	}
 }
 
-// TestSyncRetriesCommandWithoutKeys: a failed command is retried even if all keys have been deleted and the file is kept.
+// TestSyncRetriesCommandWithoutKeys: a failed command is retried even if all keys have been deleted
+// and the file is kept.
 func TestSyncRetriesCommandWithoutKeys(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -82,8 +84,8 @@ func TestSyncRetriesCommandWithoutKeys(t *testing.T) {
 	}
 }
 
-// No side file matches *.env, before, while or after the command runs. That includes those of version 0.3, whose saved
-// text is kept and whose pending command still runs.
+// No side file matches *.env, before, while or after the command runs. That includes those of
+// version 0.3, whose saved text is kept and whose pending command still runs.
 func TestSyncSideFilesMatchNoGlob(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// TestLinkedTargetKeepsNoDirectoryOpen: an open directory would keep its file system from being unmounted.
+// TestLinkedTargetKeepsNoDirectoryOpen: an open directory would keep its file system from being
+// unmounted.
 func TestLinkedTargetKeepsNoDirectoryOpen(t *testing.T) {
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	must(t, err, os.Symlink("shared", dir+"/out"))

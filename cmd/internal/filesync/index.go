@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// verifyPerChange is the number of files that each change inspects for drift, so that in a small directory the check and the
-// command never see any.
+// verifyPerChange is the number of files that each change inspects for drift, so that in a small
+// directory the check and the command never see any.
 const verifyPerChange = 200
 
 // keyFile is a key and its file.
@@ -24,8 +24,9 @@ type keyFile struct {
 	drifted  bool
 }
 
-// dirIndex remembers the state that a directory was last synced to, so that a change touches only its own files. What
-// still grows with the directory is a pointer comparison per key, and writing the list when a key is added or deleted.
+// dirIndex remembers the state that a directory was last synced to, so that a change touches only
+// its own files. What still grows with the directory is a pointer comparison per key, and writing
+// the list when a key is added or deleted.
 type dirIndex struct {
 	files  []keyFile         // in key order
 	byFold map[string]string // a key for each file name in lower case
@@ -44,13 +45,15 @@ type delta struct {
 	folded   map[string]bool // keys whose file names differ only in case
 }
 
-// current reports whether the list is as this process left it. If not, someone else has changed the directory.
+// current reports whether the list is as this process left it. If not, someone else has changed the
+// directory.
 func (x *dirIndex) current(list fs.FileInfo) bool {
 	return x != nil && list != nil && os.SameFile(x.list, list) && x.list.ModTime().Equal(list.ModTime()) && x.list.Size() == list.Size()
 }
 
-// inspect looks for drift in the next n files, marks the affected ones for advance, and returns their names. If it finds
-// one to repair, it continues with all others, so that the command runs once for a mistake that has hit many.
+// inspect looks for drift in the next n files, marks the affected ones for advance, and returns
+// their names. If it finds one to repair, it continues with all others, so that the command runs
+// once for a mistake that has hit many.
 func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, n int) (drifted []string) {
 	for i := 0; i < min(n, len(x.files)); i++ {
 		x.cursor = (x.cursor + 1) % len(x.files)
@@ -65,7 +68,8 @@ func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, n int) (drift
 	return drifted
 }
 
-// advance moves the index to s and returns the difference. An unchanged key has the same event in both states.
+// advance moves the index to s and returns the difference. An unchanged key has the same event in
+// both states.
 func (x *dirIndex) advance(pattern string, s *fanout.State) (d delta) {
 	old, next := x.files, x.spare[:0]
 	remove := func(f keyFile) {
@@ -107,8 +111,9 @@ func (x *dirIndex) advance(pattern string, s *fanout.State) (d delta) {
 	return d
 }
 
-// encodeList returns the [fileList] with the files of all keys, and extra. The result is valid until the next call. It
-// avoids encoding/json for the names of keys, which need no escaping, because that would dominate the cost of a change.
+// encodeList returns the [fileList] with the files of all keys, and extra. The result is valid
+// until the next call. It avoids encoding/json for the names of keys, which need no escaping,
+// because that would dominate the cost of a change.
 func (x *dirIndex) encodeList(pattern string, extra []string) []byte {
 	quoted, _ := json.Marshal(pattern) // cannot fail for a string
 	data := append(append(append(x.buffer[:0], "{\n \"pattern\": "...), quoted...), ",\n \"files\": ["...)

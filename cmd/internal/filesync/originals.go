@@ -10,8 +10,9 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// originals saves a single file that may be hand-written before sync first replaces it. At the start, only its lines can
-// tell. After a move, it is any file that this process does not recognize. A wrong guess costs one hidden copy.
+// originals saves a single file that may be hand-written before sync first replaces it. At the
+// start, only its lines can tell. After a move, it is any file that this process does not
+// recognize. A wrong guess costs one hidden copy.
 type originals struct {
 	written map[string][sha256.Size]byte // the last output at each earlier path that still exists; nil until a move
 	latest  [sha256.Size]byte            // a deploy may have copied it to the new release
@@ -29,7 +30,8 @@ func (o *originals) leave(path string, content *atomicfile.File) {
 	maps.DeleteFunc(o.written, func(path string, _ [sha256.Size]byte) bool { return stampOf(path) == stamp{} })
 }
 
-// save copies the file that next will replace, and returns the name of the copy, or "" if it needs none.
+// save copies the file that next will replace, and returns the name of the copy, or "" if it needs
+// none.
 func (o *originals) save(ctx context.Context, dir *atomicfile.Dir, next atomicfile.File) (string, error) {
 	old, err := dir.ReadFile(next.Name)
 	saved, sum := atomicfile.File{Name: backupName(next.Name), Data: old, Mode: 0o600}, sha256.Sum256(old)
@@ -50,8 +52,8 @@ func (o *originals) save(ctx context.Context, dir *atomicfile.Dir, next atomicfi
 	return saved.Name, dir.Replace(ctx, []atomicfile.File{saved})
 }
 
-// hasOtherLines reports whether old contains lines that text lacks, which somebody may have written by hand. Lines that
-// differ only after = or : usually belong to a key whose value has changed.
+// hasOtherLines reports whether old contains lines that text lacks, which somebody may have written
+// by hand. Lines that differ only after = or : usually belong to a key whose value has changed.
 func hasOtherLines(old, text []byte) bool {
 	name := func(line []byte) string {
 		if end := bytes.IndexAny(line, "=:"); end >= 0 {

@@ -22,7 +22,8 @@ func (r *repairTest) wantCopies(t *testing.T, want ...string) {
 	}
 }
 
-// The file differs only in its values. It is saved once, however many updates are rejected, and an earlier copy stays.
+// The file differs only in its values. It is saved once, however many updates are rejected, and an
+// earlier copy stays.
 func TestHandWrittenFileIsSavedAfterMove(t *testing.T) {
 	r := newDeployTest(t, "tmpl")
 	r.args = append(r.args, "--check", "! grep -q 666 {}")

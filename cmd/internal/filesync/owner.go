@@ -13,7 +13,8 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// parseOwner parses USER, USER:GROUP or :GROUP, each a name or a number. It returns nil for an empty string.
+// parseOwner parses USER, USER:GROUP or :GROUP, each a name or a number. It returns nil for an
+// empty string.
 func parseOwner(text string) (*atomicfile.Owner, error) {
 	if text == "" {
 		return nil, nil
@@ -51,7 +52,8 @@ func parseID(text string) (id int, ok bool) {
 	return int(n), err == nil
 }
 
-// assignableOwner returns the part of an owner that this process is certain to be allowed to set, or nil.
+// assignableOwner returns the part of an owner that this process is certain to be allowed to set,
+// or nil.
 func assignableOwner(o *atomicfile.Owner) *atomicfile.Owner {
 	if o == nil || os.Geteuid() == 0 {
 		return o

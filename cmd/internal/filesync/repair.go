@@ -12,11 +12,13 @@ import (
 // repairWindow is how long after its repair another change of a file counts as deliberate.
 const repairWindow = 10 * time.Minute
 
-// repairer decides which drifted files are restored, and restores them with the access that they had.
+// repairer decides which drifted files are restored, and restores them with the access that they
+// had.
 //
-// A repair guesses that the change was a mistake. But an operator edits a file on purpose when the store is down, so nothing
-// is repaired while the keys are stale. And a program, the check or the command may rewrite a file each time it is written,
-// so a repair that did not last is not repeated. A wrong guess therefore costs one run of the command.
+// A repair guesses that the change was a mistake. But an operator edits a file on purpose when the
+// store is down, so nothing is repaired while the keys are stale. And a program, the check or the
+// command may rewrite a file each time it is written, so a repair that did not last is not
+// repeated. A wrong guess therefore costs one run of the command.
 type repairer struct {
 	stale  func() bool
 	warn   func(format string, args ...any)
@@ -47,7 +49,8 @@ func newRepairer(stale func() bool, warn func(format string, args ...any)) *repa
 	}
 }
 
-// selectRepairs returns the drifted files that may be repaired now, and warns about the others once.
+// selectRepairs returns the drifted files that may be repaired now, and warns about the others
+// once.
 func (r *repairer) selectRepairs(drifted []string) (paths []string) {
 	drifted = slices.DeleteFunc(drifted, func(path string) bool { return r.left[path] })
 	if r.stale() {
@@ -75,7 +78,8 @@ func (r *repairer) selectRepairs(drifted []string) (paths []string) {
 // ignores reports whether drift of a file is known not to cause a repair.
 func (r *repairer) ignores(path string) bool { return r.left[path] || r.stale() }
 
-// apply makes an update together with those repairs that are permitted. It returns the number of files that it has written.
+// apply makes an update together with those repairs that are permitted. It returns the number of
+// files that it has written.
 func (r *repairer) apply(ctx context.Context, dir *atomicfile.Dir, c *checker, u update, repairs []atomicfile.File) (int, error) {
 	var drifted []string
 	for _, f := range repairs {

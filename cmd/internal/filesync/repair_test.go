@@ -79,7 +79,8 @@ func (r *repairTest) edit(t *testing.T) {
 	}
 }
 
-// TestSyncRepairsDrift: without any change of the keys, sync restores its files and runs the command.
+// TestSyncRepairsDrift: without any change of the keys, sync restores its files and runs the
+// command.
 func TestSyncRepairsDrift(t *testing.T) {
 	eachTarget(t, func(t *testing.T, r *repairTest) {
 		r.start(t, "true")
@@ -90,7 +91,8 @@ func TestSyncRepairsDrift(t *testing.T) {
 	})
 }
 
-// TestSyncRepairsOnlyOnce: a file that is rewritten after each reload causes one extra reload, and still follows its key.
+// TestSyncRepairsOnlyOnce: a file that is rewritten after each reload causes one extra reload, and
+// still follows its key.
 func TestSyncRepairsOnlyOnce(t *testing.T) {
 	for name, command := range map[string]string{"edited": `printf edited >> "$1"`, "moved": `mv "$1" "$1.moved"`} {
 		t.Run(name, func(t *testing.T) {
@@ -124,7 +126,8 @@ func TestSyncWithoutCommandAlwaysRepairs(t *testing.T) {
 	})
 }
 
-// A command that fails after it has moved its file can succeed only if each retry finds the file again.
+// A command that fails after it has moved its file can succeed only if each retry finds the file
+// again.
 func TestRetriedCommandFindsItsFile(t *testing.T) {
 	eachTarget(t, func(t *testing.T, r *repairTest) {
 		r.start(t, `mv "$1" "$0.live" && grep -q xxx "$0"`)
@@ -159,7 +162,8 @@ func TestSyncLeavesFilesAloneOneByOne(t *testing.T) {
 	s.Stop()
 }
 
-// TestSyncRepairsNothingWhileStale: neither a poll nor the retry of a failing command undoes an edit during an outage.
+// TestSyncRepairsNothingWhileStale: neither a poll nor the retry of a failing command undoes an
+// edit during an outage.
 func TestSyncRepairsNothingWhileStale(t *testing.T) {
 	eachTarget(t, func(t *testing.T, r *repairTest) {
 		r.start(t, `test -e "$0.healthy"`)
@@ -175,7 +179,8 @@ func TestSyncRepairsNothingWhileStale(t *testing.T) {
 	})
 }
 
-// share gives a path a mode and, if this process may, another owner. It returns a function that checks both.
+// share gives a path a mode and, if this process may, another owner. It returns a function that
+// checks both.
 func share(t *testing.T, path string, mode os.FileMode) (check func()) {
 	t.Helper()
 	access := func() string {

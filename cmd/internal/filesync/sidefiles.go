@@ -12,8 +12,9 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// The side files of sync. They cannot collide with the file of a key, whose name never starts with a dot. None ends with
-// the name of a synced file, because programs that read *.json often read hidden files as well.
+// The side files of sync. They cannot collide with the file of a key, whose name never starts with
+// a dot. None ends with the name of a synced file, because programs that read *.json often read
+// hidden files as well.
 const (
 	ownFiles     = keyfile.SideFilePrefix + "files"    // in a directory: the files that belong to keys
 	ownCluster   = keyfile.SideFilePrefix + "cluster"  // in a directory: the ID of the cluster that they came from
@@ -23,7 +24,8 @@ const (
 	oldPrefix    = keyfile.SideFilePrefix + "old-"
 )
 
-// backupName returns the name of the file that keeps what a single file contained before sync first replaced it.
+// backupName returns the name of the file that keeps what a single file contained before sync first
+// replaced it.
 func backupName(file string) string { return oldPrefix + file + ".saved" }
 
 // sideName returns the name of a side file of a single file, or of a directory if file is empty.
@@ -36,7 +38,8 @@ func sideName(kind, file string) string {
 
 func markName(file string) string { return sideName(dueMark, file) }
 
-// renameLegacySideFiles renames the side files that versions up to 0.3 created for a single file, which ended with its name.
+// renameLegacySideFiles renames the side files that versions up to 0.3 created for a single file,
+// which ended with its name.
 func renameLegacySideFiles(dir *atomicfile.Dir, file string) error {
 	backup := backupName(file)
 	if dir.Exists(backup) { // after a downgrade there may be two; keep both
@@ -53,7 +56,8 @@ func renameLegacySideFiles(dir *atomicfile.Dir, file string) error {
 	return nil
 }
 
-// markDue is called before the first file changes, so that the command also runs if the process is killed in between.
+// markDue is called before the first file changes, so that the command also runs if the process is
+// killed in between.
 func markDue(dir *atomicfile.Dir, file string) error {
 	mark, err := dir.OpenFile(markName(file), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {

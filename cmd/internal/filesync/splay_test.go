@@ -7,7 +7,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// --splay delays changes, but neither the first write nor a stop. A sync with a short splay serves as the clock.
+// --splay delays changes, but neither the first write nor a stop. A sync with a short splay serves
+// as the clock.
 func TestSplayDelaysOnlyChanges(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()

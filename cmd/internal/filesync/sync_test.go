@@ -36,8 +36,8 @@ func mustSync(t *testing.T, n *node.Node, args ...string) {
 	}
 }
 
-// TestSyncReplacesFileAtomically: a file is replaced by a new one with the same mode, and only if its content changes. A
-// symbolic link is kept. New files are readable only by their owner.
+// TestSyncReplacesFileAtomically: a file is replaced by a new one with the same mode, and only if
+// its content changes. A symbolic link is kept. New files are readable only by their owner.
 func TestSyncReplacesFileAtomically(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -87,7 +87,8 @@ func TestSyncReplacesFileAtomically(t *testing.T) {
 	}
 }
 
-// TestSyncCoalescesChanges: 10,000 simultaneous changes cause one run of the command, which sees all of them.
+// TestSyncCoalescesChanges: 10,000 simultaneous changes cause one run of the command, which sees
+// all of them.
 func TestSyncCoalescesChanges(t *testing.T) {
 	t.Parallel()
 	const keys, batch = 10_000, 100
@@ -115,8 +116,8 @@ func TestSyncCoalescesChanges(t *testing.T) {
 	}
 }
 
-// TestSyncRetriesCommand: a failed command is retried until it succeeds, even after a restart that finds the files up to
-// date.
+// TestSyncRetriesCommand: a failed command is retried until it succeeds, even after a restart that
+// finds the files up to date.
 func TestSyncRetriesCommand(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -154,7 +155,8 @@ func TestSyncRetriesCommand(t *testing.T) {
 	}
 }
 
-// TestSyncWithoutNode: the files stay while no node is reachable, and a sync that starts then catches up later.
+// TestSyncWithoutNode: the files stay while no node is reachable, and a sync that starts then
+// catches up later.
 func TestSyncWithoutNode(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -179,8 +181,8 @@ func TestSyncWithoutNode(t *testing.T) {
 	s.Stop()
 }
 
-// TestSyncNameCollision: two keys that map to one name cause an error that lists both. The old file stays until one is
-// deleted.
+// TestSyncNameCollision: two keys that map to one name cause an error that lists both. The old file
+// stays until one is deleted.
 func TestSyncNameCollision(t *testing.T) {
 	t.Parallel()
 	n, file := clitest.StartNode(t), filepath.Join(t.TempDir(), "app.env")
@@ -197,7 +199,8 @@ func TestSyncNameCollision(t *testing.T) {
 	s.Stop()
 }
 
-// TestSyncRejectsBadFlags: invalid flags are rejected before anything is written or a node is contacted.
+// TestSyncRejectsBadFlags: invalid flags are rejected before anything is written or a node is
+// contacted.
 func TestSyncRejectsBadFlags(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -241,7 +244,8 @@ func TestSyncRejectsBadFlags(t *testing.T) {
 	}
 }
 
-// resolvedTempDir returns a temporary directory as sync prints it, without symbolic links such as /var on macOS.
+// resolvedTempDir returns a temporary directory as sync prints it, without symbolic links such as
+// /var on macOS.
 func resolvedTempDir(t *testing.T) string {
 	t.Helper()
 	dir, err := filepath.EvalSymlinks(t.TempDir())
@@ -251,8 +255,8 @@ func resolvedTempDir(t *testing.T) string {
 	return dir
 }
 
-// TestSyncEmptiesNothing: if no key matches, as with a misspelled pattern, or a template produces no output, the files
-// stay and the command does not run. With --allow-empty, they are emptied.
+// TestSyncEmptiesNothing: if no key matches, as with a misspelled pattern, or a template produces
+// no output, the files stay and the command does not run. With --allow-empty, they are emptied.
 func TestSyncEmptiesNothing(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), resolvedTempDir(t)

@@ -37,7 +37,8 @@ func TestTemplate(t *testing.T) {
 	}
 }
 
-// TestManualTemplateListsDottedNames: the example in docs/sync.md also lists a server whose key contains a host name.
+// TestManualTemplateListsDottedNames: the example in docs/sync.md also lists a server whose key
+// contains a host name.
 func TestManualTemplateListsDottedNames(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -81,8 +82,8 @@ func TestTypedTemplate(t *testing.T) {
 	}
 }
 
-// TestTemplateFails: a template that fails leaves the old file, and reports where it failed. It succeeds once the key
-// exists.
+// TestTemplateFails: a template that fails leaves the old file, and reports where it failed. It
+// succeeds once the key exists.
 func TestTemplateFails(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()

@@ -8,7 +8,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestTemplateErrorsQuoteNoValue: an error goes to the log and into the report, where others can read it.
+// TestTemplateErrorsQuoteNoValue: an error goes to the log and into the report, where others can
+// read it.
 func TestTemplateErrorsQuoteNoValue(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()

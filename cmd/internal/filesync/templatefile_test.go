@@ -8,7 +8,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// An edit takes effect without a signal. After a syntax error, the previous template keeps serving changes.
+// An edit takes effect without a signal. After a syntax error, the previous template keeps serving
+// changes.
 func TestEditedTemplateIsReloaded(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()

@@ -21,7 +21,8 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonerr"
 )
 
-// textFunctions are the template functions that do not read keys. As in Helm, the value comes last, so that it can be piped.
+// textFunctions are the template functions that do not read keys. As in Helm, the value comes last,
+// so that it can be piped.
 var textFunctions = template.FuncMap{
 	"env":          os.Getenv,
 	"default":      orDefault,
@@ -69,7 +70,8 @@ func ofText(f func(text string) string) func(any) (any, error) {
 	}
 }
 
-// encoding passes on only the mark of a text, because encode has its own notation for nulls, lists and maps.
+// encoding passes on only the mark of a text, because encode has its own notation for nulls, lists
+// and maps.
 func encoding(encode func(any) (string, error)) func(any) (any, error) {
 	return func(value any) (any, error) {
 		text, err := encode(value)
@@ -96,7 +98,8 @@ func ofTextAndPart[T any](f func(text, part string) T) func(part, value any) (an
 	}
 }
 
-// numberOf returns the exact value of a number, or of a string that is one in JSON. Otherwise it returns nil.
+// numberOf returns the exact value of a number, or of a string that is one in JSON. Otherwise it
+// returns nil.
 func numberOf(value any) *big.Rat {
 	if text := fmt.Sprint(value); json.Valid([]byte(text)) {
 		n, _ := new(big.Rat).SetString(text)
@@ -117,8 +120,9 @@ func toInt(value any) (int, error) {
 	return n, nil
 }
 
-// ordered returns a function that reports whether comparing its operands has one of these results. A number is compared by
-// value, also with a string such as "80", and two strings are compared as text.
+// ordered returns a function that reports whether comparing its operands has one of these results.
+// A number is compared by value, also with a string such as "80", and two strings are compared as
+// text.
 func ordered(results ...int) func(a, b any) (bool, error) {
 	return func(a, b any) (bool, error) {
 		_, aIsString := unmark(a).(string)

@@ -11,9 +11,10 @@ import (
 	"text/template/parse"
 )
 
-// Go writes placeholders such as <no value> and %!d(string=a) instead of failing. In the output they look the same as a stored
-// value that contains such text, so they are caught where they arise. A template may format a null and never write the result,
-// however, so that text is only marked by its type, which the text functions pass on.
+// Go writes placeholders such as <no value> and %!d(string=a) instead of failing. In the output
+// they look the same as a stored value that contains such text, so they are caught where they
+// arise. A template may format a null and never write the result, however, so that text is only
+// marked by its type, which the text functions pass on.
 type (
 	nullText string // made from a null; writing it fails
 	goText   string // made from Go's notation for a list, a map or an item of keys; writing it causes a warning
@@ -23,7 +24,8 @@ const indexExample = `{{ index . "port" | default "80" }}`
 
 var errNull = errors.New("the value is null or missing, or contains a null; use default, if or json, as in " + indexExample)
 
-// guardFunctions replace the built-in functions that format values, and include those that [guard] inserts into operands.
+// guardFunctions replace the built-in functions that format values, and include those that [guard]
+// inserts into operands.
 var guardFunctions = template.FuncMap{
 	"print":    marking(fmt.Sprint),
 	"println":  marking(fmt.Sprintln),
@@ -42,7 +44,8 @@ const (
 	written   = "_written_value"
 )
 
-// guard pipes everything that a template writes through [checkWritten], and applies [guardOperands] to each call.
+// guard pipes everything that a template writes through [checkWritten], and applies [guardOperands]
+// to each call.
 func guard(node parse.Node) {
 	switch n := node.(type) {
 	case *parse.ListNode:
@@ -103,7 +106,8 @@ func guardOperands(function string, operands []parse.Node) {
 	}
 }
 
-// isLookedUp reports whether a function only searches for its operand i, which must be a plain string.
+// isLookedUp reports whether a function only searches for its operand i, which must be a plain
+// string.
 func isLookedUp(function string, i int) bool {
 	return i > 0 && function == "index" || i == 0 && slices.Contains([]string{"key", "keys", "env", "split", "replace"}, function)
 }
@@ -112,8 +116,8 @@ func callNode(pos parse.Pos, function string, args ...parse.Node) *parse.Command
 	return &parse.CommandNode{Pos: pos, Args: append([]parse.Node{parse.NewIdentifier(function).SetPos(pos)}, args...)}
 }
 
-// checkWritten returns the function that formats each value for the output. Go's notation gets only a warning, and only one,
-// because a text such as [a] can be right.
+// checkWritten returns the function that formats each value for the output. Go's notation gets only
+// a warning, and only one, because a text such as [a] can be right.
 func checkWritten(path string, warnf func(string, ...any)) func(string, any) (string, error) {
 	warned := false
 	return func(line string, value any) (string, error) {
@@ -210,7 +214,8 @@ func printf(formatValue any, values ...any) (any, error) {
 	return text, nil
 }
 
-// verbProbe prints badVerb if a verb does not fit its value, and never any of that value's own text.
+// verbProbe prints badVerb if a verb does not fit its value, and never any of that value's own
+// text.
 type verbProbe struct{ value any }
 
 func (p verbProbe) Format(f fmt.State, verb rune) {

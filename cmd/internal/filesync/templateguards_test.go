@@ -8,8 +8,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// renderAll renders each template on the second line of a file in which $db is a parsed JSON value. It expects the text, or
-// after "error: " a part of the error, with the old file kept.
+// renderAll renders each template on the second line of a file in which $db is a parsed JSON value.
+// It expects the text, or after "error: " a part of the error, with the old file kept.
 func renderAll(t *testing.T, cases map[string]string, flags ...string) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()

@@ -14,8 +14,9 @@ import (
 	"github.com/watchcast/watchcast/internal/atomicfile"
 )
 
-// undoRecord reverses an update. It is on disk for as long as unchecked files are in place, so that the last good files
-// survive a crash. It is one encoded file, because a check that reads a directory recursively would also find plain copies.
+// undoRecord reverses an update. It is on disk for as long as unchecked files are in place, so that
+// the last good files survive a crash. It is one encoded file, because a check that reads a
+// directory recursively would also find plain copies.
 type undoRecord struct {
 	Restore []atomicfile.File `json:"restore"`
 	Remove  []string          `json:"remove"`
@@ -51,9 +52,9 @@ func saveUndo(ctx context.Context, dir *atomicfile.Dir, u update) (blocks int, _
 	return blocks, dir.Replace(ctx, []atomicfile.File{{Name: sideName(undoFile, u.file), Data: data, Mode: 0o600}})
 }
 
-// padUndo sets the number of blocks of whitespace after the record, which reserve space for a rollback in case the disk
-// fills up during the check. Hard links to the old files would be plain copies to a recursive check. Errors are ignored,
-// because most rollbacks need no reserve.
+// padUndo sets the number of blocks of whitespace after the record, which reserve space for a
+// rollback in case the disk fills up during the check. Hard links to the old files would be plain
+// copies to a recursive check. Errors are ignored, because most rollbacks need no reserve.
 func padUndo(dir *atomicfile.Dir, file string, blocks int) {
 	f, err := dir.OpenFile(sideName(undoFile, file), os.O_RDWR, 0)
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// swappable is a node that holds the key app.ours. A node of another cluster can replace it at the same address.
+// swappable is a node that holds the key app.ours. A node of another cluster can replace it at the
+// same address.
 type swappable struct {
 	*node.Node
 	t       *testing.T
@@ -51,8 +52,8 @@ func flagsFor(t *testing.T, url string) *Flags {
 	return f
 }
 
-// TestEventsOfAnotherClusterAreNotShown: events carry no cluster ID. After a reconnect they may arrive before any reply or
-// beacon that would reveal another cluster, and must not reach the keys.
+// TestEventsOfAnotherClusterAreNotShown: events carry no cluster ID. After a reconnect they may
+// arrive before any reply or beacon that would reveal another cluster, and must not reach the keys.
 func TestEventsOfAnotherClusterAreNotShown(t *testing.T) {
 	t.Parallel()
 	n := startSwappable(t)

@@ -14,9 +14,9 @@ type Keys = lastgood.Snapshot
 
 type keptError struct{ error }
 
-// KeptErrorf returns an error that means the caller has kept its current data, because the new keys would empty it or
-// come from another cluster that lacks most of it. The usual causes are a misspelled pattern, an accidental deletion,
-// and a node with the wrong data directory.
+// KeptErrorf returns an error that means the caller has kept its current data, because the new keys
+// would empty it or come from another cluster that lacks most of it. The usual causes are a
+// misspelled pattern, an accidental deletion, and a node with the wrong data directory.
 func KeptErrorf(format string, args ...any) error { return keptError{fmt.Errorf(format, args...)} }
 
 // IsKept reports whether err comes from [KeptErrorf].

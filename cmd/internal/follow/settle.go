@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// settle debounces changes: it calls notify once there has been no change for quiet. If changes keep coming, it waits at
-// most maxSettles times that long.
+// settle debounces changes: it calls notify once there has been no change for quiet. If changes
+// keep coming, it waits at most maxSettles times that long.
 func settle(ctx context.Context, changed <-chan struct{}, quiet time.Duration, notify func()) {
 	for {
 		select {

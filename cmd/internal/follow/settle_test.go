@@ -9,7 +9,8 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
-// TestSettle: a burst of changes causes one notification, and an endless stream causes one at intervals.
+// TestSettle: a burst of changes causes one notification, and an endless stream causes one at
+// intervals.
 func TestSettle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		changed, notified := make(chan struct{}), make(chan struct{}, 1)

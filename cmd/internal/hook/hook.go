@@ -16,9 +16,9 @@ import (
 // GracePeriod is the time between SIGTERM and SIGKILL for a command of watch or sync.
 const GracePeriod = 5 * time.Second
 
-// Run runs a command of watch or sync, and stops it when ctx ends or after timeout, unless that is 0. While the command
-// runs, it calls reportSlow at each interval until that returns true. Such a command often starts a server, so what it leaves
-// in the background keeps running.
+// Run runs a command of watch or sync, and stops it when ctx ends or after timeout, unless that
+// is 0. While the command runs, it calls reportSlow at each interval until that returns true. Such
+// a command often starts a server, so what it leaves in the background keeps running.
 func Run(ctx context.Context, c *exec.Cmd, input []byte, timeout, interval time.Duration, reportSlow func() bool) error {
 	job, err := child.Start(c, child.Options{Grace: GracePeriod, OrphanGrace: GracePeriod, KeepBackground: true, Input: input})
 	if err != nil {

@@ -11,8 +11,9 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// keyComment returns the comment line that records the key and TTL of the next entry, or "" if the entry has no TTL and
-// is not renamed. A typed key with an escape is written as the list of its names, which is easier to read than %252E.
+// keyComment returns the comment line that records the key and TTL of the next entry, or "" if the
+// entry has no TTL and is not renamed. A typed key with an escape is written as the list of its
+// names, which is easier to read than %252E.
 func (c Codec) keyComment(e Entry, renamed bool) string {
 	if !renamed && e.TTL == 0 {
 		return ""
@@ -52,8 +53,9 @@ func parseKeyComment(comment string) (key string, ttl time.Duration) {
 	return "", 0
 }
 
-// keyComments applies the key comments of a .env or .properties file. People edit these files, so a comment applies to its
-// name anywhere below it. The first spelling that uses a comment keeps it, because with KeepCase another one is another key.
+// keyComments applies the key comments of a .env or .properties file. People edit these files, so a
+// comment applies to its name anywhere below it. The first spelling that uses a comment keeps it,
+// because with KeepCase another one is another key.
 type keyComments struct {
 	d       *decoder
 	namesOf func(key string) []string // the spellings of a key, as they are decoded without a comment

@@ -22,15 +22,18 @@ type File struct {
 	Entries []Entry
 	// Warnings report where the file is ambiguous and may have been read differently than intended.
 	Warnings []string
-	// Lost describes the types and names that would need [Codec.Typed] to survive a round trip. It is empty if there are none.
+	// Lost describes the types and names that would need [Codec.Typed] to survive a round trip. It
+	// is empty if there are none.
 	Lost string
-	// Altered is set if a warning is about something that survives only if the file is stored as a single value.
+	// Altered is set if a warning is about something that survives only if the file is stored as a
+	// single value.
 	Altered bool
 	// Foreign is set for an export of Consul or etcd, whose keys are complete.
 	Foreign bool
 }
 
-// Decode returns the entries of a file in their order. The error is one line, with a line number where that helps.
+// Decode returns the entries of a file in their order. The error is one line, with a line number
+// where that helps.
 func (c Codec) Decode(data []byte) (File, error) {
 	d := &decoder{Codec: c, seen: make(map[string]place)}
 	text, err := d.text(data)
@@ -140,12 +143,14 @@ func (d *decoder) yaml(data []byte) error {
 }
 
 var (
-	// quotedTemplate matches a Go or Jinja template action with a character that double quotes would escape.
+	// quotedTemplate matches a Go or Jinja template action with a character that double quotes
+	// would escape.
 	quotedTemplate = regexp.MustCompile(`\{[{%].*["\\].*[%}]\}`)
 	rubySymbol     = regexp.MustCompile(`^:[A-Za-z_]\w*$`)
 )
 
-// checkTemplates warns about YAML text whose reader depends on how it is quoted, because the keys do not record that.
+// checkTemplates warns about YAML text whose reader depends on how it is quoted, because the keys
+// do not record that.
 func (d *decoder) checkTemplates(n document.Node) {
 	for _, text := range []string{n.Name, n.Text} {
 		switch {
@@ -200,7 +205,8 @@ func (d *decoder) add(line int32, e Entry) error {
 	return nil
 }
 
-// isHarmlessRepeat reports whether e only repeats the first entry of its key, in a format whose other readers allow that.
+// isHarmlessRepeat reports whether e only repeats the first entry of its key, in a format whose
+// other readers allow that.
 func (d *decoder) isHarmlessRepeat(first, e Entry) bool {
 	return (d.Format == Env || d.Format == Properties) && e.TTL == first.TTL && bytes.Equal(e.Value, first.Value)
 }

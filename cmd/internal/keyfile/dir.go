@@ -22,18 +22,20 @@ import (
 // MaxBytes limits the size of a file to import or export, and the total size of a directory.
 const MaxBytes = 256 << 20
 
-// metadataFile records what the names and contents of a directory's files cannot: long keys and TTLs.
+// metadataFile records what the names and contents of a directory's files cannot: long keys and
+// TTLs.
 const metadataFile = ".keys.json"
 
-// fileMetadata describes one file in a directory. Key is set, in subject form, if the key is too long for a file name.
+// fileMetadata describes one file in a directory. Key is set, in subject form, if the key is too
+// long for a file name.
 type fileMetadata struct {
 	Key string `json:"key,omitempty"`
 	TTL string `json:"ttl,omitempty"`
 }
 
-// WriteDir writes the value of each entry to its own file in dir, named by [FileName], and creates dir if necessary.
-// It leaves hidden files alone. If any other file would remain, it fails without writing, because [ReadDir] would mistake
-// that file for a key.
+// WriteDir writes the value of each entry to its own file in dir, named by [FileName], and creates
+// dir if necessary. It leaves hidden files alone. If any other file would remain, it fails without
+// writing, because [ReadDir] would mistake that file for a key.
 func WriteDir(dir string, entries []Entry) error {
 	files, metadata := make(names, len(entries)), make(map[string]fileMetadata)
 	for _, e := range entries {
@@ -95,8 +97,8 @@ func CheckFileNames(dir string, keys []string) error {
 
 func hidden(name string) bool { return strings.HasPrefix(name, ".") }
 
-// checkCaseCollisions returns a [*SameNameError] if two names differ only in case and the file system of dir is
-// case-insensitive.
+// checkCaseCollisions returns a [*SameNameError] if two names differ only in case and the file
+// system of dir is case-insensitive.
 func (n names) checkCaseCollisions(dir string) error {
 	folded := make(map[string]string, len(n))
 	for _, name := range slices.Sorted(maps.Keys(n)) {
@@ -125,8 +127,8 @@ var ignoresCase = func(dir string) (bool, error) {
 	return missing == nil, errors.Join(probe.Close(), os.Remove(probe.Name()))
 }
 
-// ReadDir returns an entry for each file in dir, ordered by file name. The value is the whole file. Hidden
-// files are skipped, and their names are returned.
+// ReadDir returns an entry for each file in dir, ordered by file name. The value is the whole file.
+// Hidden files are skipped, and their names are returned.
 func ReadDir(dir string) (entries []Entry, skipped []string, err error) {
 	metadata, err := readMetadata(filepath.Join(dir, metadataFile))
 	if err != nil {

@@ -10,9 +10,9 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// envEntry returns the line for an entry in a .env file. A POSIX shell that sources the file (". ./app.env") gets the exact
-// value, and so does [Codec.Decode]. Docker's --env-file takes the rest of the line verbatim, so it reads only the
-// unquoted values correctly.
+// envEntry returns the line for an entry in a .env file. A POSIX shell that sources the file (".
+// ./app.env") gets the exact value, and so does [Codec.Decode]. Docker's --env-file takes the rest
+// of the line verbatim, so it reads only the unquoted values correctly.
 func (c Codec) envEntry(name string, e Entry) ([]byte, error) {
 	if !utf8.Valid(e.Value) || bytes.IndexByte(e.Value, 0) >= 0 {
 		return nil, notText(e, "a .env file")
@@ -33,8 +33,8 @@ var (
 	envEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `$`, `\$`, "`", "\\`")
 )
 
-// misreadEnv returns the common reader of .env files that gets a value wrong as [Codec.envEntry] quotes it, or "". No quoting
-// of these values suits all readers, so the shell's wins.
+// misreadEnv returns the common reader of .env files that gets a value wrong as [Codec.envEntry]
+// quotes it, or "". No quoting of these values suits all readers, so the shell's wins.
 func misreadEnv(value []byte) string {
 	doubleQuoted := bytes.ContainsRune(value, '\'')
 	switch {

@@ -14,12 +14,12 @@ const (
 	hashMark         = "%~" // precedes the hash in a truncated name
 )
 
-// FileName returns a file name for a key that every common file system accepts. A name such as app.conf is
-// unchanged. Slashes, leading and trailing dots and spaces, control characters and names that Windows
-// reserves are percent-encoded. [KeyOfFile] is the inverse.
+// FileName returns a file name for a key that every common file system accepts. A name such as
+// app.conf is unchanged. Slashes, leading and trailing dots and spaces, control characters and
+// names that Windows reserves are percent-encoded. [KeyOfFile] is the inverse.
 //
-// A name that would be too long is truncated, and ends with a hash of the key. Different keys get different
-// names, although those may differ only in case.
+// A name that would be too long is truncated, and ends with a hash of the key. Different keys get
+// different names, although those may differ only in case.
 func FileName(short string) string {
 	reserved := device.MatchString(short)
 	name := escape(short, func(at int, r rune) bool {

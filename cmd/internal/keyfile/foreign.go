@@ -17,8 +17,8 @@ func isConsulExport(root document.Node) bool {
 	})
 }
 
-// isEtcdExport recognizes the output of "etcdctl get -w json". An ordinary file may have header.cluster_id as well, but
-// not with only etcd's other names.
+// isEtcdExport recognizes the output of "etcdctl get -w json". An ordinary file may have
+// header.cluster_id as well, but not with only etcd's other names.
 func isEtcdExport(root document.Node) bool {
 	header, kvs := root.Member("header"), root.Member("kvs")
 	return header.Member("cluster_id").Kind != document.Null &&
@@ -32,8 +32,8 @@ func hasOnly(n document.Node, names ...string) bool {
 
 // addForeignExport adds the entries of an export of Consul or etcd.
 //
-// Slashes in keys become dots, except a leading one. Consul's folders, which are empty keys that end with a slash, are
-// omitted. TTLs are unknown, because etcd exports only the ID of a lease.
+// Slashes in keys become dots, except a leading one. Consul's folders, which are empty keys that
+// end with a slash, are omitted. TTLs are unknown, because etcd exports only the ID of a lease.
 func (d *decoder) addForeignExport(root document.Node) error {
 	items, etcd := root.Children, root.Kind == document.Map
 	if etcd {

@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/document"
 )
 
-// inline reports whether n is written on one line: a scalar, an empty map or list, a wrapper, or anything nested so deeply
-// that indentation would dwarf it.
+// inline reports whether n is written on one line: a scalar, an empty map or list, a wrapper, or
+// anything nested so deeply that indentation would dwarf it.
 func inline(n document.Node, indent string) bool {
 	return len(n.Children) == 0 || len(indent) > 2*(maxDepth+1) ||
 		indent != "" && len(n.Children) <= 2 && (n.Children[0].Name == valueName || n.Children[0].Name == base64Name)
@@ -46,8 +46,8 @@ func bracketsOf(n document.Node) string {
 
 func appendCompact(data []byte, n document.Node) []byte { return appendJSON(data, n, "") }
 
-// appendJSON appends n as one line of JSON, which is also YAML, with space after each colon and comma. A number keeps its
-// spelling, and becomes a string if JSON lacks that notation.
+// appendJSON appends n as one line of JSON, which is also YAML, with space after each colon and
+// comma. A number keeps its spelling, and becomes a string if JSON lacks that notation.
 func appendJSON(data []byte, n document.Node, space string) []byte {
 	switch n.Kind {
 	case document.Null:
@@ -74,8 +74,8 @@ func appendJSON(data []byte, n document.Node, space string) []byte {
 	return append(data, quote(n.Text)...)
 }
 
-// quote returns text in double quotes, for JSON and for YAML. It escapes every character that either
-// format, or a terminal, would not accept.
+// quote returns text in double quotes, for JSON and for YAML. It escapes every character that
+// either format, or a terminal, would not accept.
 func quote(text string) string {
 	var b strings.Builder
 	b.WriteByte('"')

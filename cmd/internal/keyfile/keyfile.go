@@ -46,7 +46,8 @@ func ParseFormat(name string) (Format, error) {
 // ErrINI is returned for INI files. Their dialects disagree on quotes, comments and repeated names.
 var ErrINI = fmt.Errorf("INI files are not supported; use %s", formatList)
 
-// FormatOf returns the format of a file from its extension. Names such as .env.local are .env files.
+// FormatOf returns the format of a file from its extension. Names such as .env.local are .env
+// files.
 func FormatOf(fileName string) (Format, error) {
 	extension := filepath.Ext(fileName)
 	switch f, err := ParseFormat(extension); {
@@ -69,8 +70,9 @@ type Codec struct {
 	KeepCase bool
 }
 
-// Encode returns a file that contains the entries in their order, and warnings about values that other programs may
-// misread. If two keys have the same name in the file, the error is a [*SameNameError].
+// Encode returns a file that contains the entries in their order, and warnings about values that
+// other programs may misread. If two keys have the same name in the file, the error is a
+// [*SameNameError].
 func (c Codec) Encode(entries []Entry) (data []byte, warnings []string, err error) {
 	if c.Format == Env || c.Format == Properties {
 		return c.encodeLines(entries)

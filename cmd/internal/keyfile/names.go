@@ -9,8 +9,9 @@ import (
 	"github.com/watchcast/watchcast/internal/typed"
 )
 
-// Short returns a key that matches pattern without the tokens before the pattern's first wildcard: for
-// app.> the key app.db.host is db.host. If the pattern is a single key, Short returns its last token.
+// Short returns a key that matches pattern without the tokens before the pattern's first wildcard:
+// for app.> the key app.db.host is db.host. If the pattern is a single key, Short returns its last
+// token.
 func Short(pattern, key string) string {
 	tokens := strings.Split(pattern, ".")
 	drop := len(tokens) - 1
@@ -56,9 +57,9 @@ func (n names) add(name, key string) error {
 	return nil
 }
 
-// EnvName returns the environment variable for a key: db.host is DB_HOST, or db_host with KeepCase. Characters other than
-// ASCII letters and digits become underscores, and a leading digit gets one. A key without a letter or digit is an error,
-// because shells use the variable _ themselves.
+// EnvName returns the environment variable for a key: db.host is DB_HOST, or db_host with KeepCase.
+// Characters other than ASCII letters and digits become underscores, and a leading digit gets one.
+// A key without a letter or digit is an error, because shells use the variable _ themselves.
 func (c Codec) EnvName(short string) (string, error) {
 	if c.Typed {
 		short = typed.FlatName(short)
@@ -104,7 +105,8 @@ func escape(s string, must func(at int, r rune) bool) string {
 // nameOf returns a key as valid UTF-8. [unescape] is the inverse.
 func nameOf(key string) string { return escape(key, func(int, rune) bool { return false }) }
 
-// startsEscape reports whether s starts with an escape, or with the hash mark of a truncated file name.
+// startsEscape reports whether s starts with an escape, or with the hash mark of a truncated file
+// name.
 func startsEscape(s string) bool {
 	return strings.HasPrefix(s, hashMark) ||
 		len(s) > 2 && s[0] == '%' && strings.IndexByte(upperHex, s[1]) >= 0 && strings.IndexByte(upperHex, s[2]) >= 0

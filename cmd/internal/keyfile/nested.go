@@ -7,10 +7,11 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/document"
 )
 
-// nested returns entries as a tree: db.host becomes the member host of db. It preserves their order.
+// nested returns entries as a tree: db.host becomes the member host of db. It preserves their
+// order.
 //
-// [decoder.addMembers] joins the names again, so a key can stay flat wherever nesting would change its meaning. For example,
-// if db itself has a value, db.host stays db.host.
+// [decoder.addMembers] joins the names again, so a key can stay flat wherever nesting would change
+// its meaning. For example, if db itself has a value, db.host stays db.host.
 func nested(entries []Entry) []document.Node {
 	rest := make([]string, len(entries))
 	for i, e := range entries {
@@ -19,10 +20,12 @@ func nested(entries []Entry) []document.Node {
 	return nestedBelow(entries, rest, maxDepth)
 }
 
-// maxDepth limits the nesting of a file. With hundreds of levels, the indentation would dwarf the keys.
+// maxDepth limits the nesting of a file. With hundreds of levels, the indentation would dwarf the
+// keys.
 const maxDepth = 32
 
-// nestedBelow returns the members of one map, nested at most levels deep. rest holds each key relative to that map.
+// nestedBelow returns the members of one map, nested at most levels deep. rest holds each key
+// relative to that map.
 func nestedBelow(entries []Entry, rest []string, levels int) (all []document.Node) {
 	taken := make(map[string]bool)
 	for _, name := range rest {
@@ -55,7 +58,8 @@ func nestedBelow(entries []Entry, rest []string, levels int) (all []document.Nod
 	return all
 }
 
-// canNest reports whether the keys in below would decode unchanged as the members of a map with this name.
+// canNest reports whether the keys in below would decode unchanged as the members of a map with
+// this name.
 func canNest(name string, below []string) bool {
 	return name != "" && !slices.ContainsFunc(below, func(key string) bool {
 		first, _, _ := strings.Cut(key, ".")

@@ -11,7 +11,8 @@ import (
 
 var linesOfValues = regexp.MustCompile(`(?m)^ +[xy]\n`)
 
-// JSON and YAML output is nested, as most programs expect. A key whose parent has a value stays flat.
+// JSON and YAML output is nested, as most programs expect. A key whose parent has a value stays
+// flat.
 func TestNestedOutput(t *testing.T) {
 	var entries []Entry
 	for _, key := range []string{"cache", "cache.size", "db.host", "db.port", "log.file.name", "log.level", "odd..key", "odd.$ttl"} {

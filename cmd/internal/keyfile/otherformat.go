@@ -16,8 +16,8 @@ var (
 
 var errSectionHeader = fmt.Errorf("this is a section header of TOML or INI: pass --format toml for TOML; %w", ErrINI)
 
-// checkProperty rejects a line from a file in another format. Java accepts any line as a property, which would turn such
-// a file into nonsense keys. previous is the preceding property.
+// checkProperty rejects a line from a file in another format. Java accepts any line as a property,
+// which would turn such a file into nonsense keys. previous is the preceding property.
 func checkProperty(line, previous string) error {
 	text := strings.TrimLeft(line, " \t\f")
 	if indent := len(line) - len(text); indent > len(previous)-len(strings.TrimLeft(previous, " \t\f")) && yamlBlock.MatchString(previous) {

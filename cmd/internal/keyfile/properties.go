@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/internal/typed"
 )
 
-// propertiesEntry returns the line for an entry in the syntax of java.util.Properties. Names and values are ASCII, because
-// some programs read these files as Latin-1 and others as UTF-8.
+// propertiesEntry returns the line for an entry in the syntax of java.util.Properties. Names and
+// values are ASCII, because some programs read these files as Latin-1 and others as UTF-8.
 func (c Codec) propertiesEntry(name string, e Entry) ([]byte, error) {
 	if !utf8.Valid(e.Value) {
 		return nil, notText(e, "a .properties file")
@@ -181,8 +181,8 @@ func unescapeProperty(text string) (string, error) {
 	return b.String(), nil
 }
 
-// unicodeEscape decodes the \u escape at the start of s, or a surrogate pair of them. It returns its
-// length, or 0 if it is malformed.
+// unicodeEscape decodes the \u escape at the start of s, or a surrogate pair of them. It returns
+// its length, or 0 if it is malformed.
 func unicodeEscape(s string) (r rune, size int) {
 	unit := func(s string) (rune, bool) {
 		if len(s) < 6 || s[:2] != `\u` {

@@ -70,8 +70,8 @@ func (d *decoder) value(key string, n document.Node) []byte {
 	return []byte(n.Text)
 }
 
-// isWrapper reports whether n stands for one value. Other programs use $value as an ordinary name, so a typed file has
-// wrappers only in the shapes that [wrap] produces.
+// isWrapper reports whether n stands for one value. Other programs use $value as an ordinary name,
+// so a typed file has wrappers only in the shapes that [wrap] produces.
 func (d *decoder) isWrapper(n document.Node) bool {
 	if !slices.ContainsFunc(n.Children, func(m document.Node) bool { return isWrapperName(m.Name) }) {
 		return false

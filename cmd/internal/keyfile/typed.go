@@ -124,7 +124,8 @@ func DescribeClash(key, under string) string {
 	return fmt.Sprintf("%s cannot be both a value and the map that contains %s", fanout.SubjectForm(key), fanout.SubjectForm(under))
 }
 
-// Text returns a value for a reader that has only strings: a .env or .properties file, or an environment variable.
+// Text returns a value for a reader that has only strings: a .env or .properties file, or an
+// environment variable.
 func (c Codec) Text(value []byte) []byte {
 	if c.Typed {
 		return typed.Text(value)

@@ -167,7 +167,8 @@ func TestTypedExport(t *testing.T) {
 	}
 }
 
-// A typed .env or .properties file restores the keys that it was written from, although its names are flattened.
+// A typed .env or .properties file restores the keys that it was written from, although its names
+// are flattened.
 func TestTypedFlatFilesKeepTheirKeys(t *testing.T) {
 	entries := []Entry{
 		{Key: "level.org%2Eexample", Value: []byte(`"null"`), TTL: time.Minute},

@@ -9,7 +9,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/document"
 )
 
-// maxYAMLNameBytes is below the 1024 characters that a name may have without a preceding question mark.
+// maxYAMLNameBytes is below the 1024 characters that a name may have without a preceding question
+// mark.
 const maxYAMLNameBytes = 1000
 
 // appendYAML appends the members of a map or the items of a list, each line starting with indent.
@@ -72,8 +73,8 @@ func withYAMLNumbers(n document.Node) document.Node {
 	return n
 }
 
-// YAMLNumber returns a JSON number in a notation that every YAML parser reads as a number. YAML 1.1 parsers, such as
-// PyYAML, accept an exponent only with a sign and after a decimal point.
+// YAMLNumber returns a JSON number in a notation that every YAML parser reads as a number. YAML 1.1
+// parsers, such as PyYAML, accept an exponent only with a sign and after a decimal point.
 func YAMLNumber(number string) string {
 	mantissa, exponent, scientific := strings.Cut(strings.ToLower(number), "e")
 	if !scientific {
@@ -98,7 +99,8 @@ var (
 	otherThanString = regexp.MustCompile(`(?i)^(true|false|yes|no|on|off|y|n|null)$`)
 )
 
-// blockYAML reports whether text can be written as a block scalar, which is easier to read than escapes.
+// blockYAML reports whether text can be written as a block scalar, which is easier to read than
+// escapes.
 func blockYAML(text string) bool {
 	body, _ := strings.CutSuffix(text, "\n")
 	if !strings.Contains(text, "\n") || strings.IndexByte(" \t\n", text[0]) >= 0 {

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// ReadBackup returns the keys in a backup that match a pattern, in key order. Package admin implements it, because it
-// needs the state machine.
+// ReadBackup returns the keys in a backup that match a pattern, in key order. Package admin
+// implements it, because it needs the state machine.
 type ReadBackup func(file, pattern string) (iter.Seq[nats.Change], error)
 
 func (f *listFlags) fromBackup(ctx context.Context, name string, read ReadBackup, stdout, stderr io.Writer) int {

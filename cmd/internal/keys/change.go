@@ -18,8 +18,9 @@ import (
 // parallelReads is the number of changes whose values are read simultaneously.
 const parallelReads = 8
 
-// change is a row in the history of a pattern. A timeline holds only the start of each value, so the rest is read with
-// get requests. The user's permission to read old values therefore applies, and any node version can serve them.
+// change is a row in the history of a pattern. A timeline holds only the start of each value, so
+// the rest is read with get requests. The user's permission to read old values therefore applies,
+// and any node version can serve them.
 type change struct {
 	protocol.TimelineChange
 	Diff string `json:"diff,omitempty"` // with --diff

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// A clash is a key that holds a value and also has a key under it. The store allows that, but a typed file cannot
-// represent it, so it stops sync --typed.
+// A clash is a key that holds a value and also has a key under it. The store allows that, but a
+// typed file cannot represent it, so it stops sync --typed.
 type clash struct{ key, under string }
 
 func (c clash) String() string { return keyfile.DescribeClash(c.key, c.under) }
@@ -35,8 +35,8 @@ func parents(key string) iter.Seq[string] {
 	}
 }
 
-// clashAbove looks for a stored value among the parents of key that are shorter than limit bytes. It stops where the
-// user's rights end. A read that fails counts as no clash.
+// clashAbove looks for a stored value among the parents of key that are shorter than limit bytes.
+// It stops where the user's rights end. A read that fails counts as no clash.
 func clashAbove(ctx context.Context, c *connect.Session, key string, limit int) (clash, bool) {
 	for parent := range parents(key) {
 		if len(parent) >= limit {
@@ -56,7 +56,8 @@ func clashAbove(ctx context.Context, c *connect.Session, key string, limit int) 
 	return clash{}, false
 }
 
-// clashBelow looks for a stored key under key, if the user may list those. A read that fails counts as no clash.
+// clashBelow looks for a stored key under key, if the user may list those. A read that fails counts
+// as no clash.
 func clashBelow(ctx context.Context, c *connect.Session, key string) (clash, bool) {
 	if !c.MayRead(ctx, key) {
 		return clash{}, false
@@ -72,7 +73,8 @@ func clashBelow(ctx context.Context, c *connect.Session, key string) (clash, boo
 	return clash{}, false
 }
 
-// clashes returns the clashes between the wanted keys and the stored keys that an import would leave in place.
+// clashes returns the clashes between the wanted keys and the stored keys that an import would
+// leave in place.
 func (d *Differences) clashes(ctx context.Context, c *connect.Session, wanted map[string]keyfile.Entry) (found []clash) {
 	keys := slices.Sorted(maps.Keys(wanted))
 	if len(keys) == 0 {
@@ -93,7 +95,8 @@ func (d *Differences) clashes(ctx context.Context, c *connect.Session, wanted ma
 	return append(found, d.keptUnder...)
 }
 
-// keysAndParents returns the subject forms of the wanted keys, and of those of their parents that a pattern matches.
+// keysAndParents returns the subject forms of the wanted keys, and of those of their parents that a
+// pattern matches.
 func keysAndParents(pattern string, wanted map[string]keyfile.Entry) (forms []string) {
 	prefix, seen := strings.TrimSuffix(pattern, ">"), make(map[string]bool)
 	for key := range wanted {
@@ -111,7 +114,8 @@ func keysAndParents(pattern string, wanted map[string]keyfile.Entry) (forms []st
 	return forms
 }
 
-// findKeptUnder looks for a stored key that stays under a wanted one. There may be any number, and only the first is reported.
+// findKeptUnder looks for a stored key that stays under a wanted one. There may be any number, and
+// only the first is reported.
 func (d *Differences) findKeptUnder(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry) error {
 	var patterns []string
 	for key, e := range wanted {
@@ -147,8 +151,8 @@ func (d *Differences) keep(old nats.Change, wanted map[string]keyfile.Entry) {
 	}
 }
 
-// retypeWarning returns a warning if a write turns a quoted string into a value of another type, or "". It omits the
-// values, which may be secret.
+// retypeWarning returns a warning if a write turns a quoted string into a value of another type, or
+// "". It omits the values, which may be secret.
 func retypeWarning(key string, old, value []byte) string {
 	kind := typed.KindOf(value)
 	if kind == typed.String || !typed.IsJSON(old) || typed.KindOf(old) != typed.String {

@@ -8,7 +8,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestTypedImportRejectsClashes: it writes nothing if a stored key under its prefix would be both a value and a map.
+// TestTypedImportRejectsClashes: it writes nothing if a stored key under its prefix would be both a
+// value and a map.
 func TestTypedImportRejectsClashes(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ before, after, want string }{

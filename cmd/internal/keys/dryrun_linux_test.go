@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// The dry run of a first import prints only the plan for a script. At a terminal it adds advice and the revision.
+// The dry run of a first import prints only the plan for a script. At a terminal it adds advice and
+// the revision.
 func TestDryRunAdvisesAtATerminal(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)

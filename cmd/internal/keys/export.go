@@ -111,7 +111,8 @@ func (f *exportFlags) format() (keyfile.Format, error) {
 	return format, nil
 }
 
-// formatOf returns the format that the flag specifies, or else the one that the file name implies. The default is JSON.
+// formatOf returns the format that the flag specifies, or else the one that the file name implies.
+// The default is JSON.
 func formatOf(flag string, json bool, file string) (keyfile.Format, error) {
 	switch {
 	case flag != "":
@@ -168,7 +169,8 @@ func (f *exportFlags) write(stdout io.Writer, reporter *connect.Reporter, format
 	return atomicfile.WriteFile(f.To, data, 0o600) // values may be secret
 }
 
-// asUsageError marks an error from package keyfile as a usage error, unless it comes from the file system.
+// asUsageError marks an error from package keyfile as a usage error, unless it comes from the file
+// system.
 func asUsageError(err error) error {
 	if err == nil || errors.As(err, new(*fs.PathError)) || errors.As(err, new(*os.LinkError)) {
 		return err

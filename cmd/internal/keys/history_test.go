@@ -13,7 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// TestFindAndUndoAMistake runs the history commands as one session, so each step sees the writes before it.
+// TestFindAndUndoAMistake runs the history commands as one session, so each step sees the writes
+// before it.
 func TestFindAndUndoAMistake(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)

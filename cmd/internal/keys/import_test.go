@@ -73,7 +73,8 @@ func TestImportNamesAWayThatWorks(t *testing.T) {
 	}
 }
 
-// TestStaleExportSaysThatItOmitsTTLs: an import of that file would make a service's registration permanent.
+// TestStaleExportSaysThatItOmitsTTLs: an import of that file would make a service's registration
+// permanent.
 func TestStaleExportSaysThatItOmitsTTLs(t *testing.T) {
 	t.Parallel()
 	url := clitest.StartNode(t).NATSURL()

@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// onlyMissing reduces d to the keys that import --missing creates, and returns the clashes that those cause.
+// onlyMissing reduces d to the keys that import --missing creates, and returns the clashes that
+// those cause.
 func (f *importFlags) onlyMissing(
 	ctx context.Context, c *nats.Client, d *Differences, root string, wanted map[string]keyfile.Entry, p *progress,
 ) ([]clash, error) {
@@ -59,9 +60,10 @@ func (f *importFlags) onlyMissing(
 	return clashes, nil
 }
 
-// writeMissing is like [importFlags.write], but plans again if somebody else creates a key first, as replicas that start together
-// do. It gives up after [maxPlans] plans that are no shorter than an earlier one, because keys are then also being deleted.
-// Afterward, d includes what the earlier plans have written.
+// writeMissing is like [importFlags.write], but plans again if somebody else creates a key first,
+// as replicas that start together do. It gives up after [maxPlans] plans that are no shorter than
+// an earlier one, because keys are then also being deleted. Afterward, d includes what the earlier
+// plans have written.
 func (f *importFlags) writeMissing(
 	ctx context.Context, c *nats.Client, d *Differences, p *progress, replan func() (*Differences, error),
 ) (written bool, _ error) {

@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// TestGetAtRevisionOfKeyWithTTL: whatever became of a key with a TTL, get --rev does not deny that it existed.
+// TestGetAtRevisionOfKeyWithTTL: whatever became of a key with a TTL, get --rev does not deny that
+// it existed.
 func TestGetAtRevisionOfKeyWithTTL(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)

@@ -61,7 +61,8 @@ func (t terminal) want(output, pattern string) {
 	}
 }
 
-// undo runs the command that an output suggests, as a shell would split it, and without further flags.
+// undo runs the command that an output suggests, as a shell would split it, and without further
+// flags.
 func (t terminal) undo(output string) string {
 	t.Helper()
 	match := regexp.MustCompile(`to undo .*: watchcast (revert .*)`).FindStringSubmatch(output)
@@ -88,7 +89,8 @@ func values(t *testing.T, n *node.Node) (text string) {
 	return text
 }
 
-// TestSuggestedCommandsUndo covers an import of several batches, and a prefix that needs quotes and looks like a flag.
+// TestSuggestedCommandsUndo covers an import of several batches, and a prefix that needs quotes and
+// looks like a flag.
 func TestSuggestedCommandsUndo(t *testing.T) {
 	t.Parallel()
 	for _, prefix := range []string{"shop", "-it's$x"} {
@@ -153,7 +155,8 @@ func TestNoUndoIsSuggestedThatWouldFail(t *testing.T) {
 	term.want(term.run(cli.Failed, "history", "app.>"), `history is off`)
 }
 
-// yamlSections returns a file with count keys in each section. The sections alternate with their values.
+// yamlSections returns a file with count keys in each section. The sections alternate with their
+// values.
 func yamlSections(t *testing.T, count int, sections ...string) string {
 	var text strings.Builder
 	for s := range slices.Chunk(sections, 2) {
@@ -165,7 +168,8 @@ func yamlSections(t *testing.T, count int, sections ...string) string {
 	return clitest.TempFile(t, "keys.yaml", text.String())
 }
 
-// TestHistoryUndoesAWholeImport: the pattern matches only some keys of each batch, and a good import comes just before.
+// TestHistoryUndoesAWholeImport: the pattern matches only some keys of each batch, and a good
+// import comes just before.
 func TestHistoryUndoesAWholeImport(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -229,7 +233,8 @@ func TestHistoryDoesNotJoinLargePuts(t *testing.T) {
 	}
 }
 
-// TestHistoryWarnsOfAnImportThatLooksLikePuts: it also suggests an undo for all of them, which spares the import before.
+// TestHistoryWarnsOfAnImportThatLooksLikePuts: it also suggests an undo for all of them, which
+// spares the import before.
 func TestHistoryWarnsOfAnImportThatLooksLikePuts(t *testing.T) {
 	t.Parallel()
 	wait.InTime(t, "the imports", batches.MaxPause, func() (time.Duration, error) {
@@ -257,7 +262,8 @@ func TestHistoryWarnsOfAnImportThatLooksLikePuts(t *testing.T) {
 	})
 }
 
-// If the first import ends with a full batch and the second writes other keys, they look exactly like one import.
+// If the first import ends with a full batch and the second writes other keys, they look exactly
+// like one import.
 func TestHistoryWarnsThatAnUndoMayCoverTwoImports(t *testing.T) {
 	t.Parallel()
 	wait.InTime(t, "the imports", batches.MaxPause, func() (time.Duration, error) {

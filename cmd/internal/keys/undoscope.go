@@ -12,14 +12,16 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// undoScope collects the keys that an undo would revert. That includes all later changes, so it is given revisions newest first.
+// undoScope collects the keys that an undo would revert. That includes all later changes, so it is
+// given revisions newest first.
 type undoScope struct {
 	keys  []string // in their subject form; at most one more than fit in a batch
 	seen  map[string]bool
 	large uint64 // the oldest of the revisions that is a large batch; if there is one, the cluster has the log format for another
 }
 
-// add adds an earlier revision. If its undo covers a large batch, and has few enough keys for one, add returns those keys.
+// add adds an earlier revision. If its undo covers a large batch, and has few enough keys for one,
+// add returns those keys.
 func (s *undoScope) add(r protocol.TimelineRevision) []string {
 	if s.seen == nil {
 		s.seen = make(map[string]bool)
@@ -42,8 +44,9 @@ func (s *undoScope) add(r protocol.TimelineRevision) []string {
 // undoSamples is the number of old values from which the size of an undo is estimated.
 const undoSamples = 32
 
-// undoSizes holds one estimate for each large batch. The writes before a batch share it, because their undo restores mostly
-// the same values. If an estimate is too low, the revert changes nothing, and suggests omitting --atomic.
+// undoSizes holds one estimate for each large batch. The writes before a batch share it, because
+// their undo restores mostly the same values. If an estimate is too low, the revert changes
+// nothing, and suggests omitting --atomic.
 type undoSizes struct {
 	byBatch map[uint64]undoSize
 	denied  atomic.Bool // the user may not read old values, and each further attempt would wait for its denial
@@ -52,7 +55,8 @@ type undoSizes struct {
 // undoSize estimates the bytes of an undo's request.
 type undoSize struct{ perKey, outliers int }
 
-// undoFlags returns --atomic for the undo of a large batch, unless the old values are unlikely to fit in one request.
+// undoFlags returns --atomic for the undo of a large batch, unless the old values are unlikely to
+// fit in one request.
 func (f *historyFlags) undoFlags(ctx context.Context, c *nats.Client, w *write) []string {
 	if w.undoKeys == nil || w.first.NoUndo {
 		return nil
@@ -87,7 +91,8 @@ func (f *historyFlags) sampleUndo(ctx context.Context, c *nats.Client, w *write)
 		})
 	}
 	wg.Wait()
-	// The largest values count only once, because a configuration often has a few certificates among many short values.
+	// The largest values count only once, because a configuration often has a few certificates
+	// among many short values.
 	slices.SortFunc(sample, func(a, b nats.Operation) int { return len(b.Value) - len(a.Value) })
 	outliers, typical := sample[:undoSamples/8], sample[undoSamples/8:]
 	return undoSize{payloadSize(typical) / len(typical), payloadSize(outliers)}

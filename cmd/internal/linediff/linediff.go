@@ -1,4 +1,5 @@
-// Package linediff shows how a value changed, line by line, in a form that is safe to print to a terminal.
+// Package linediff shows how a value changed, line by line, in a form that is safe to print to a
+// terminal.
 package linediff
 
 import (
@@ -12,11 +13,13 @@ import (
 	"github.com/aymanbagabas/go-udiff"
 )
 
-// Unified returns a unified diff with three lines of context, or "" if the values are equal. Every line ends
-// with a newline. The labels name the two sides in the header; if both are empty, there is no header.
+// Unified returns a unified diff with three lines of context, or "" if the values are equal. Every
+// line ends with a newline. The labels name the two sides in the header; if both are empty, there
+// is no header.
 //
-// Control characters are escaped, and binary values are summarized by their sizes. Most values are a single
-// line without a newline, so a missing final newline is marked only if the other side has one.
+// Control characters are escaped, and binary values are summarized by their sizes. Most values are
+// a single line without a newline, so a missing final newline is marked only if the other side has
+// one.
 func Unified(beforeLabel, afterLabel string, before, after []byte) string {
 	if bytes.Equal(before, after) {
 		return ""

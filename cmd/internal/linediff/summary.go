@@ -14,8 +14,8 @@ const (
 // Summary is a short form of a diff.
 type Summary struct {
 	Removed, Added int // lines; both are 0 for equal or binary values
-	// Lines holds the first few removed and added lines with their signs, escaped as in [Unified]. A long line is
-	// shortened to the part where it starts to differ.
+	// Lines holds the first few removed and added lines with their signs, escaped as in [Unified].
+	// A long line is shortened to the part where it starts to differ.
 	Lines []string
 }
 
@@ -32,7 +32,8 @@ func Summarize(before, after []byte) Summary {
 	return Summary{len(removed), len(added), slices.Concat(excerpts("-", removed, added), excerpts("+", added, removed))}
 }
 
-// excerpts returns the first lines, each shortened by comparing it with the line at the same index in others.
+// excerpts returns the first lines, each shortened by comparing it with the line at the same index
+// in others.
 func excerpts(sign string, lines, others []string) (shown []string) {
 	for i, text := range lines[:min(len(lines), summaryLines)] {
 		line, common := []rune(text), 0

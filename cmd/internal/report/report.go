@@ -1,5 +1,6 @@
-// Package report contains what the commands with --report share: the flags, a running digest of keys, and the part of a
-// check's output that goes into a report. [nats.Reporter] writes the reports, and package rollout reads them.
+// Package report contains what the commands with --report share: the flags, a running digest of
+// keys, and the part of a check's output that goes into a report. [nats.Reporter] writes the
+// reports, and package rollout reads them.
 package report
 
 import (
@@ -15,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// Options are the flags that make a command report. --report has no environment variable, because the commands that a
-// consumer starts would inherit it.
+// Options are the flags that make a command report. --report has no environment variable, because
+// the commands that a consumer starts would inherit it.
 type Options struct {
 	Report     string `env:"-" placeholder:"PREFIX" help:"Report the result to a key under this prefix, for watchcast rollout."`
 	ReportName string `name:"report-name" placeholder:"NAME" help:"Name in the report (default: the host name)."`
@@ -24,8 +25,9 @@ type Options struct {
 	id string
 }
 
-// Identify sets the name of the command, and what it acts on, such as its target or its program. If it is restarted with the same
-// ones, in the same directory and with the same patterns, it replaces its own report.
+// Identify sets the name of the command, and what it acts on, such as its target or its program. If
+// it is restarted with the same ones, in the same directory and with the same patterns, it replaces
+// its own report.
 func (o *Options) Identify(command string, what ...string) {
 	dir, _ := os.Getwd() // without it, consumers are still counted one by one
 	o.id = fmt.Sprintf("%q %q %q", command, dir, what)
@@ -42,7 +44,8 @@ func (o Options) CheckReport(patterns ...string) error {
 	return nil
 }
 
-// StartReport returns a reporter that runs until the client is closed. Without --report it is nil, and does nothing.
+// StartReport returns a reporter that runs until the client is closed. Without --report it is nil,
+// and does nothing.
 func (o Options) StartReport(c *nats.Client, patterns ...string) (*nats.Reporter, error) {
 	if o.Report == "" {
 		return nil, nil
@@ -50,7 +53,8 @@ func (o Options) StartReport(c *nats.Client, patterns ...string) (*nats.Reporter
 	return c.NewReporter(nats.ReportOptions{Prefix: o.Report, Name: o.ReportName, ID: o.id}, patterns...)
 }
 
-// RunningDigest follows the digest of a set of keys through their changes. The zero value has no keys.
+// RunningDigest follows the digest of a set of keys through their changes. The zero value has no
+// keys.
 type RunningDigest struct {
 	checksums map[string]uint32
 	sum       uint32
@@ -82,19 +86,20 @@ func (d *RunningDigest) String() string {
 	return protocol.Digest{Keys: len(d.checksums), Sum: d.sum}.String()
 }
 
-// excerptEnd is how many bytes an [Excerpt] keeps at each end. Both ends fit in a reason, after a few words of ours.
+// excerptEnd is how many bytes an [Excerpt] keeps at each end. Both ends fit in a reason, after a
+// few words of ours.
 const excerptEnd = 120
 
-// Excerpt keeps the start and the end of a command's output. Compilers and nginx print the cause of a
-// failure first, and Python prints it last.
+// Excerpt keeps the start and the end of a command's output. Compilers and nginx print the cause of
+// a failure first, and Python prints it last.
 type Excerpt struct {
 	mu         sync.Mutex
 	head, tail []byte
 	cut        bool
 }
 
-// Tee returns a writer that adds to the excerpt, and copies to w unless that is nil. It ignores w's errors, so that a
-// closed log does not fail the command.
+// Tee returns a writer that adds to the excerpt, and copies to w unless that is nil. It ignores w's
+// errors, so that a closed log does not fail the command.
 func (e *Excerpt) Tee(w io.Writer) io.Writer { return tee{e, w} }
 
 type tee struct {

@@ -93,7 +93,8 @@ func TestSyncReports(t *testing.T) {
 	wantRollout(t, n, "", cli.NotFound)
 }
 
-// TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted: the store is back at the keys of the last report, but the consumer is not.
+// TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted: the store is back at the keys of the last
+// report, but the consumer is not.
 func TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(*testing.T, *node.Node, gate){
@@ -228,7 +229,8 @@ func TestRunChecksAfterItsSignal(t *testing.T) {
 	wantRollout(t, n, "--wait 1h", cli.OK)
 }
 
-// A command that is stopped while it is disconnected leaves its report behind, as one that is killed does.
+// A command that is stopped while it is disconnected leaves its report behind, as one that is
+// killed does.
 func TestRestartReplacesItsOwnReport(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -338,7 +340,8 @@ func TestSyncIsNotCurrentUntilItHasRepairedAFile(t *testing.T) {
 	wantFile(t, filepath.Join(dir, "a"), "1")
 }
 
-// TestSyncWithoutACommandFailsWhileAFileIsMissing: its check limits the repairs, but nothing can have moved the file.
+// TestSyncWithoutACommandFailsWhileAFileIsMissing: its check limits the repairs, but nothing can
+// have moved the file.
 func TestSyncWithoutACommandFailsWhileAFileIsMissing(t *testing.T) {
 	t.Parallel()
 	n, file := clitest.StartNode(t), filepath.Join(t.TempDir(), "app.env")

@@ -12,14 +12,14 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// expiry is a report that has expired, but is not listed as gone. If that was before the command started, the store remembers
-// only its key.
+// expiry is a report that has expired, but is not listed as gone. If that was before the command
+// started, the store remembers only its key.
 type expiry struct {
 	Key  string    `json:"key"`
 	Time time.Time `json:"time"`
 
-	// unreplaced means that fewer consumers of its group have started since it was last heard from than were lost. That is no
-	// proof, because the lost ones may have replaced each other.
+	// unreplaced means that fewer consumers of its group have started since it was last heard from
+	// than were lost. That is no proof, because the lost ones may have replaced each other.
 	unreplaced bool
 }
 
@@ -38,10 +38,12 @@ func (g group) startedAfter(t time.Time) (count int) {
 	return count
 }
 
-// recall finds the consumers that were lost before the command started, once the reports are loaded.
+// recall finds the consumers that were lost before the command started, once the reports are
+// loaded.
 //
-// One that was silent but still counted when its group's keys last changed is added as gone, so that the verdict on a change does
-// not depend on when the command starts. The others are only named: they may have been retired, and nothing would clear them.
+// One that was silent but still counted when its group's keys last changed is added as gone, so
+// that the verdict on a change does not depend on when the command starts. The others are only
+// named: they may have been retired, and nothing would clear them.
 func (f *fleet) recall(ctx context.Context) error {
 	var expired []nats.Change
 	restored, err := f.eachChange(ctx, f.prefix+".>", func(c nats.Change) {
@@ -115,7 +117,8 @@ func (f *fleet) groups() map[string]group {
 	return groups
 }
 
-// lastChange returns the time of the newest change that matches any of patterns. cache holds it for each pattern.
+// lastChange returns the time of the newest change that matches any of patterns. cache holds it for
+// each pattern.
 func (f *fleet) lastChange(ctx context.Context, patterns map[string]bool, cache map[string]time.Time) (last time.Time, err error) {
 	for pattern := range patterns {
 		newest, known := cache[pattern]
@@ -137,12 +140,12 @@ func (f *fleet) lastChange(ctx context.Context, patterns map[string]bool, cache 
 	return last, nil
 }
 
-// eachChange calls visit with the last change of each key that matches pattern, as far back as the store remembers. It returns
-// the time of the last restore, if there was one.
+// eachChange calls visit with the last change of each key that matches pattern, as far back as the
+// store remembers. It returns the time of the last restore, if there was one.
 func (f *fleet) eachChange(ctx context.Context, pattern string, visit func(nats.Change)) (restored time.Time, _ error) {
 	changes, err := f.client.Since(ctx, pattern, 0)
-	// A busy store forgets more deletes during each round trip, so later attempts get ahead of it. The steps are larger than
-	// those of a purge, which must miss as few deletes as it can.
+	// A busy store forgets more deletes during each round trip, so later attempts get ahead of it.
+	// The steps are larger than those of a purge, which must miss as few deletes as it can.
 	for _, ahead := range []uint64{0, 256, 4096} {
 		gone, tooOld := errors.AsType[*protocol.GoneError](err)
 		if !tooOld {
@@ -174,8 +177,8 @@ func visitAll(changes *nats.Changes, visit func(nats.Change)) error {
 // maxNamedLosses limits the earlier losses that are named although no consumer is missing.
 const maxNamedLosses = 10
 
-// earlierLosses returns the latest expiries from before the command started, newest first: one for each missing consumer, or
-// if there are none, those that nothing has replaced.
+// earlierLosses returns the latest expiries from before the command started, newest first: one for
+// each missing consumer, or if there are none, those that nothing has replaced.
 func (f *fleet) earlierLosses(missing int) (named []expiry) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

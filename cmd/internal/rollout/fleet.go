@@ -22,8 +22,8 @@ const (
 	maxReports  = 100_000 // including those that have expired while we wait
 	maxPatterns = 10_000
 	maxDigests  = 1 << 16 // that are remembered for a pattern, besides its first
-	// renewalStep is how much the remaining TTL of a report must grow to count as a renewal. The nodes' estimates of it
-	// differ by about a second.
+	// renewalStep is how much the remaining TTL of a report must grow to count as a renewal. The
+	// nodes' estimates of it differ by about a second.
 	renewalStep = 2 * time.Second
 )
 
@@ -41,8 +41,8 @@ const (
 
 var statusOrder = []status{failing, malformed, unknown, gone, behind, current}
 
-// fleet follows the reports under a prefix, and the keys that they describe. The web UI applies the same rule in
-// rollout.js, and both are tested on package reportcases.
+// fleet follows the reports under a prefix, and the keys that they describe. The web UI applies the
+// same rule in rollout.js, and both are tested on package reportcases.
 type fleet struct {
 	client   *nats.Client
 	prefix   string
@@ -80,8 +80,9 @@ type consumer struct {
 	renewed   bool          // since then
 }
 
-// patternHistory is what a pattern has matched since the command started. A consumer with any of these states has every
-// change that was made before, so a rollout also ends while keys keep changing.
+// patternHistory is what a pattern has matched since the command started. A consumer with any of
+// these states has every change that was made before, so a rollout also ends while keys keep
+// changing.
 type patternHistory struct {
 	digest report.RunningDigest
 	first  string // empty until the keys are loaded
@@ -118,7 +119,8 @@ func follow(ctx context.Context, client *nats.Client, prefix string, reporter *c
 	}
 }
 
-// watch calls handle for each update of a pattern, and finally sets *failed. It holds f.mu for both.
+// watch calls handle for each update of a pattern, and finally sets *failed. It holds f.mu for
+// both.
 func (f *fleet) watch(ctx context.Context, pattern string, maxKeys int, failed *error, handle func(nats.Update)) {
 	f.watches.Go(func() {
 		w, err := f.client.Watch(ctx, pattern, nats.WatchOptions{MaxKeys: maxKeys})
@@ -222,9 +224,9 @@ func (f *fleet) judge(c *consumer) (_ status, detail string) {
 	return failing, fmt.Sprintf("revision %d rejected: %s", f.rejectedChange(c), c.Reason)
 }
 
-// rejectedChange returns the revision of the last change to the keys that a consumer has rejected. Clients up to release 0.6
-// report the position of their watch instead, which any write advances, and later ones miss a deletion from before their start.
-// The caller must hold f.mu.
+// rejectedChange returns the revision of the last change to the keys that a consumer has rejected.
+// Clients up to release 0.6 report the position of their watch instead, which any write advances,
+// and later ones miss a deletion from before their start. The caller must hold f.mu.
 func (f *fleet) rejectedChange(c *consumer) uint64 {
 	var last uint64
 	for _, pattern := range c.patterns {
@@ -240,7 +242,8 @@ func (f *fleet) rejectedChange(c *consumer) uint64 {
 	return last
 }
 
-// findDeletions completes what rejectedChange needs. If the store cannot tell, the reported revision is shown.
+// findDeletions completes what rejectedChange needs. If the store cannot tell, the reported
+// revision is shown.
 func (f *fleet) findDeletions(ctx context.Context) {
 	f.mu.Lock()
 	since := make(map[string]uint64)
@@ -279,9 +282,10 @@ func (h *patternHistory) describeLag(c *consumer) string {
 	return has + ", but not the store's keys"
 }
 
-// confirm finds the reports that may have been restored from a backup. Such a report matches the restored keys, although its
-// consumer may have moved on since. The store rejects a request for the changes since a revision before the last restore,
-// but also since one before many deletions, so an old report counts again once its consumer has renewed it.
+// confirm finds the reports that may have been restored from a backup. Such a report matches the
+// restored keys, although its consumer may have moved on since. The store rejects a request for the
+// changes since a revision before the last restore, but also since one before many deletions, so an
+// old report counts again once its consumer has renewed it.
 func (f *fleet) confirm(ctx context.Context) error {
 	f.mu.Lock()
 	oldest, doubtful := uint64(0), false
@@ -326,7 +330,8 @@ func (f *fleet) confirm(ctx context.Context) error {
 	return nil
 }
 
-// recordTTLs notes which reports have been renewed, from a list at revision listed. The caller must hold f.mu.
+// recordTTLs notes which reports have been renewed, from a list at revision listed. The caller must
+// hold f.mu.
 func (f *fleet) recordTTLs(floor, listed uint64, reports []nats.Change) {
 	f.floor, f.firstLook = floor, cmp.Or(f.firstLook, listed)
 	if floor > f.firstLook { // a restore moves the floor above all earlier revisions, whereas deletions only nudge it
@@ -403,7 +408,8 @@ func (f *fleet) summarize(expect int) (summary, error) {
 	return s, f.err
 }
 
-// arrange names and sorts the verdicts for display. That takes longer than judging, so summarize leaves it out.
+// arrange names and sorts the verdicts for display. That takes longer than judging, so summarize
+// leaves it out.
 func (s summary) arrange(prefix string) {
 	label(s.Consumers, prefix)
 	slices.SortFunc(s.Consumers, func(a, b verdict) int {

@@ -32,7 +32,8 @@ func (c tappedConn) Write(data []byte) (int, error) {
 	return c.Conn.Write(data)
 }
 
-// The consumer turns out to be failing during the last request before the verdict, after the search for deletions.
+// The consumer turns out to be failing during the last request before the verdict, after the search
+// for deletions.
 func TestLateFailureNamesTheRejectedChange(t *testing.T) {
 	t.Parallel()
 	n, ctx := clitest.StartNode(t), wait.Bounded(t)

@@ -8,18 +8,20 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// A consumer that deletes its report has left. One whose report expires is lost, and stands in the way of a success until
-// another one replaces it. All times here are the leader's.
+// A consumer that deletes its report has left. One whose report expires is lost, and stands in the
+// way of a success until another one replaces it. All times here are the leader's.
 
-// lastHeardBeforeExpiry is the TTL of a report, and a margin for a late expiry. Renewals cause no events, so the expiry is
-// what shows when the last one was.
+// lastHeardBeforeExpiry is the TTL of a report, and a margin for a late expiry. Renewals cause no
+// events, so the expiry is what shows when the last one was.
 const lastHeardBeforeExpiry = 30*time.Second + 250*time.Millisecond
 
-// restoreWindow is how long after a restore the reports in its backup may expire: their TTL, and as much for the restore itself.
+// restoreWindow is how long after a restore the reports in its backup may expire: their TTL, and as
+// much for the restore itself.
 const restoreWindow = time.Minute
 
-// followsRestore reports whether an expiry may be that of a report from a backup. Its consumer has usually left since the
-// backup was taken, so it does not count as lost. One that froze during the restore looks the same; --expect catches it.
+// followsRestore reports whether an expiry may be that of a report from a backup. Its consumer has
+// usually left since the backup was taken, so it does not count as lost. One that froze during the
+// restore looks the same; --expect catches it.
 func followsRestore(expired, restored time.Time) bool {
 	return expired.After(restored) && expired.Before(restored.Add(restoreWindow))
 }
@@ -27,7 +29,8 @@ func followsRestore(expired, restored time.Time) bool {
 // start is when a consumer started.
 type start struct {
 	time time.Time
-	// guessed means that time is only that of a report. Consumers of release 0.5 do not report their uptime.
+	// guessed means that time is only that of a report. Consumers of release 0.5 do not report
+	// their uptime.
 	guessed bool
 }
 
@@ -36,8 +39,8 @@ type host struct{ group, name string }
 
 func (c *consumer) host() host { return host{c.group, c.Name} }
 
-// startOf returns the start of the consumer that has just written c. One that was restarted keeps its first start, because it
-// replaces only itself. The caller must hold f.mu.
+// startOf returns the start of the consumer that has just written c. One that was restarted keeps
+// its first start, because it replaces only itself. The caller must hold f.mu.
 func (f *fleet) startOf(key string, c *consumer) start {
 	s := start{c.lastHeard.Add(-time.Duration(c.UptimeMillis) * time.Millisecond), c.UptimeMillis == 0 && !f.loaded}
 	earlier, known := f.left[c.host()]
@@ -69,7 +72,8 @@ func (f *fleet) remove(e *fanout.Event) {
 	}
 }
 
-// dropRestored forgets the reports that came back with a backup, and have expired without being renewed. The caller must hold f.mu.
+// dropRestored forgets the reports that came back with a backup, and have expired without being
+// renewed. The caller must hold f.mu.
 func (f *fleet) dropRestored(restored time.Time) {
 	var keys []string
 	for key, c := range f.consumers {
@@ -88,8 +92,9 @@ func (f *fleet) dropRestored(restored time.Time) {
 	f.reporter.Printf("ignoring reports that came back with a backup and were never renewed: %s; if those consumers should be running, count them in --expect", names)
 }
 
-// withoutReplaced omits each lost consumer for which another one of its group started after it was last heard from, and returns
-// those as omitted. Consumers with the same name are paired first. Guessed starts count only if trustGuesses is set.
+// withoutReplaced omits each lost consumer for which another one of its group started after it was
+// last heard from, and returns those as omitted. Consumers with the same name are paired first.
+// Guessed starts count only if trustGuesses is set.
 func withoutReplaced(all []verdict, trustGuesses bool) (kept, omitted []verdict) {
 	var lost, successors []*consumer
 	for _, v := range all {
@@ -135,8 +140,9 @@ func withoutReplaced(all []verdict, trustGuesses bool) (kept, omitted []verdict)
 	return kept, omitted
 }
 
-// doubtfulLosses returns the latest expiries during the wait that seemed to be replaced, if consumers are missing after all.
-// A consumer that froze while its group was starting looks as if one of the others had replaced it.
+// doubtfulLosses returns the latest expiries during the wait that seemed to be replaced, if
+// consumers are missing after all. A consumer that froze while its group was starting looks as if
+// one of the others had replaced it.
 func doubtfulLosses(replaced []verdict, missing int) (named []expiry) {
 	if missing == 0 {
 		return nil

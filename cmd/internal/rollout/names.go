@@ -12,7 +12,8 @@ const maxShownKey = 80 // characters of a key, or of a part of it
 
 var notInNameToken = regexp.MustCompile(`[^\w-]`)
 
-// place splits a key of the form PREFIX.GROUP.NAME.ID, in which the group may be empty. Other keys have no ID.
+// place splits a key of the form PREFIX.GROUP.NAME.ID, in which the group may be empty. Other keys
+// have no ID.
 func place(key, name, prefix string) (group, id string) {
 	tokens := strings.Split(strings.TrimPrefix(key, prefix+"."), ".")
 	n := len(tokens)
@@ -27,7 +28,8 @@ func shortKey(key, prefix string) string {
 	return protocol.Printable(strings.TrimPrefix(key, prefix+"."), maxShownKey)
 }
 
-// label makes names unique. Where they are equal it adds the group, the patterns and the ID, as far as needed.
+// label makes names unique. Where they are equal it adds the group, the patterns and the ID, as far
+// as needed.
 func label(all []verdict, prefix string) {
 	byName := make(map[string][]*verdict, len(all))
 	for i, v := range all {
@@ -55,7 +57,8 @@ var qualifiers = []func(*consumer) string{
 	func(c *consumer) string { return c.id },
 }
 
-// qualify tells apart verdicts that agree in their name and in the qualifiers before depth, of which shown are displayed.
+// qualify tells apart verdicts that agree in their name and in the qualifiers before depth, of
+// which shown are displayed.
 func qualify(same []*verdict, shown []string, depth int) {
 	if len(same) == 1 && depth > 0 || depth == len(qualifiers) {
 		for _, v := range same {

@@ -1,4 +1,5 @@
-// Package rollout implements watchcast rollout, which shows the consumers that have not applied a change.
+// Package rollout implements watchcast rollout, which shows the consumers that have not applied a
+// change.
 package rollout
 
 import (
@@ -158,8 +159,8 @@ func (f *rolloutFlags) await(ctx context.Context, all *fleet, began time.Time) (
 	}
 }
 
-// isFinal reports whether there is no reason to wait any longer. A failing health check is no rejection: the service may
-// still be starting.
+// isFinal reports whether there is no reason to wait any longer. A failing health check is no
+// rejection: the service may still be starting.
 func (f *rolloutFlags) isFinal(s summary, elapsed time.Duration) bool {
 	switch {
 	case s.allCurrent(), s.rejected && f.Wait > 0:

@@ -30,7 +30,8 @@ func TestMain(m *testing.M) {
 
 const prefix = reportcases.Prefix
 
-// wantRollout runs the command, checks its exit code, and checks that its output contains each text.
+// wantRollout runs the command, checks its exit code, and checks that its output contains each
+// text.
 func wantRollout(t *testing.T, n *node.Node, flags string, code int, texts ...string) (stdout string) {
 	t.Helper()
 	c := clitest.Start(t, Rollout, n.NATSURL(), append(strings.Fields(flags), prefix)...)
@@ -51,7 +52,8 @@ func dial(t *testing.T, url string) *nats.Client {
 	return client
 }
 
-// observer is the fleet of a rollout that is waiting, for tests that must act at a known point of the wait.
+// observer is the fleet of a rollout that is waiting, for tests that must act at a known point of
+// the wait.
 type observer struct {
 	*fleet
 	t *testing.T
@@ -164,7 +166,8 @@ func TestExpiryOfAFrozenConsumerIsNoSuccess(t *testing.T) {
 	if s := o.await(0, "gone current"); s.allCurrent() {
 		t.Error("allCurrent = true although a consumer is gone")
 	}
-	// These reports have no uptime, like those of release 0.5, so the later one may come from a replacement.
+	// These reports have no uptime, like those of release 0.5, so the later one may come from a
+	// replacement.
 	if o.await(2, "current").allCurrent() || !o.await(1, "current").allCurrent() {
 		t.Error("allCurrent does not depend on the count passed with --expect")
 	}
@@ -186,7 +189,8 @@ func (o observer) awaitNames(want string) {
 	})
 }
 
-// TestReportFromABackupIsNoLostConsumer runs the cases that TestRolloutViewIgnoresExpiredReportsFromABackup runs in the web UI.
+// TestReportFromABackupIsNoLostConsumer runs the cases that
+// TestRolloutViewIgnoresExpiredReportsFromABackup runs in the web UI.
 func TestReportFromABackupIsNoLostConsumer(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
@@ -227,7 +231,8 @@ func TestOldRestoreDoesNotHideALoss(t *testing.T) {
 	o.await(0, "gone")
 }
 
-// TestLostConsumerIsNamedUntilReplaced runs the cases that TestRolloutViewNamesLostConsumers runs in the web UI.
+// TestLostConsumerIsNamedUntilReplaced runs the cases that TestRolloutViewNamesLostConsumers runs
+// in the web UI.
 func TestLostConsumerIsNamedUntilReplaced(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
@@ -312,7 +317,8 @@ func TestOneStartExplainsOnlyOneEarlierLoss(t *testing.T) {
 	wantRollout(t, n, "", cli.OK, "the report web1.1 expired at", "nothing has replaced it")
 }
 
-// web2 freezes just before web1 starts, so web1 seems to replace it. --expect shows that it does not.
+// web2 freezes just before web1 starts, so web1 seems to replace it. --expect shows that it does
+// not.
 func TestSeeminglyReplacedConsumerIsNamedIfOneIsMissing(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
@@ -340,7 +346,8 @@ func TestSeeminglyReplacedConsumerIsNamedIfOneIsMissing(t *testing.T) {
 	}
 }
 
-// A consumer that started before the lost one's last renewal ran concurrently with it, so it is not a replacement.
+// A consumer that started before the lost one's last renewal ran concurrently with it, so it is not
+// a replacement.
 func TestRenewalRulesOutAReplacement(t *testing.T) {
 	t.Parallel()
 	for renewed, want := range map[time.Duration]string{10 * time.Second: "current", 30 * time.Second: "gone current"} {

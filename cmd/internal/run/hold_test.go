@@ -100,7 +100,8 @@ func TestHoldToleratesFailedChecks(t *testing.T) {
 	c.Stop()
 }
 
-// A program that starts while the store is full is registered once there is room. Without a program, hold exits.
+// A program that starts while the store is full is registered once there is room. Without a
+// program, hold exits.
 func TestHoldWaitsForRoom(t *testing.T) {
 	n := nodetest.Start(t, func(c *node.Config) { c.MaxDataBytes = 1_000_000 })
 	value := strings.Repeat("x", 100_000)

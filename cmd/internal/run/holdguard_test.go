@@ -43,8 +43,9 @@ func startHolding(t *testing.T, url string) <-chan error {
 	return ended
 }
 
-// writeOnlyAccount starts a node on external NATS, and returns the URL for an account that imports only writes. If overheard
-// is set, a client of that account subscribes to everything, so that reads time out instead of having no responders.
+// writeOnlyAccount starts a node on external NATS, and returns the URL for an account that imports
+// only writes. If overheard is set, a client of that account subscribes to everything, so that
+// reads time out instead of having no responders.
 func writeOnlyAccount(t *testing.T, overheard bool, adjust ...func(*node.Config)) (*node.Node, string) {
 	t.Helper()
 	o, err := server.ProcessConfigFile(clitest.TempFile(t, "nats.conf", `authorization { timeout: 30 }
@@ -103,7 +104,8 @@ func TestHoldThatCannotReadReportsAFullStore(t *testing.T) {
 	}
 }
 
-// TestHoldChecksForASealedValueAfterAnOutage: no number of unanswered reads lets hold send clear text.
+// TestHoldChecksForASealedValueAfterAnOutage: no number of unanswered reads lets hold send clear
+// text.
 func TestHoldChecksForASealedValueAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	wait.Unpaused(t, guardTimeout, func() error {

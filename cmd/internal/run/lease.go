@@ -26,8 +26,8 @@ const (
 	releaseTimeout = 3 * time.Second // limit for deleting the key on exit; otherwise it expires
 )
 
-// withClient connects, calls do with the session and the TTL, and returns the exit code. If no node is reachable, it still
-// calls do, which must wait for one.
+// withClient connects, calls do with the session and the TTL, and returns the exit code. If no node
+// is reachable, it still calls do, which must wait for one.
 func (f *leaseFlags) withClient(
 	ctx context.Context, name string, stderr io.Writer, do func(*connect.Reporter, *connect.Session, time.Duration) (int, error),
 ) int {

@@ -115,7 +115,8 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		defer connect.WaitAtMost(releaseTimeout, l.Release)
 		p := &program{command: command, stdin: stdin, stdout: stdout, stderr: stderr, reporter: reporter, killAfter: killTimeout}
 		p.env = []string{"WATCHCAST_LOCK_KEY=" + fanout.SubjectForm(l.Key()), fmt.Sprint("WATCHCAST_LOCK_REVISION=", l.Revision())}
-		// A quarter of the TTL is left when the lease ends. Half of that is a margin for late timers and clock drift.
+		// A quarter of the TTL is left when the lease ends. Half of that is a margin for late
+		// timers and clock drift.
 		p.lease, p.leaseGrace = l.Context(), ttl/8
 		code, err := p.run(ctx)
 		if l.Context().Err() != nil {
@@ -132,7 +133,8 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 	})
 }
 
-// acquire takes the lock on behalf of this process. It returns soon after ctx ends even if the connection is blocked.
+// acquire takes the lock on behalf of this process. It returns soon after ctx ends even if the
+// connection is blocked.
 func acquire(ctx context.Context, c *nats.Client, key string, ttl time.Duration, try bool) (*lock.Lock, error) {
 	take := lock.Campaign
 	if try {
@@ -167,8 +169,8 @@ func holder(ctx context.Context, c *nats.Client, key string) string {
 	return cmp.Or(connect.FormatValue(first.Value), "another process")
 }
 
-// reportWaiting logs what a contender is waiting for: a node until one replies, and then the current holder. It logs
-// nothing once ctx has ended.
+// reportWaiting logs what a contender is waiting for: a node until one replies, and then the
+// current holder. It logs nothing once ctx has ended.
 func reportWaiting(ctx context.Context, reporter *connect.Reporter, s *connect.Session, key, name string) {
 	first, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -12,7 +12,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// --wait 0 takes a free lock, and skips the job with its own exit code if the lock is held. The job gets a fencing token.
+// --wait 0 takes a free lock, and skips the job with its own exit code if the lock is held. The job
+// gets a fencing token.
 func TestLockWithoutWaiting(t *testing.T) {
 	n := clitest.StartNode(t)
 	first := clitest.StartReading(t, Lock, nil, n.NATSURL(), "jobs", "--wait", "0", "--ttl", "1h", "--",

@@ -82,7 +82,8 @@ func TestRunWarnsAboutPath(t *testing.T) {
 	}
 }
 
-// TestRunWarnsAboutNATSURL: a key that redirects a nested command causes a warning, unless that command names its server.
+// TestRunWarnsAboutNATSURL: a key that redirects a nested command causes a warning, unless that
+// command names its server.
 func TestRunWarnsAboutNATSURL(t *testing.T) {
 	n := clitest.StartNode(t)
 	clitest.Put(t, n, "app.nats.url", "nats://app.example")
@@ -112,7 +113,8 @@ func TestRunWarnsAboutNATSURL(t *testing.T) {
 	}
 }
 
-// TestWaitingNamesTheServer: otherwise, nothing would reveal that a command has reached a NATS server without nodes.
+// TestWaitingNamesTheServer: otherwise, nothing would reveal that a command has reached a NATS
+// server without nodes.
 func TestWaitingNamesTheServer(t *testing.T) {
 	t.Parallel()
 	other, _ := natstest.Serve(t, &server.Options{Username: "ann", Password: "secret"})
@@ -127,7 +129,8 @@ func TestWaitingNamesTheServer(t *testing.T) {
 	}
 }
 
-// TestRunAllowsEmpty: with --allow-empty, the last key's variable disappears, and the cache file does not bring it back.
+// TestRunAllowsEmpty: with --allow-empty, the last key's variable disappears, and the cache file
+// does not bring it back.
 func TestRunAllowsEmpty(t *testing.T) {
 	t.Parallel()
 	n, cache := clitest.StartNode(t), filepath.Join(t.TempDir(), "keys")

@@ -8,7 +8,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestStopHoldAndLockWhileConnecting: a signal stops hold and lock while the server is unresponsive.
+// TestStopHoldAndLockWhileConnecting: a signal stops hold and lock while the server is
+// unresponsive.
 func TestStopHoldAndLockWhileConnecting(t *testing.T) {
 	t.Parallel()
 	mute, err := net.Listen("tcp", "127.0.0.1:0")

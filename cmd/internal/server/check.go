@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-// check implements --check. It prints every error and warning about the configuration, one per line, and starts
-// nothing. Warnings do not affect the exit code.
+// check implements --check. It prints every error and warning about the configuration, one per
+// line, and starts nothing. Warnings do not affect the exit code.
 func check(name, text string, args []string, stdout, stderr io.Writer) int {
 	var problems []string
 	s := settings{args: args}
@@ -59,24 +59,24 @@ func printProblems(problems []string, name string, stdout, stderr io.Writer) int
 	return cli.OK
 }
 
-// settings holds a node's unparsed configuration. The parser stops at the first error, so check removes the
-// offending setting and parses the rest again.
+// settings holds a node's unparsed configuration. The parser stops at the first error, so check
+// removes the offending setting and parses the rest again.
 type settings struct {
 	args    []string
 	dropped []string // flags to ignore in the file
 	lenient bool     // unknown keys in the file have been reported, so ignore them
 }
 
-// WORKAROUND(alecthomas/kong): remove when its errors identify the flag. The patterns match only the start of a message,
-// because a value or a path follows. TestCheck pins them.
+// WORKAROUND(alecthomas/kong): remove when its errors identify the flag. The patterns match only
+// the start of a message, because a value or a path follows. TestCheck pins them.
 var (
 	flagIn     = regexp.MustCompile(`^(?:unknown flag )?--([a-z][a-z-]*)`)
 	positionIn = regexp.MustCompile(`^(?:unknown flag|unexpected argument) in position (\d+)`)
 	argumentIn = regexp.MustCompile(`^unexpected argument (\S+)`)
 )
 
-// without removes the setting that a parser error is about: from the command line if it is there, otherwise
-// from the environment, otherwise from the file. It reports whether it removed one.
+// without removes the setting that a parser error is about: from the command line if it is there,
+// otherwise from the environment, otherwise from the file. It reports whether it removed one.
 func (s *settings) without(message string) bool {
 	if strings.HasPrefix(message, "the --config file contains ") || strings.HasPrefix(message, "the --config file sets ") {
 		s.lenient = true
@@ -121,8 +121,8 @@ func (s *settings) cut(matches func(arg string) bool) bool {
 	return s.blank(at, end)
 }
 
-// blank replaces arguments with a flag that changes nothing, so that the others keep the positions that errors refer to. It
-// reports whether that has changed them.
+// blank replaces arguments with a flag that changes nothing, so that the others keep the positions
+// that errors refer to. It reports whether that has changed them.
 func (s *settings) blank(from, to int) bool {
 	before := s.args
 	s.args = slices.Concat(before[:from], slices.Repeat([]string{"--check"}, to-from), before[to:])

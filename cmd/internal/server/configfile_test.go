@@ -31,8 +31,8 @@ func inFile(t *testing.T, text string) *flags {
 	return settingsOf(t, "--config", clitest.TempFile(t, "config.yaml", text))
 }
 
-// TestTextInFile: a string in the file is used as written, even if YAML would read it as a number, a date or a
-// boolean.
+// TestTextInFile: a string in the file is used as written, even if YAML would read it as a number,
+// a date or a boolean.
 func TestTextInFile(t *testing.T) {
 	if f := inFile(t, "# only a remark\n"); f.ID != node.DefaultID {
 		t.Errorf("with an empty config file, ID = %q; want the default", f.ID)
@@ -46,7 +46,8 @@ func TestTextInFile(t *testing.T) {
 	}
 }
 
-// TestNumbersInFile: integers are decimal, as on the command line. YAML's other forms keep their meaning.
+// TestNumbersInFile: integers are decimal, as on the command line. YAML's other forms keep their
+// meaning.
 func TestNumbersInFile(t *testing.T) {
 	for text, want := range map[string]int{"0100": 100, `"0100"`: 100, "089": 89, "100": 100, "1_000": 1000, "1e3": 1000, "0x10": 16, "0o10": 8, "0": 0} {
 		if f := inFile(t, "max-clients: "+text); f.MaxClients != want {
@@ -78,8 +79,8 @@ func TestListsInFile(t *testing.T) {
 	}
 }
 
-// TestWrongTypeInFile: a value of the wrong type gets a one-line error that says where it is and what to write,
-// and contains no secret.
+// TestWrongTypeInFile: a value of the wrong type gets a one-line error that says where it is and
+// what to write, and contains no secret.
 func TestWrongTypeInFile(t *testing.T) {
 	t.Parallel()
 	multiplying := "nats-url:\n- &a0 x\n"
@@ -109,7 +110,8 @@ func TestWrongTypeInFile(t *testing.T) {
 	}
 }
 
-// TestPeers: spaces around IDs and addresses are ignored, as is a trailing comma. The flag can be repeated.
+// TestPeers: spaces around IDs and addresses are ignored, as is a trailing comma. The flag can be
+// repeated.
 func TestPeers(t *testing.T) {
 	f := settingsOf(t, "--peers", " n1 = a:1, n2=b ,", "--peers", "n3=c,n1=a:1")
 	if want := (map[string]string{"n1": "a:1", "n2": "b", "n3": "c"}); !maps.Equal(f.Peers, want) {

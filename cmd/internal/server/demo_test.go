@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestDemoRenewsRequestID: the demo retries a write with the same request ID for as long as the cluster
-// remembers it. Then it generates a new ID, and reports that.
+// TestDemoRenewsRequestID: the demo retries a write with the same request ID for as long as the
+// cluster remembers it. Then it generates a new ID, and reports that.
 func TestDemoRenewsRequestID(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.Serve(t, &server.Options{})
@@ -52,7 +52,8 @@ func TestDemoRenewsRequestID(t *testing.T) {
 	}
 }
 
-// TestDemoGivesUpAtAWrongPort: an HTTP server waits for a request, and so never sends the greeting of a NATS server.
+// TestDemoGivesUpAtAWrongPort: an HTTP server waits for a request, and so never sends the greeting
+// of a NATS server.
 func TestDemoGivesUpAtAWrongPort(t *testing.T) {
 	t.Parallel()
 	web := httptest.NewServer(nil)

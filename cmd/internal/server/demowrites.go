@@ -27,8 +27,8 @@ func writeDemo(ctx context.Context, put func(ctx context.Context, key, value str
 	}
 }
 
-// inProcessWriter returns a function that writes to an in-process node. It drops writes while the node is not the
-// leader.
+// inProcessWriter returns a function that writes to an in-process node. It drops writes while the
+// node is not the leader.
 func inProcessWriter(n *node.Node, log *slog.Logger) func(ctx context.Context, key, value string) {
 	return func(ctx context.Context, key, value string) {
 		_, err := n.Put(ctx, key, []byte(value))

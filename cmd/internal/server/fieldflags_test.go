@@ -18,7 +18,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// TestFieldsHaveFlags: fieldFlags maps every field of node.Config that has a flag to flags that exist.
+// TestFieldsHaveFlags: fieldFlags maps every field of node.Config that has a flag to flags that
+// exist.
 func TestFieldsHaveFlags(t *testing.T) {
 	var out, errs strings.Builder
 	if code := Node(t.Context(), []string{"--help"}, &out, &errs); code != cli.OK {
@@ -42,7 +43,8 @@ func TestFieldsHaveFlags(t *testing.T) {
 	}
 }
 
-// TestConfigErrorsNameFlags: configuration errors mention flags instead of fields. Other errors are unchanged.
+// TestConfigErrorsNameFlags: configuration errors mention flags instead of fields. Other errors are
+// unchanged.
 func TestConfigErrorsNameFlags(t *testing.T) {
 	if got := explain(errors.New("node: NATS is down")); got != "NATS is down" {
 		t.Errorf("explain of an unrelated error = %q, want it unchanged apart from the prefix", got)
@@ -53,7 +55,8 @@ func TestConfigErrorsNameFlags(t *testing.T) {
 	}
 }
 
-// Only a ConfigError can be translated, so every other message of a node must name the flag and not the field.
+// Only a ConfigError can be translated, so every other message of a node must name the flag and not
+// the field.
 func TestMessagesNameNoConfigFields(t *testing.T) {
 	names := []string{`Config\.[A-Z]`, `[A-Z]\w+ \(--`}
 	for field := range fieldFlags {

@@ -53,8 +53,8 @@ Ctrl-C stops the node.
 `, who, watch, put)
 }
 
-// guide returns sample commands that watch and change a key. server is the flag that selects the server, or ""
-// if none is needed.
+// guide returns sample commands that watch and change a key. server is the flag that selects the
+// server, or "" if none is needed.
 type guide func(server string, f *flags) (watch, put string)
 
 func withNATS(server string, f *flags) (watch, put string) {
@@ -68,8 +68,8 @@ func withWatchcast(server string, f *flags) (watch, put string) {
 	return "watchcast watch" + server + " mykey", "watchcast put" + server + " mykey hello"
 }
 
-// dialableURL converts a URL with a listen address to one that this host can dial. It returns a list of URLs, or
-// anything that it cannot parse, unchanged.
+// dialableURL converts a URL with a listen address to one that this host can dial. It returns a
+// list of URLs, or anything that it cannot parse, unchanged.
 func dialableURL(listen string) string {
 	u, err := url.Parse(listen)
 	if err != nil {

@@ -11,9 +11,9 @@ import (
 	"golang.org/x/term"
 )
 
-// handleHangups keeps SIGHUP from terminating the process, because operators send it to servers to reload their
-// files. The returned context is canceled only if the node was started in a terminal that has since closed.
-// done stops the goroutine.
+// handleHangups keeps SIGHUP from terminating the process, because operators send it to servers to
+// reload their files. The returned context is canceled only if the node was started in a terminal
+// that has since closed. done stops the goroutine.
 func handleHangups(ctx context.Context, log *slog.Logger) (_ context.Context, done func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	inTerminal := term.IsTerminal(int(os.Stdin.Fd())) && !signal.Ignored(syscall.SIGHUP) // nohup makes the process ignore SIGHUP

@@ -9,7 +9,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestWarnsAboutDataOutsideAVolume: an overlay stands in for a container's image, and a tmpfs for its volume.
+// TestWarnsAboutDataOutsideAVolume: an overlay stands in for a container's image, and a tmpfs for
+// its volume.
 func TestWarnsAboutDataOutsideAVolume(t *testing.T) {
 	t.Parallel()
 	const container = `mount -t tmpfs none . && cd "$PWD" && mkdir -p image/volume upper work root &&

@@ -18,8 +18,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestNodeCommandRaisesTimerSlack is not parallel, because the slack belongs to the whole process. The command runs
-// in-process, because reading the slack of any other thread requires CAP_SYS_NICE.
+// TestNodeCommandRaisesTimerSlack is not parallel, because the slack belongs to the whole process.
+// The command runs in-process, because reading the slack of any other thread requires CAP_SYS_NICE.
 func TestNodeCommandRaisesTimerSlack(t *testing.T) {
 	stopped, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -22,8 +22,8 @@ type script struct {
 	position string
 }
 
-// expect runs the watch with --count, and checks its sorted keys. It writes the live keys as a batch once the watch has caught
-// up, and returns standard error.
+// expect runs the watch with --count, and checks its sorted keys. It writes the live keys as a
+// batch once the watch has caught up, and returns standard error.
 func (s *script) expect(count int, want string, live ...string) string {
 	s.t.Helper()
 	args := append(strings.Fields(s.args), "--json", "--count", fmt.Sprint(count))
@@ -56,8 +56,8 @@ func putBatch(t *testing.T, n *node.Node, keys ...string) uint64 {
 	return revision
 }
 
-// TestCountedLoopAdvances: a loop over --from and --count gets pending and live changes once, oldest first, and stays before
-// a batch that it has not finished.
+// TestCountedLoopAdvances: a loop over --from and --count gets pending and live changes once,
+// oldest first, and stays before a batch that it has not finished.
 func TestCountedLoopAdvances(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
@@ -80,8 +80,8 @@ func TestCountedLoopAdvances(t *testing.T) {
 	}
 }
 
-// TestLastPositionPassesNoLostChange: a lost change is printed instead of the later one that has arrived. If the store cannot
-// tell what was lost, the position stays.
+// TestLastPositionPassesNoLostChange: a lost change is printed instead of the later one that has
+// arrived. If the store cannot tell what was lost, the position stays.
 func TestLastPositionPassesNoLostChange(t *testing.T) {
 	t.Parallel()
 	n, stderr := clitest.StartNode(t), &clitest.Buffer{}
@@ -106,8 +106,9 @@ func TestLastPositionPassesNoLostChange(t *testing.T) {
 	}
 }
 
-// TestCountPrintsNoOldDelete: a live change can arrive among the current values. It has no position to prove, and a request for
-// the changes since revision 0 would replace it with a delete from before the start.
+// TestCountPrintsNoOldDelete: a live change can arrive among the current values. It has no position
+// to prove, and a request for the changes since revision 0 would replace it with a delete from
+// before the start.
 func TestCountPrintsNoOldDelete(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
@@ -121,7 +122,8 @@ func TestCountPrintsNoOldDelete(t *testing.T) {
 	}
 }
 
-// TestCountWithoutPositionsDoesNotWarn: --new prints no positions without --json, so it may split a batch silently.
+// TestCountWithoutPositionsDoesNotWarn: --new prints no positions without --json, so it may split a
+// batch silently.
 func TestCountWithoutPositionsDoesNotWarn(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)

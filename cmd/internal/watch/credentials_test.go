@@ -17,7 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestRejectedLoginIsReportedOnce: a client whose credentials are rejected keeps trying, and reports the error once.
+// TestRejectedLoginIsReportedOnce: a client whose credentials are rejected keeps trying, and
+// reports the error once.
 func TestRejectedLoginIsReportedOnce(t *testing.T) {
 	t.Parallel()
 	port := freeport.Port(t) // no other connection gets this port while the server is down
@@ -44,8 +45,8 @@ func TestRejectedLoginIsReportedOnce(t *testing.T) {
 	}
 }
 
-// TestSilentFallbackToLeader: if a user may read only from the leader, the client queries the leader without reporting
-// the denied request to the other nodes.
+// TestSilentFallbackToLeader: if a user may read only from the leader, the client queries the
+// leader without reporting the denied request to the other nodes.
 func TestSilentFallbackToLeader(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "clients.conf")

@@ -8,8 +8,9 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-// TestMisspelledVariableWarns: a variable with one wrong letter causes a warning. A node's variables, which may be in the
-// same environment, do not, and neither do those that describe a change to a command.
+// TestMisspelledVariableWarns: a variable with one wrong letter causes a warning. A node's
+// variables, which may be in the same environment, do not, and neither do those that describe a
+// change to a command.
 func TestMisspelledVariableWarns(t *testing.T) {
 	for name := range strings.FieldsSeq("SERVR ID DATA DEV DEMO HTTP HTTP_TOKEN_FILE HTTP_TLS_CERT HTTP_TLS_KEY NATS NATS_CONFIG MAX_PAYLOAD MAX_CLIENTS " +
 		"NATS_URL NATS_CREDS NATS_NKEY NATS_TLSCERT NATS_TLSKEY NATS_TLSCA PEERS RAFT RAFT_ADVERTISE JOIN JOIN_CA NONVOTER RAFT_CERT RAFT_KEY RAFT_CA " +

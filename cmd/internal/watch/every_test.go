@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestEveryLoopAdvances: a loop over --every --count 1 gets the current values, and then one whole revision per run, including
-// overwritten values.
+// TestEveryLoopAdvances: a loop over --every --count 1 gets the current values, and then one whole
+// revision per run, including overwritten values.
 func TestEveryLoopAdvances(t *testing.T) {
 	t.Parallel()
 	for _, pattern := range []string{"job.>", "job.*"} {
@@ -52,7 +52,8 @@ func TestEveryResumesWithinTheFirstBatch(t *testing.T) {
 	s.expect(2, "job.a job.b")
 }
 
-// TestEveryExitsAfterLoss: instead of skipping changes, the watch exits with the reason and the remedy.
+// TestEveryExitsAfterLoss: instead of skipping changes, the watch exits with the reason and the
+// remedy.
 func TestEveryExitsAfterLoss(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) { c.Ring.Slots = 16 })
@@ -79,7 +80,8 @@ func TestEveryExitsAfterLoss(t *testing.T) {
 	expectExit(s, "restored")
 }
 
-// TestEveryExplainsIncompleteValues: the list ends like this once the node has dropped it for a reader that paused.
+// TestEveryExplainsIncompleteValues: the list ends like this once the node has dropped it for a
+// reader that paused.
 func TestEveryExplainsIncompleteValues(t *testing.T) {
 	t.Parallel()
 	p := &forwarder{changes: func() (*nats.Changes, error) { return nil, &nats.Error{Code: nats.CodeUnavailable} }}

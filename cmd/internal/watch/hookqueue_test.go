@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestHookGetsTheNewest: a command that cannot keep up gets the newest change of each key, in the order
-// in which the keys first changed.
+// TestHookGetsTheNewest: a command that cannot keep up gets the newest change of each key, in the
+// order in which the keys first changed.
 func TestHookGetsTheNewest(t *testing.T) {
 	out, stdout := io.Pipe() // a command blocks until its output is read
 	h := newHookQueue([]string{"sh", "-c", `printf "$WATCHCAST_KEY$WATCHCAST_REVISION$WATCHCAST_OP "`}, 0, stdout, connect.NewReporter("watch", io.Discard))
@@ -43,7 +43,8 @@ func TestHookGetsTheNewest(t *testing.T) {
 	h.finish()
 }
 
-// TestMissingCommandIsRejected: a command that does not exist is rejected at startup, not at the first change.
+// TestMissingCommandIsRejected: a command that does not exist is rejected at startup, not at the
+// first change.
 func TestMissingCommandIsRejected(t *testing.T) {
 	var output strings.Builder
 	code := Watch(t.Context(), []string{"k", "--", "./no-such-command"}, io.Discard, &output)
@@ -65,8 +66,8 @@ func hookWith(t *testing.T, keys int, command string, limit time.Duration, stdou
 	return h, stderr
 }
 
-// TestHangingCommand: the watch reports that keys are waiting for a command, and --command-timeout stops it so that they
-// get their turn.
+// TestHangingCommand: the watch reports that keys are waiting for a command, and --command-timeout
+// stops it so that they get their turn.
 func TestHangingCommand(t *testing.T) {
 	t.Parallel()
 	h, stderr := hookWith(t, 2, `sleep 1000; true`, 0, io.Discard)
@@ -90,8 +91,9 @@ func TestHangingCommand(t *testing.T) {
 	}
 }
 
-// TestStopReportsPendingChanges: a stopped watch reports the changes that its command has not processed, and how to
-// resume. A command that exits with code 0 on SIGTERM may also have skipped its work.
+// TestStopReportsPendingChanges: a stopped watch reports the changes that its command has not
+// processed, and how to resume. A command that exits with code 0 on SIGTERM may also have skipped
+// its work.
 func TestStopReportsPendingChanges(t *testing.T) {
 	t.Parallel()
 	for _, command := range []string{`echo; exec sleep 1000`, `exec 2>/dev/null; trap "exit 0" TERM; echo; while :; do sleep 0.1; done`} {
@@ -110,7 +112,8 @@ func TestStopReportsPendingChanges(t *testing.T) {
 	}
 }
 
-// TestResumeHintPassesNoLostChange: the hint stays at the watch's position, although only a later change is queued.
+// TestResumeHintPassesNoLostChange: the hint stays at the watch's position, although only a later
+// change is queued.
 func TestResumeHintPassesNoLostChange(t *testing.T) {
 	t.Parallel()
 	for want, reached := range map[string]clusterid.Position{
@@ -125,7 +128,8 @@ func TestResumeHintPassesNoLostChange(t *testing.T) {
 	}
 }
 
-// TestNestedWatchHidesOuterChange: a command does not inherit the change for which the watch itself was run.
+// TestNestedWatchHidesOuterChange: a command does not inherit the change for which the watch itself
+// was run.
 func TestNestedWatchHidesOuterChange(t *testing.T) {
 	t.Setenv("WATCHCAST_VALUE", "of the outer watch")
 	h := newHookQueue([]string{"env"}, 0, io.Discard, connect.NewReporter("watch", io.Discard))

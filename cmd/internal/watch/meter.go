@@ -11,8 +11,9 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// meter prints the rate and delays of the last second, and totals since the start, as one line each time. On a terminal
-// it redraws its rows in place instead, unless a message was printed below them.
+// meter prints the rate and delays of the last second, and totals since the start, as one line each
+// time. On a terminal it redraws its rows in place instead, unless a message was printed below
+// them.
 type meter struct {
 	w        io.Writer
 	reporter *connect.Reporter

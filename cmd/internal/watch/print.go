@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonline"
 )
 
-// linePrinter returns a function that prints an event in readable form: time, operation, key, revision and value.
+// linePrinter returns a function that prints an event in readable form: time, operation, key,
+// revision and value.
 func linePrinter(w io.Writer) func(*fanout.Event) error {
 	return func(e *fanout.Event) error {
 		value := ""

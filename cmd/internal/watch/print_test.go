@@ -16,8 +16,8 @@ type fullDisk struct{}
 
 func (fullDisk) Write([]byte) (int, error) { return 0, errors.New("no space left on device") }
 
-// TestOutputErrorExits: if writing to standard output fails, the command exits with a one-line error. That also applies
-// to the final statistics.
+// TestOutputErrorExits: if writing to standard output fails, the command exits with a one-line
+// error. That also applies to the final statistics.
 func TestOutputErrorExits(t *testing.T) {
 	n := clitest.StartNode(t)
 	clitest.Put(t, n, "k", "v")
@@ -57,8 +57,8 @@ func (s *screen) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TestStatsDoNotOverwriteMessages: on a terminal, statistics overwrite the previous ones, but not a message that was
-// printed since.
+// TestStatsDoNotOverwriteMessages: on a terminal, statistics overwrite the previous ones, but not a
+// message that was printed since.
 func TestStatsDoNotOverwriteMessages(t *testing.T) {
 	terminal := &screen{}
 	reporter := connect.NewReporter("subscriber", terminal)

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 )
 
-// TestPositionAdvancesWhilePatternIsQuiet: the position follows the busy pattern, but waits at a change to either one that was
-// lost in transit, until that is printed.
+// TestPositionAdvancesWhilePatternIsQuiet: the position follows the busy pattern, but waits at a
+// change to either one that was lost in transit, until that is printed.
 func TestPositionAdvancesWhilePatternIsQuiet(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
@@ -28,7 +28,8 @@ func TestPositionAdvancesWhilePatternIsQuiet(t *testing.T) {
 	s := clitest.Start(t, Watch, link.URL(), "--json", "jobs.*", "flags.*") // prefixes would switch to bundles
 	s.AwaitStderr("changes follow")
 
-	// printedUntil keeps one pattern busy until the position reaches a revision. It returns the keys up to that line.
+	// printedUntil keeps one pattern busy until the position reaches a revision. It returns the
+	// keys up to that line.
 	printedUntil := func(revision uint64) (keys []string) {
 		s.Await("the position advances", func() bool {
 			keys = nil

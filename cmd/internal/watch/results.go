@@ -10,11 +10,12 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// maxFailures limits the keys whose failures are remembered. Beyond it, the watch is failing until it is restarted.
+// maxFailures limits the keys whose failures are remembered. Beyond it, the watch is failing until
+// it is restarted.
 const maxFailures = 1 << 16
 
-// results reports the changes that the command has processed. The digests follow the command, not the watch, so they
-// match the store only when no change is queued. The methods of nil do nothing.
+// results reports the changes that the command has processed. The digests follow the command, not
+// the watch, so they match the store only when no change is queued. The methods of nil do nothing.
 type results struct {
 	reporter *nats.Reporter
 	command  string

@@ -20,8 +20,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// TestState: the command prints the current values first, each key once even if two patterns match it,
-// and then the changes.
+// TestState: the command prints the current values first, each key once even if two patterns match
+// it, and then the changes.
 func TestState(t *testing.T) {
 	n := clitest.StartNode(t)
 	ctx, conn, published := natstest.Context(t), natstest.Dial(t, n.NATSURL()), make(chan *natsgo.Msg, 2)
@@ -54,7 +54,8 @@ func TestState(t *testing.T) {
 	}
 }
 
-// TestTooManyKeys: above --max-keys, the command exits and explains how to raise the limit. A higher limit works.
+// TestTooManyKeys: above --max-keys, the command exits and explains how to raise the limit. A
+// higher limit works.
 func TestTooManyKeys(t *testing.T) {
 	n := clitest.StartNode(t)
 	for _, key := range []string{"a", "b", "c"} {
@@ -73,7 +74,8 @@ func TestTooManyKeys(t *testing.T) {
 	}
 }
 
-// TestStats: --stats prints statistics instead of changes, as one line per second without a terminal.
+// TestStats: --stats prints statistics instead of changes, as one line per second without a
+// terminal.
 func TestStats(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)

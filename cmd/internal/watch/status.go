@@ -13,8 +13,8 @@ func newStatus(watches int) *status {
 	return &status{watches: watches, synced: make(map[int]bool), stale: make(map[int]bool)}
 }
 
-// record records a watch's state, and reports whether that changes the combined state. The set is synced once all watches
-// are, and stale for as long as any of them is.
+// record records a watch's state, and reports whether that changes the combined state. The set is
+// synced once all watches are, and stale for as long as any of them is.
 func (s *status) record(u update) (changed bool) {
 	switch u.Kind {
 	case nats.Synced:

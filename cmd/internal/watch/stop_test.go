@@ -36,7 +36,8 @@ func startStoppable(t *testing.T, stdout io.Writer, stderr *clitest.Buffer, args
 	}
 }
 
-// TestStopWhileOutputIsBlocked: a signal stops the command even if its output is blocked, for example by a pager.
+// TestStopWhileOutputIsBlocked: a signal stops the command even if its output is blocked, for
+// example by a pager.
 func TestStopWhileOutputIsBlocked(t *testing.T) {
 	t.Parallel()
 	conn := startBroker(t)
@@ -60,7 +61,8 @@ func TestStopWhileOutputIsBlocked(t *testing.T) {
 	}
 }
 
-// TestStopWhileConnecting: a signal stops the command without an error while the server is unresponsive.
+// TestStopWhileConnecting: a signal stops the command without an error while the server is
+// unresponsive.
 func TestStopWhileConnecting(t *testing.T) {
 	t.Parallel()
 	mute, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections, but never sends anything

@@ -37,7 +37,8 @@ type subscriberFlags struct {
 	connect.ServerFlags
 }
 
-// Subscriber implements the subscriber binary. It prints changes until ctx ends, and returns the exit code.
+// Subscriber implements the subscriber binary. It prints changes until ctx ends, and returns the
+// exit code.
 func Subscriber(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	const name = "subscriber"
 	stderr, flush := connect.QueueLog(name, stderr)

@@ -29,7 +29,8 @@ func startBroker(t *testing.T) *natsgo.Conn {
 	return natstest.Connect(t, startBrokerWithUser(t, "", ""))
 }
 
-// startBrokerWithUser returns the URL of a NATS server that requires these credentials, or none if user is empty.
+// startBrokerWithUser returns the URL of a NATS server that requires these credentials, or none if
+// user is empty.
 func startBrokerWithUser(t *testing.T, user, password string) (url string) {
 	t.Helper()
 	s, _ := natstest.Serve(t, &server.Options{Username: user, Password: password})
@@ -89,8 +90,8 @@ func (s *subscriber) exit() int {
 	}
 }
 
-// publishUntilPrinted publishes an event as a node would, and retries until it is printed, because the subscriber may not
-// have subscribed yet. It returns the line for the last event.
+// publishUntilPrinted publishes an event as a node would, and retries until it is printed, because
+// the subscriber may not have subscribed yet. It returns the line for the last event.
 func (s *subscriber) publishUntilPrinted(conn *natsgo.Conn, e *fanout.Event) string {
 	s.t.Helper()
 	deadline := time.After(clitest.Timeout)
@@ -196,8 +197,8 @@ func TestCount(t *testing.T) {
 	}
 }
 
-// TestLossIsReported: announced losses and malformed events are reported on standard error, and the subscriber keeps
-// running.
+// TestLossIsReported: announced losses and malformed events are reported on standard error, and the
+// subscriber keeps running.
 func TestLossIsReported(t *testing.T) {
 	conn := startBroker(t)
 	s := startSubscriber(t, "-s", conn.ConnectedUrl(), ">")

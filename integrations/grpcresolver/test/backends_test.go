@@ -57,8 +57,8 @@ func TestBackendOutlastsOverwriteAndDelete(t *testing.T) {
 	c.awaitBackends(a, b)
 }
 
-// TestUnregisterBeforeDraining: the key is gone when unregister returns, new calls go to the other backend, and a call in
-// flight finishes.
+// TestUnregisterBeforeDraining: the key is gone when unregister returns, new calls go to the other
+// backend, and a call in flight finishes.
 func TestUnregisterBeforeDraining(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -93,7 +93,8 @@ func TestUnregisterBeforeDraining(t *testing.T) {
 	c.awaitBackends(successor)
 }
 
-// TestSuccessorAtTheSameAddress: a process that is still draining does not delete the key of its successor.
+// TestSuccessorAtTheSameAddress: a process that is still draining does not delete the key of its
+// successor.
 func TestSuccessorAtTheSameAddress(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -107,7 +108,8 @@ func TestSuccessorAtTheSameAddress(t *testing.T) {
 	}
 }
 
-// TestNestedService: a backend of shop.admin gets no calls for shop, although its key has that prefix.
+// TestNestedService: a backend of shop.admin gets no calls for shop, although its key has that
+// prefix.
 func TestNestedService(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -127,7 +129,8 @@ func TestNestedService(t *testing.T) {
 	})
 }
 
-// TestBackendOfAShorterName: the key of a backend of shop can have the prefix of shop.admin, because its host name has dots.
+// TestBackendOfAShorterName: the key of a backend of shop can have the prefix of shop.admin,
+// because its host name has dots.
 func TestBackendOfAShorterName(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -144,7 +147,8 @@ var policies = map[string]grpc.DialOption{
 	"pick_first":  grpc.WithDefaultServiceConfig(`{}`),
 }
 
-// TestSoleBackendReturnsAtItsAddress: its registration ends gRPC's backoff, which here outlasts the test.
+// TestSoleBackendReturnsAtItsAddress: its registration ends gRPC's backoff, which here outlasts the
+// test.
 func TestSoleBackendReturnsAtItsAddress(t *testing.T) {
 	t.Parallel()
 	for name, policy := range policies {
@@ -172,7 +176,8 @@ func TestSoleBackendReturnsAtItsAddress(t *testing.T) {
 	}
 }
 
-// TestServingBackendRegistersAgain: no call fails, and the backend keeps its connection unless another one has failed.
+// TestServingBackendRegistersAgain: no call fails, and the backend keeps its connection unless
+// another one has failed.
 func TestServingBackendRegistersAgain(t *testing.T) {
 	t.Parallel()
 	for name, policy := range policies {

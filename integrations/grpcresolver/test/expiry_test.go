@@ -25,8 +25,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestBackendsLoseTheStore: while most keys have expired, calls stay spread, and the cache file keeps up with backends that
-// register and unregister.
+// TestBackendsLoseTheStore: while most keys have expired, calls stay spread, and the cache file
+// keeps up with backends that register and unregister.
 func TestBackendsLoseTheStore(t *testing.T) {
 	t.Parallel()
 	n, cached := nodetest.Start(t), grpcresolver.Options{CacheDir: t.TempDir()}
@@ -60,7 +60,8 @@ func TestBackendsLoseTheStore(t *testing.T) {
 	dial(t, client, shop, cached).awaitBackends(inUse...)
 }
 
-// TestMostBackendsAreKilled: their addresses stay, but cost no call, and leave once half as many backends are listed.
+// TestMostBackendsAreKilled: their addresses stay, but cost no call, and leave once half as many
+// backends are listed.
 func TestMostBackendsAreKilled(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -77,7 +78,8 @@ func TestMostBackendsAreKilled(t *testing.T) {
 	c.awaitBackends(survivor, register(t, client))
 }
 
-// TestMostBackendsHang: an expired address that stays in use is dialed again, because its connection may only look healthy.
+// TestMostBackendsHang: an expired address that stays in use is dialed again, because its
+// connection may only look healthy.
 func TestMostBackendsHang(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -129,7 +131,8 @@ func listBehindLinks(t *testing.T, client *nats.Client, n int) (backends []*back
 	}
 }
 
-// TestLiveBackendsAreDialedFirst: pick_first tries the addresses in order, and waits 250 ms for each host that is gone.
+// TestLiveBackendsAreDialedFirst: pick_first tries the addresses in order, and waits 250 ms for
+// each host that is gone.
 func TestLiveBackendsAreDialedFirst(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -141,8 +144,8 @@ func TestLiveBackendsAreDialedFirst(t *testing.T) {
 	wait.Eventually(t, "the live backend gets the calls", func() bool { return c.mustCall() == all[3].address })
 }
 
-// TestLastBackendKeepsItsConnection: when its key expires and returns, no other backend could take the calls during another
-// handshake.
+// TestLastBackendKeepsItsConnection: when its key expires and returns, no other backend could take
+// the calls during another handshake.
 func TestLastBackendKeepsItsConnection(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -211,7 +214,8 @@ func (c *countingConn) UpdateState(state resolver.State) error {
 
 // simulate runs a resolver with a simulated clock. A step is one of these:
 //
-//   - put, expire or delete changes the keys with the given letters one at a time, and batch puts them together.
+//   - put, expire or delete changes the keys with the given letters one at a time, and batch puts
+//     them together.
 //   - fail reports a failed connection.
 //   - block delays the channel's updates until unblock.
 //   - A duration is a pause.
@@ -306,8 +310,8 @@ func TestRuleForExpiredKeys(t *testing.T) {
 	}
 }
 
-// TestHeartbeatsRarelyReconnect: a put over a live key replaces a connection once a minute, but a key that returns, or the only
-// address, is always dialed.
+// TestHeartbeatsRarelyReconnect: a put over a live key replaces a connection once a minute, but a
+// key that returns, or the only address, is always dialed.
 func TestHeartbeatsRarelyReconnect(t *testing.T) {
 	t.Parallel()
 	for steps, want := range map[string]int{

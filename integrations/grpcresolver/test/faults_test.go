@@ -38,7 +38,8 @@ var outages = map[string]struct{ start, end func(*cluster) }{
 	"frozen": {func(c *cluster) { c.signal(syscall.SIGSTOP) }, func(c *cluster) { c.signal(syscall.SIGCONT) }},
 }
 
-// TestNoCallFailsInAnOutage: a channel keeps its backends while the store is down or frozen, and follows it afterwards.
+// TestNoCallFailsInAnOutage: a channel keeps its backends while the store is down or frozen, and
+// follows it afterwards.
 func TestNoCallFailsInAnOutage(t *testing.T) {
 	t.Parallel()
 	for name, outage := range outages {
@@ -61,8 +62,9 @@ func TestNoCallFailsInAnOutage(t *testing.T) {
 	}
 }
 
-// TestStartOrWakeInAnOutage: with a cache directory, a new process and a channel that was idle find the backends without
-// the store. Without one, calls fail with the reason. All of them follow the store once it is back.
+// TestStartOrWakeInAnOutage: with a cache directory, a new process and a channel that was idle find
+// the backends without the store. Without one, calls fail with the reason. All of them follow the
+// store once it is back.
 func TestStartOrWakeInAnOutage(t *testing.T) {
 	t.Parallel()
 	for name, outage := range outages {
@@ -92,8 +94,9 @@ func TestStartOrWakeInAnOutage(t *testing.T) {
 	}
 }
 
-// TestCacheIsUsedWithinACallsDeadline: the first call in an outage does not wait the 3 s that a mirror normally does.
-// Nor does it wait for the check of the cached backends, which must use the channel's credentials and authority.
+// TestCacheIsUsedWithinACallsDeadline: the first call in an outage does not wait the 3 s that a
+// mirror normally does. Nor does it wait for the check of the cached backends, which must use the
+// channel's credentials and authority.
 func TestCacheIsUsedWithinACallsDeadline(t *testing.T) {
 	t.Parallel()
 	n, cached := nodetest.Start(t), grpcresolver.Options{CacheDir: t.TempDir()}
@@ -115,8 +118,8 @@ func TestCacheIsUsedWithinACallsDeadline(t *testing.T) {
 	})
 }
 
-// TestCacheDoesNotWaitForASlowHandshake: the first call in an outage waits for one handshake. With distant TLS backends, its
-// deadline may not allow for two.
+// TestCacheDoesNotWaitForASlowHandshake: the first call in an outage waits for one handshake. With
+// distant TLS backends, its deadline may not allow for two.
 func TestCacheDoesNotWaitForASlowHandshake(t *testing.T) {
 	t.Parallel()
 	n, cached := nodetest.Start(t), grpcresolver.Options{CacheDir: t.TempDir()}
@@ -144,8 +147,8 @@ func (s slowHandshake) ClientHandshake(ctx context.Context, authority string, co
 	return s.TransportCredentials.ClientHandshake(ctx, authority, conn)
 }
 
-// TestCacheFailsNoCallWithADistantStore: after a deployment, the file's backend is gone, or another server has its port. An
-// empty file is also out of date.
+// TestCacheFailsNoCallWithADistantStore: after a deployment, the file's backend is gone, or another
+// server has its port. An empty file is also out of date.
 func TestCacheFailsNoCallWithADistantStore(t *testing.T) {
 	t.Parallel()
 	for name, earlier := range map[string]func(*testing.T, *nats.Client) (stop func()){
@@ -189,7 +192,8 @@ func TestCacheFailsNoCallWithADistantStore(t *testing.T) {
 	}
 }
 
-// TestCachedBackendsAreAllGone: in an outage, calls then fail instead of waiting for their deadline, until a backend returns.
+// TestCachedBackendsAreAllGone: in an outage, calls then fail instead of waiting for their
+// deadline, until a backend returns.
 func TestCachedBackendsAreAllGone(t *testing.T) {
 	t.Parallel()
 	n, cached := nodetest.Start(t), grpcresolver.Options{CacheDir: t.TempDir()}
@@ -205,7 +209,8 @@ func TestCachedBackendsAreAllGone(t *testing.T) {
 	c.awaitRecovery()
 }
 
-// TestFirstCallPrefersAnotherCluster: a client that makes one call and exits does not depend on the file of a replaced cluster.
+// TestFirstCallPrefersAnotherCluster: a client that makes one call and exits does not depend on the
+// file of a replaced cluster.
 func TestFirstCallPrefersAnotherCluster(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{"client", "embedded node"} {
@@ -234,8 +239,9 @@ func TestFirstCallPrefersAnotherCluster(t *testing.T) {
 	}
 }
 
-// TestNoCallFailsWithoutAddresses: when all keys are deleted or overwritten, a running channel keeps its backends, and a new
-// one finds them in the cache file. Both follow the store again once it lists a backend.
+// TestNoCallFailsWithoutAddresses: when all keys are deleted or overwritten, a running channel
+// keeps its backends, and a new one finds them in the cache file. Both follow the store again once
+// it lists a backend.
 func TestNoCallFailsWithoutAddresses(t *testing.T) {
 	t.Parallel()
 	for name, spoil := range map[string]func(*testing.T, *nats.Client){
@@ -268,7 +274,8 @@ func TestNoCallFailsWithoutAddresses(t *testing.T) {
 	}
 }
 
-// TestNoCallFailsWhenTheDataIsLost: all nodes restart with empty disks, and the backends register in the new cluster.
+// TestNoCallFailsWhenTheDataIsLost: all nodes restart with empty disks, and the backends register
+// in the new cluster.
 func TestNoCallFailsWhenTheDataIsLost(t *testing.T) {
 	t.Parallel()
 	store := startCluster(t)
@@ -295,9 +302,9 @@ func TestNoCallFailsWhenTheDataIsLost(t *testing.T) {
 	c.awaitBackends(b, added)
 }
 
-// TestCacheFileOfAReplacedCluster: a channel that starts in an outage uses its file, also while the cluster that follows is
-// empty, but not once that lists other backends. If that was a node with the wrong directory, the channel returns to the
-// backends of the right one. No call fails.
+// TestCacheFileOfAReplacedCluster: a channel that starts in an outage uses its file, also while the
+// cluster that follows is empty, but not once that lists other backends. If that was a node with
+// the wrong directory, the channel returns to the backends of the right one. No call fails.
 func TestCacheFileOfAReplacedCluster(t *testing.T) {
 	t.Parallel()
 	cached, right := grpcresolver.Options{CacheDir: t.TempDir()}, t.TempDir()
@@ -352,7 +359,8 @@ func TestAllowEmpty(t *testing.T) {
 	c.awaitBackends(b)
 }
 
-// TestMalformedAddressesAreIgnored: they never reach gRPC, each is logged once, and an overwritten key keeps its address.
+// TestMalformedAddressesAreIgnored: they never reach gRPC, each is logged once, and an overwritten
+// key keeps its address.
 func TestMalformedAddressesAreIgnored(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -377,7 +385,8 @@ func TestMalformedAddressesAreIgnored(t *testing.T) {
 	}
 }
 
-// TestServiceNameIsNoPath: the cache file is directly in its directory, whatever the service is called.
+// TestServiceNameIsNoPath: the cache file is directly in its directory, whatever the service is
+// called.
 func TestServiceNameIsNoPath(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -395,7 +404,8 @@ func TestServiceNameIsNoPath(t *testing.T) {
 	}
 }
 
-// TestCacheDirOutlastsChdir: a relative path refers to the working directory at NewBuilder, although gRPC builds a resolver later.
+// TestCacheDirOutlastsChdir: a relative path refers to the working directory at NewBuilder,
+// although gRPC builds a resolver later.
 func TestCacheDirOutlastsChdir(t *testing.T) {
 	client, dir := dialStore(t, nodetest.Start(t).NATSURL()), t.TempDir()
 	only := register(t, client)

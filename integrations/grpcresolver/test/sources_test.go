@@ -55,7 +55,8 @@ func TestBus(t *testing.T) {
 	}
 }
 
-// TestUnknownService: calls fail with a remedy instead of waiting for their deadline, until a backend registers.
+// TestUnknownService: calls fail with a remedy instead of waiting for their deadline, until a
+// backend registers.
 func TestUnknownService(t *testing.T) {
 	t.Parallel()
 	client := dialStore(t, nodetest.Start(t).NATSURL())
@@ -95,8 +96,8 @@ func TestBadTarget(t *testing.T) {
 	}
 }
 
-// startSecured starts a node with TLS. The user backend may write the prefix shop, reader may read it, and stranger may do
-// neither, until grant is called.
+// startSecured starts a node with TLS. The user backend may write the prefix shop, reader may read
+// it, and stranger may do neither, until grant is called.
 func startSecured(t *testing.T) (login func(user string) *nats.Client, grant func()) {
 	dir := t.TempDir()
 	write := func(name string, data []byte) string {
@@ -142,7 +143,8 @@ func TestTLSAndReadOnlyUser(t *testing.T) {
 	c.awaitBackends(b)
 }
 
-// TestMissingPermission: calls and Register fail with a remedy, and a channel recovers once the remedy is applied.
+// TestMissingPermission: calls and Register fail with a remedy, and a channel recovers once the
+// remedy is applied.
 func TestMissingPermission(t *testing.T) {
 	t.Parallel()
 	login, grant := startSecured(t)

@@ -1,5 +1,5 @@
-// Package released tests the adapters of a release against the current ones. The step adapters of tools/released copies this
-// file into a module that also holds the release's packages.
+// Package released tests the adapters of a release against the current ones. The step adapters of
+// tools/released copies this file into a module that also holds the release's packages.
 package released
 
 import (
@@ -106,8 +106,8 @@ func (v version) read(ctx context.Context, t *testing.T, client *nats.Client, ca
 
 var values = []string{"true", "blue", `"8080"`, "8080", "0.5", "1.10", "30.0", "1e6", "9007199254740993", "null", `{"a": [1, "b"]}`}
 
-// TestVersionsReadEachOther: one version registers a backend, and the other finds it and writes the cache files. The first then
-// starts from those in an outage, and gets the same values.
+// TestVersionsReadEachOther: one version registers a backend, and the other finds it and writes the
+// cache files. The first then starts from those in an outage, and gets the same values.
 func TestVersionsReadEachOther(t *testing.T) {
 	for name, v := range map[string][2]version{"released first": {released, current}, "current first": {current, released}} {
 		t.Run(name, func(t *testing.T) {

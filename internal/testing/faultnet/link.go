@@ -1,4 +1,5 @@
-// Package faultnet provides the TCP proxy with which tests stall, delay, throttle and cut connections.
+// Package faultnet provides the TCP proxy with which tests stall, delay, throttle and cut
+// connections.
 package faultnet
 
 import (
@@ -74,8 +75,9 @@ func NewLink(t testing.TB, to string, options ...func(*Link)) *Link {
 	return k
 }
 
-// NewLossyLink returns a link between a NATS server and its clients that loses messages. It calls lose with the
-// subject of each message, one at a time, and drops those for which lose returns true.
+// NewLossyLink returns a link between a NATS server and its clients that loses messages. It calls
+// lose with the subject of each message, one at a time, and drops those for which lose returns
+// true.
 func NewLossyLink(t testing.TB, to string, lose func(subject string) bool) *Link {
 	t.Helper()
 	return NewLink(t, to, func(k *Link) { k.lose = lose })
@@ -105,7 +107,8 @@ func (k *Link) set(change func()) {
 // Stall stops forwarding in one direction, including on new connections.
 func (k *Link) Stall(d Direction) { k.set(func() { k.ways[d].held = true }) }
 
-// StallAfter stalls one direction of each connection once about n bytes have passed, until [Link.Heal].
+// StallAfter stalls one direction of each connection once about n bytes have passed, until
+// [Link.Heal].
 func (k *Link) StallAfter(d Direction, n int64) { k.set(func() { k.ways[d].limit = n }) }
 
 // Mute stalls what a NATS server sends, except that new connections can complete their handshake.
@@ -304,8 +307,8 @@ func (k *Link) pass(to net.Conn, p piece, f *flow) bool {
 	})
 }
 
-// until waits until a direction is not held and a piece is due. It returns false if the link is cut or
-// closed.
+// until waits until a direction is not held and a piece is due. It returns false if the link is cut
+// or closed.
 func (k *Link) until(f *flow, due func(way) time.Time) bool {
 	for {
 		k.mu.Lock()
@@ -353,8 +356,8 @@ func (k *Link) close() {
 	k.wg.Wait()
 }
 
-// lossy returns a function that reads the next line from a NATS server, together with the payload if it is a
-// message. It skips lost events.
+// lossy returns a function that reads the next line from a NATS server, together with the payload
+// if it is a message. It skips lost events.
 func lossy(server io.Reader, lose func(subject string) bool) func() ([]byte, error) {
 	from := bufio.NewReader(server)
 	return func() ([]byte, error) {

@@ -48,8 +48,8 @@ func dial(t *testing.T, k *Link) net.Conn {
 	return c
 }
 
-// TestLinkDelays: delayed bytes arrive in order and with the right delay. Bytes that follow closely are
-// not delayed twice.
+// TestLinkDelays: delayed bytes arrive in order and with the right delay. Bytes that follow closely
+// are not delayed twice.
 func TestLinkDelays(t *testing.T) {
 	t.Parallel()
 	const there, back = 200 * time.Millisecond, time.Second
@@ -75,8 +75,8 @@ func TestLinkDelays(t *testing.T) {
 	}
 }
 
-// TestLinkThrottles: a sender blocks after a while on a slow link. When the link is healed, everything
-// arrives.
+// TestLinkThrottles: a sender blocks after a while on a slow link. When the link is healed,
+// everything arrives.
 func TestLinkThrottles(t *testing.T) {
 	t.Parallel()
 	k := NewLink(t, echo(t))
@@ -115,8 +115,8 @@ func TestLinkThrottles(t *testing.T) {
 	wait.Eventually(t, "all has come that was sent", func() bool { return came.Load() == int64(sent) })
 }
 
-// TestLinkStallsOneDirection: one direction is held, including the end of the connection, while the other
-// works. The held bytes arrive later, or are lost with the connection.
+// TestLinkStallsOneDirection: one direction is held, including the end of the connection, while the
+// other works. The held bytes arrive later, or are lost with the connection.
 func TestLinkStallsOneDirection(t *testing.T) {
 	t.Parallel()
 	for _, healed := range []bool{true, false} {

@@ -2,8 +2,8 @@ package faultnet
 
 import "net"
 
-// Pipe returns one end of a [net.Pipe], and a listener that accepts only the other end. Unlike a socket, it lets a test stall a
-// connection on synctest's fake clock.
+// Pipe returns one end of a [net.Pipe], and a listener that accepts only the other end. Unlike a
+// socket, it lets a test stall a connection on synctest's fake clock.
 func Pipe() (net.Conn, net.Listener) {
 	client, server := net.Pipe()
 	l := make(oneConn, 1)

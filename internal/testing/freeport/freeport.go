@@ -11,9 +11,9 @@ import (
 	"testing"
 )
 
-// These ports are below the range from which Linux assigns ports automatically. A process takes them in
-// blocks, and keeps a listener on the first port of each block, so that no other process takes the same one.
-// They start above 10080, which fetch in browsers and Node.js refuses.
+// These ports are below the range from which Linux assigns ports automatically. A process takes
+// them in blocks, and keeps a listener on the first port of each block, so that no other process
+// takes the same one. They start above 10080, which fetch in browsers and Node.js refuses.
 const first, block, blocks = 10128, 64, 353
 
 var claimed struct {
@@ -28,9 +28,9 @@ func init() { claimed.block = rand.IntN(blocks) } // so that few blocks have to 
 // ErrNone is returned if no port is free.
 var ErrNone = errors.New("freeport: no port is free")
 
-// Find returns a loopback address with a free port. The system does not assign this port automatically, and Find
-// does not return it again in any process while this one runs, so nothing else takes the port before it is used or
-// while its node restarts.
+// Find returns a loopback address with a free port. The system does not assign this port
+// automatically, and Find does not return it again in any process while this one runs, so nothing
+// else takes the port before it is used or while its node restarts.
 func Find() (string, error) {
 	claimed.Lock()
 	defer claimed.Unlock()

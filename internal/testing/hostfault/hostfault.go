@@ -1,9 +1,10 @@
-// Package hostfault hangs the disks and drops the packets of real processes, in the kernel. It needs Linux, root,
-// strace, nft and ip.
+// Package hostfault hangs the disks and drops the packets of real processes, in the kernel. It
+// needs Linux, root, strace, nft and ip.
 //
-// All processes share the loopback interface of one private network namespace. Each [Host] is a group ID, by which
-// the packet filter recognizes its sockets, so servers keep their usual addresses and clients can reach all of them.
-// Only a [Network], which limits the rate of links, gives each server its own namespace.
+// All processes share the loopback interface of one private network namespace. Each [Host] is a
+// group ID, by which the packet filter recognizes its sockets, so servers keep their usual
+// addresses and clients can reach all of them. Only a [Network], which limits the rate of links,
+// gives each server its own namespace.
 package hostfault
 
 import (
@@ -23,13 +24,14 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 )
 
-// insideVariable holds the ID of the process that has entered a namespace. Its children inherit the variable, but
-// have other IDs.
+// insideVariable holds the ID of the process that has entered a namespace. Its children inherit the
+// variable, but have other IDs.
 const insideVariable = "HOSTFAULT_INSIDE"
 
 func inside() bool { return os.Getenv(insideVariable) == strconv.Itoa(os.Getpid()) }
 
-// Enter restarts this process in a new network namespace, and returns nil once it runs there. Call it first.
+// Enter restarts this process in a new network namespace, and returns nil once it runs there. Call
+// it first.
 func Enter() error {
 	if inside() {
 		return run("", "ip", "link", "set", "lo", "up")
@@ -79,8 +81,9 @@ func Block(h Host, ports ...string) (Repair, error) {
 	return drop(fmt.Sprint("meta skgid ", h), "tcp dport "+set)
 }
 
-// drop drops the packets of a connection once each of two nft expressions has matched one of them, in either direction.
-// They are dropped on arrival, because the sender would otherwise notice. A connection can be subject to only one filter.
+// drop drops the packets of a connection once each of two nft expressions has matched one of them,
+// in either direction. They are dropped on arrival, because the sender would otherwise notice. A
+// connection can be subject to only one filter.
 func drop(first, second string) (Repair, error) {
 	if !inside() {
 		return nil, errors.New("call hostfault.Enter first, to keep packet filters away from the real network")
@@ -100,7 +103,8 @@ func drop(first, second string) (Repair, error) {
 // Hang is the delay of a disk that does not respond.
 const Hang = 30 * time.Minute
 
-// DelaySyncs delays each fsync and fdatasync of a process. Tracing also slows its other system calls a little.
+// DelaySyncs delays each fsync and fdatasync of a process. Tracing also slows its other system
+// calls a little.
 func DelaySyncs(pid int, delay time.Duration) (Repair, error) {
 	strace := exec.Command("setpriv", "--pdeathsig", "KILL", "strace", "-f", "-o", os.DevNull, "-p", strconv.Itoa(pid),
 		"-e", "trace=fsync,fdatasync", "-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", delay.Microseconds()))

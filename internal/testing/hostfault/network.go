@@ -8,10 +8,12 @@ import (
 	"time"
 )
 
-// Network is a switch to which each server's host is attached by one link with a limited rate. Each host is a network
-// namespace. This process sits at the switch, without a limit. A process can have one Network at a time.
+// Network is a switch to which each server's host is attached by one link with a limited rate. Each
+// host is a network namespace. This process sits at the switch, without a limit. A process can have
+// one Network at a time.
 //
-// A throttling proxy would not do, because the kernel buffers megabytes behind it, and connections do not compete.
+// A throttling proxy would not do, because the kernel buffers megabytes behind it, and connections
+// do not compete.
 type Network struct {
 	holders []*exec.Cmd // each keeps a host's namespace alive
 }
@@ -34,8 +36,9 @@ const (
 		ip address add ${2}254/24 dev switch0
 		ip route replace ${2}0/24 dev switch0 congctl cubic`
 
-	// The queues are one hop away from the host, like a cloud's limit. On the host's own device, its kernel would slow the
-	// sockets down instead of dropping their packets. The congestion control is Linux's default, whatever this host uses.
+	// The queues are one hop away from the host, like a cloud's limit. On the host's own device,
+	// its kernel would slow the sockets down instead of dropping their packets. The congestion
+	// control is Linux's default, whatever this host uses.
 	attachHost = `
 		group=$1 subnet=$2 n=$3 pid=$4 rate=$5 queue=$6
 		ip link add name hop$n up group $group type bridge
@@ -76,7 +79,8 @@ func NewNetwork(hosts int, link Link) (*Network, error) {
 	return n, nil
 }
 
-// createNamespace starts a process in a new namespace. It reads a pipe from this process, so it exits no later than this one.
+// createNamespace starts a process in a new namespace. It reads a pipe from this process, so it
+// exits no later than this one.
 func (n *Network) createNamespace() error {
 	holder := exec.Command("unshare", "--net", "sh", "-c", "echo; read _")
 	if _, err := holder.StdinPipe(); err != nil {

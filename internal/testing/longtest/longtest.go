@@ -1,6 +1,6 @@
-// Package longtest controls the length of long tests. By default, as in go test ./..., they run a short random
-// sample. If [Variable] is set, as in make check, they run at full length. The package also lets tests that mostly
-// wait run concurrently.
+// Package longtest controls the length of long tests. By default, as in go test ./..., they run a
+// short random sample. If [Variable] is set, as in make check, they run at full length. The package
+// also lets tests that mostly wait run concurrently.
 package longtest
 
 import (
@@ -26,21 +26,22 @@ func Pick[T any](short, long T) T {
 	return short
 }
 
-// Some returns the first n of many similar test cases, or all of them if long tests run at full length.
+// Some returns the first n of many similar test cases, or all of them if long tests run at full
+// length.
 func Some[T any](n int, cases []T) []T { return cases[:Pick(min(n, len(cases)), len(cases))] }
 
-// SetParallel lets a package run this many parallel tests per core, because they mostly wait for processes,
-// elections and disks. TestMain calls it before the flags are parsed, so -parallel on the command line takes
-// precedence.
+// SetParallel lets a package run this many parallel tests per core, because they mostly wait for
+// processes, elections and disks. TestMain calls it before the flags are parsed, so -parallel on
+// the command line takes precedence.
 func SetParallel(perCore int) {
 	if err := flag.Set("test.parallel", strconv.Itoa(perCore*runtime.GOMAXPROCS(0))); err != nil {
 		panic(err) // only outside of a test
 	}
 }
 
-// Subtests runs subtests that mostly wait concurrently, within one slot of the parallel tests. With t.Parallel
-// each would take its own slot, and would start only after all top-level tests have started. The test must call
-// Wait before it returns.
+// Subtests runs subtests that mostly wait concurrently, within one slot of the parallel tests. With
+// t.Parallel each would take its own slot, and would start only after all top-level tests have
+// started. The test must call Wait before it returns.
 type Subtests struct{ sync.WaitGroup }
 
 func (s *Subtests) Run(t *testing.T, name string, f func(*testing.T)) {

@@ -10,7 +10,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// lateClient starts each handshake as if the process had just been paused for longer than the default timeout.
+// lateClient starts each handshake as if the process had just been paused for longer than the
+// default timeout.
 type lateClient struct{ nats.InProcessConnProvider }
 
 func (c lateClient) InProcessConn() (net.Conn, error) {

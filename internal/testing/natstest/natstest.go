@@ -50,8 +50,8 @@ func Receive[T any](t testing.TB, ctx context.Context, what string, from <-chan 
 	}
 }
 
-// Dial returns a connection to url, or to an in-process server if the options specify one. The connection is
-// closed when the test ends.
+// Dial returns a connection to url, or to an in-process server if the options specify one. The
+// connection is closed when the test ends.
 func Dial(t testing.TB, url string, options ...nats.Option) *nats.Conn {
 	t.Helper()
 	options = append([]nats.Option{
@@ -63,9 +63,10 @@ func Dial(t testing.TB, url string, options ...nats.Option) *nats.Conn {
 	return Connect(t, url, options...)
 }
 
-// Connect returns a connection to url that is closed when the test ends. The client library and the server allow
-// each other two seconds for the handshake, which may not be enough on a busy host, so Connect retries. Over TCP it
-// does not raise these limits, because they also apply to later reconnects, which may be what the test is about.
+// Connect returns a connection to url that is closed when the test ends. The client library and the
+// server allow each other two seconds for the handshake, which may not be enough on a busy host, so
+// Connect retries. Over TCP it does not raise these limits, because they also apply to later
+// reconnects, which may be what the test is about.
 func Connect(t testing.TB, url string, options ...nats.Option) *nats.Conn {
 	t.Helper()
 	options = append(slices.Clip(options), waitForPipe)
@@ -80,8 +81,9 @@ func Connect(t testing.TB, url string, options ...nats.Option) *nats.Conn {
 	return conn
 }
 
-// waitForPipe raises the default limit for an in-process handshake, because a retry would come too late. A client that gives up
-// flushes the pipe while the server is still writing its INFO, and both then block for a minute.
+// waitForPipe raises the default limit for an in-process handshake, because a retry would come too
+// late. A client that gives up flushes the pipe while the server is still writing its INFO, and
+// both then block for a minute.
 func waitForPipe(o *nats.Options) error {
 	if o.InProcessServer != nil && o.Timeout == nats.DefaultTimeout {
 		o.Timeout = Timeout
@@ -89,8 +91,8 @@ func waitForPipe(o *nats.Options) error {
 	return nil
 }
 
-// isHandshakeTimeout reports whether the handshake took too long. It compares the text, because the client library
-// and the server report that with different errors.
+// isHandshakeTimeout reports whether the handshake took too long. It compares the text, because the
+// client library and the server report that with different errors.
 func isHandshakeTimeout(err error) bool {
 	return err != nil && strings.HasSuffix(err.Error(), "timeout")
 }
@@ -149,7 +151,8 @@ func ServiceStats(t testing.TB, ctx context.Context, conn *nats.Conn, service st
 	return stats
 }
 
-// GoroutineIn reports whether any goroutine is in one of the functions, each given as a substring of its name.
+// GoroutineIn reports whether any goroutine is in one of the functions, each given as a substring
+// of its name.
 func GoroutineIn(functions ...string) bool {
 	buf := make([]byte, 1<<20)
 	stacks := string(buf[:runtime.Stack(buf, true)])

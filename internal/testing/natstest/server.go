@@ -22,8 +22,8 @@ func StartBroker(t testing.TB, change ...func(*server.Options)) (s *server.Serve
 	return Serve(t, o)
 }
 
-// Serve runs a nats-server on a loopback port until the test ends or stop is called. It chooses a free port if o has
-// none.
+// Serve runs a nats-server on a loopback port until the test ends or stop is called. It chooses a
+// free port if o has none.
 func Serve(t testing.TB, o *server.Options) (s *server.Server, stop func()) {
 	t.Helper()
 	onLoopback(o)
@@ -80,7 +80,8 @@ func serve(t testing.TB, o *server.Options) (s *server.Server, stop func(), fata
 	return s, stop, ""
 }
 
-// fatalErrors is a [server.Logger] that keeps the first fatal error. nats-server does not report it in any other way.
+// fatalErrors is a [server.Logger] that keeps the first fatal error. nats-server does not report it
+// in any other way.
 type fatalErrors chan string
 
 func (f fatalErrors) Fatalf(format string, v ...any) {

@@ -20,8 +20,8 @@ type stuckConn struct {
 	deadline time.Time
 }
 
-// SetWriteDeadline applies only to the write that is stuck. Tests use short deadlines, which other writes would
-// miss on a busy host.
+// SetWriteDeadline applies only to the write that is stuck. Tests use short deadlines, which other
+// writes would miss on a busy host.
 func (c *stuckConn) SetWriteDeadline(at time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -50,7 +50,8 @@ func (c *stuckConn) StickNext() {
 	c.stick = true
 }
 
-// StuckDialer creates connections that can get stuck, over TCP or to an in-process server, and remembers the last one.
+// StuckDialer creates connections that can get stuck, over TCP or to an in-process server, and
+// remembers the last one.
 type StuckDialer struct {
 	Pipes nats.InProcessConnProvider
 

@@ -14,10 +14,12 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// ResetSignals gives the processes that start afterwards the default action for SIGHUP and SIGINT. They would otherwise
-// inherit that nohup ignores the first, and a script's background job the second. [Start] calls it.
+// ResetSignals gives the processes that start afterwards the default action for SIGHUP and SIGINT.
+// They would otherwise inherit that nohup ignores the first, and a script's background job the
+// second. [Start] calls it.
 //
-// It is no init function, because a test binary that runs as the program under test must keep what it has inherited.
+// It is no init function, because a test binary that runs as the program under test must keep what
+// it has inherited.
 var ResetSignals = sync.OnceFunc(func() {
 	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT} {
 		if signal.Ignored(s) {
@@ -26,7 +28,8 @@ var ResetSignals = sync.OnceFunc(func() {
 	}
 })
 
-// Wait is cmd.Wait for a process that is about to exit. After [wait.Timeout], it kills the process and fails the test.
+// Wait is cmd.Wait for a process that is about to exit. After [wait.Timeout], it kills the process
+// and fails the test.
 func Wait(t testing.TB, cmd *exec.Cmd) error {
 	t.Helper()
 	done := make(chan error, 1)
@@ -41,7 +44,8 @@ func Wait(t testing.TB, cmd *exec.Cmd) error {
 	}
 }
 
-// runTimeout is long enough for a compiler on a busy host, and ends before the default timeout of go test.
+// runTimeout is long enough for a compiler on a busy host, and ends before the default timeout of
+// go test.
 const runTimeout = 8 * time.Minute
 
 // Run is cmd.Run, but kills a process that hangs, and returns an error that names it.

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestDevelopersSettingsAreHidden: importing this package is enough. A process that a test starts keeps the settings that the
-// test has given it.
+// TestDevelopersSettingsAreHidden: importing this package is enough. A process that a test starts
+// keeps the settings that the test has given it.
 func TestDevelopersSettingsAreHidden(t *testing.T) {
 	const printVariable = "PRINT_SETTINGS"
 	if os.Getenv(printVariable) != "" {

@@ -15,8 +15,8 @@ func NodeArgs(dir string, more ...string) []string {
 	return append([]string{"--data", dir, "--nats", "127.0.0.1:0", "--http", "127.0.0.1:0"}, more...)
 }
 
-// Layout holds the data directories and addresses of a cluster's nodes, which keep them across restarts. The node at
-// index 0 is n1. A test may change entries before it calls [Layout.Args].
+// Layout holds the data directories and addresses of a cluster's nodes, which keep them across
+// restarts. The node at index 0 is n1. A test may change entries before it calls [Layout.Args].
 type Layout struct {
 	Dirs, Raft, Routes, NATS, HTTP []string
 	Peers                          []string // where the others reach each node's Raft port
@@ -37,7 +37,8 @@ func NewLayout(t testing.TB, size int) *Layout {
 	return l
 }
 
-// Args returns the arguments of node i, which every release accepts. Several nodes also need a cluster secret.
+// Args returns the arguments of node i, which every release accepts. Several nodes also need a
+// cluster secret.
 func (l *Layout) Args(i int, more ...string) []string {
 	args := []string{"--id", fmt.Sprintf("n%d", i+1), "--data", l.Dirs[i], "--nats", l.NATS[i], "--http", l.HTTP[i]}
 	if len(l.Peers) > 1 {
@@ -69,7 +70,8 @@ func (p *Process) HTTPAddr() string {
 	return p.AwaitStdout(`HTTP\s+http://(\S+)`)[1]
 }
 
-// WantErrorLine checks that a node has printed exactly one error apart from its log, and that it matches pattern.
+// WantErrorLine checks that a node has printed exactly one error apart from its log, and that it
+// matches pattern.
 func (p *Process) WantErrorLine(pattern string) {
 	p.t.Helper()
 	var found []string

@@ -1,5 +1,6 @@
-// Package proctest starts, awaits, signals and stops the processes of a test: nodes, and the programs around them.
-// It imports no product code, so it also runs the binaries of earlier releases, and other modules can use it cheaply.
+// Package proctest starts, awaits, signals and stops the processes of a test: nodes, and the
+// programs around them. It imports no product code, so it also runs the binaries of earlier
+// releases, and other modules can use it cheaply.
 package proctest
 
 import (
@@ -26,14 +27,15 @@ type Process struct {
 	done chan struct{} // closed when the process has exited and its output is complete
 }
 
-// Start starts cmd and collects its output. When the test ends, it kills the process, and logs the output if the test
-// has failed. Call [Process.Wait] instead of cmd.Wait.
+// Start starts cmd and collects its output. When the test ends, it kills the process, and logs the
+// output if the test has failed. Call [Process.Wait] instead of cmd.Wait.
 func Start(t testing.TB, cmd *exec.Cmd) *Process {
 	t.Helper()
 	return start(t, cmd, new(Output), new(Output))
 }
 
-// StartCombined is like [Start], but Stdout and Stderr both hold the two streams, interleaved as on a terminal.
+// StartCombined is like [Start], but Stdout and Stderr both hold the two streams, interleaved as on
+// a terminal.
 func StartCombined(t testing.TB, cmd *exec.Cmd) *Process {
 	t.Helper()
 	both := new(Output)
@@ -119,7 +121,8 @@ func (p *Process) Exited() bool {
 	}
 }
 
-// Wait waits until the process exits, and returns its exit code, or -1 if a signal has terminated it.
+// Wait waits until the process exits, and returns its exit code, or -1 if a signal has terminated
+// it.
 func (p *Process) Wait() int {
 	p.t.Helper()
 	wait.Eventually(p.t, p.Cmd.String()+" exits", p.Exited)
@@ -152,7 +155,8 @@ func (p *Process) Kill() {
 	}
 }
 
-// Output is what a process has printed so far. It grows by whole lines, so that no pattern matches half of one.
+// Output is what a process has printed so far. It grows by whole lines, so that no pattern matches
+// half of one.
 type Output struct {
 	mu   sync.Mutex
 	text strings.Builder

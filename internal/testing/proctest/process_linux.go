@@ -2,8 +2,8 @@ package proctest
 
 import "golang.org/x/sys/unix"
 
-// LimitFileSize makes the kernel limit the size of the process's files. That has the effect of a full disk, for this
-// process only. 0 removes the limit.
+// LimitFileSize makes the kernel limit the size of the process's files. That has the effect of a
+// full disk, for this process only. 0 removes the limit.
 func (p *Process) LimitFileSize(bytes uint64) {
 	p.t.Helper()
 	limit := &unix.Rlimit{Cur: bytes, Max: unix.RLIM_INFINITY}

@@ -1,4 +1,5 @@
-// Package reportcases contains reports, and the verdict that both watchcast rollout and the web UI must reach on each.
+// Package reportcases contains reports, and the verdict that both watchcast rollout and the web UI
+// must reach on each.
 package reportcases
 
 import (
@@ -170,8 +171,8 @@ func Expire(t *testing.T, n *node.Node, key string) {
 	must(t, n.Renew(wait.Bounded(t), Prefix+"."+key, time.Millisecond))
 }
 
-// Lose lets consumers leave, restart, expire and replace each other. await must wait until the result lists these names and
-// statuses, as in "web3 gone, web1 current".
+// Lose lets consumers leave, restart, expire and replace each other. await must wait until the
+// result lists these names and statuses, as in "web3 gone, web1 current".
 func Lose(t *testing.T, n *node.Node, await func(want string)) {
 	t.Helper()
 	const old, young = time.Hour, time.Millisecond
@@ -213,7 +214,8 @@ func Lose(t *testing.T, n *node.Node, await func(want string)) {
 	await("web1 gone, db1 current, web2 current, web4 current")
 }
 
-// Restore brings back the report of a consumer that has left, and lets it expire. await is as for [Lose].
+// Restore brings back the report of a consumer that has left, and lets it expire. await is as for
+// [Lose].
 func Restore(t *testing.T, n *node.Node, await func(want string)) {
 	t.Helper()
 	report := func(name string) {

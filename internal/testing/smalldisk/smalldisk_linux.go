@@ -26,8 +26,9 @@ type Disk struct {
 	t testing.TB
 }
 
-// script mounts and unmounts file systems. It reads one command per line and replies to each with one line, which
-// is empty on success. It exits when its standard input is closed, which happens however the test's process exits.
+// script mounts and unmounts file systems. It reads one command per line and replies to each with
+// one line, which is empty on success. It exits when its standard input is closed, which happens
+// however the test's process exits.
 const script = `while read -r what size at; do
 	case $what in
 	mount) said=$(mount -t tmpfs -o "size=$size,mode=0700" none "$at" 2>&1) ;;
@@ -122,8 +123,8 @@ func (d *Disk) Fill(leave int64) {
 	defer f.Close()
 	free := d.Free()
 	if info, err := f.Stat(); err == nil && free > leave {
-		// Reserving is faster than writing. If another process takes some of the space in the meantime, this has
-		// no effect, and the loop writes everything.
+		// Reserving is faster than writing. If another process takes some of the space in the
+		// meantime, this has no effect, and the loop writes everything.
 		unix.Fallocate(int(f.Fd()), 0, info.Size(), free-leave)
 		free = d.Free()
 	}

@@ -70,7 +70,8 @@ func Find(t *testing.T, page string) (programs []*Program) {
 	return programs
 }
 
-// Examples returns the examples in a Go test file as programs. Each ends with a comment that lists its output after the line "Prints:".
+// Examples returns the examples in a Go test file as programs. Each ends with a comment that lists
+// its output after the line "Prints:".
 func Examples(t *testing.T, path string) (programs []*Program) {
 	t.Helper()
 	positions := token.NewFileSet()
@@ -107,8 +108,8 @@ func (p *Program) Command(ctx context.Context, dir, url string) *exec.Cmd {
 	return cmd
 }
 
-// Start runs the program against the node at url, and checks that it prints what the page shows. Most programs then keep
-// running, until the test ends.
+// Start runs the program against the node at url, and checks that it prints what the page shows.
+// Most programs then keep running, until the test ends.
 func (p *Program) Start(t *testing.T, url string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -131,7 +132,8 @@ func (p *Program) Start(t *testing.T, url string) {
 	}
 }
 
-// Run runs the program against the node at url, and checks that it succeeds and prints exactly the documented output.
+// Run runs the program against the node at url, and checks that it succeeds and prints exactly the
+// documented output.
 func (p *Program) Run(t *testing.T, url string) {
 	t.Helper()
 	process := proctest.Start(t, p.Command(t.Context(), t.TempDir(), url))
@@ -140,8 +142,8 @@ func (p *Program) Run(t *testing.T, url string) {
 	}
 }
 
-// Build builds the programs in the module whose root is the current directory. They share one binary, because linking one for
-// each would take seconds apiece.
+// Build builds the programs in the module whose root is the current directory. They share one
+// binary, because linking one for each would take seconds apiece.
 func Build(t *testing.T, module string, snippets []*Program) {
 	files := make(map[string]string)
 	var header, mains strings.Builder

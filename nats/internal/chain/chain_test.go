@@ -29,8 +29,9 @@ func TestHeader(t *testing.T) {
 	}
 }
 
-// TestFollowerModel drops and repeats events, also within batches, and repairs each gap some events later. The follower must
-// never pass a missing event, and must need neither a second repair for a gap, nor any without a loss.
+// TestFollowerModel drops and repeats events, also within batches, and repairs each gap some events
+// later. The follower must never pass a missing event, and must need neither a second repair for a
+// gap, nor any without a loss.
 func TestFollowerModel(t *testing.T) {
 	type delivery struct {
 		fanout.Event

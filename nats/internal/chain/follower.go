@@ -2,12 +2,13 @@ package chain
 
 import "github.com/watchcast/watchcast/fanout"
 
-// Follower tracks the revision up to which a watch has every change. It takes no locks, and its zero value is at revision 0.
+// Follower tracks the revision up to which a watch has every change. It takes no locks, and its
+// zero value is at revision 0.
 type Follower struct {
 	through uint64
 
-	// Every change above runAfter and up to runEnd has arrived. Events keep arriving while a gap is being repaired, and without
-	// this run each of them would look like another gap.
+	// Every change above runAfter and up to runEnd has arrived. Events keep arriving while a gap is
+	// being repaired, and without this run each of them would look like another gap.
 	runAfter, runEnd uint64
 
 	open       uint64 // revision whose events are being counted

@@ -1,5 +1,6 @@
-// Package chain links each event to the earlier changes under the prefixes of its key, so that a watch of a prefix notices any
-// loss at its next event. The publisher writes the links, and a watch follows them; see ADR 49.
+// Package chain links each event to the earlier changes under the prefixes of its key, so that a
+// watch of a prefix notices any loss at its next event. The publisher writes the links, and a watch
+// follows them; see ADR 49.
 package chain
 
 import (
@@ -12,19 +13,21 @@ const MaxTokens = 4
 
 // Link is the place of an event among the changes under one prefix. The zero Link is unknown.
 type Link struct {
-	// After is below the event's revision, and no key under the prefix has changed between the two. It may be higher than the
-	// last such change.
+	// After is below the event's revision, and no key under the prefix has changed between the two.
+	// It may be higher than the last such change.
 	After uint64
 	// Events is how many events of the revision are under the prefix.
 	Events uint32
-	// MaybeRestored is set if a restore may lie between the key's previous revision and the event's.
+	// MaybeRestored is set if a restore may lie between the key's previous revision and the
+	// event's.
 	MaybeRestored bool
 }
 
 // Known reports whether the event came with a link.
 func (l Link) Known() bool { return l.Events > 0 }
 
-// Append adds the link for the next longer prefix to the header of an event whose revision has size events.
+// Append adds the link for the next longer prefix to the header of an event whose revision has size
+// events.
 func (l Link) Append(header []byte, size uint32) []byte {
 	if len(header) > 0 {
 		header = append(header, ' ')
@@ -36,8 +39,8 @@ func (l Link) Append(header []byte, size uint32) []byte {
 	return header
 }
 
-// Parse returns the link for the prefix with a number of tokens, from the header of an event whose revision has size events.
-// The link is unknown if it is missing or malformed.
+// Parse returns the link for the prefix with a number of tokens, from the header of an event whose
+// revision has size events. The link is unknown if it is missing or malformed.
 func Parse(header string, tokens int, revision uint64, size uint32) Link {
 	for range tokens {
 		_, header, _ = strings.Cut(header, " ")

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// TestLateBeaconUnderLoadCausesNoPing: a client that expects load waits before it pings, but leaves a frozen server as early.
+// TestLateBeaconUnderLoadCausesNoPing: a client that expects load waits before it pings, but leaves
+// a frozen server as early.
 func TestLateBeaconUnderLoadCausesNoPing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var idle, busy Estimator

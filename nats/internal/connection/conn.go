@@ -1,8 +1,10 @@
-// Package connection looks after the NATS connection of a client: it routes replies, finds out what the user may do, probes a
-// silent server, and decides when to move to another one. leave.go lists every reason for that.
+// Package connection looks after the NATS connection of a client: it routes replies, finds out what
+// the user may do, probes a silent server, and decides when to move to another one. leave.go lists
+// every reason for that.
 //
-// A request calls [Conn.Ready] and [Conn.Expect], and reports each attempt with [Conn.Served] or [Conn.Failed]. While the client
-// has watches, a [Monitor] runs, which knows them only as [Watches].
+// A request calls [Conn.Ready] and [Conn.Expect], and reports each attempt with [Conn.Served] or
+// [Conn.Failed]. While the client has watches, a [Monitor] runs, which knows them only as
+// [Watches].
 package connection
 
 import (
@@ -21,7 +23,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// MaxRetry limits every request. Nodes remember a request ID for five minutes. After that, a retried write could take effect twice.
+// MaxRetry limits every request. Nodes remember a request ID for five minutes. After that, a
+// retried write could take effect twice.
 const MaxRetry = 4 * time.Minute
 
 // Options configures a [Conn]. Every field is required.
@@ -33,8 +36,9 @@ type Options struct {
 	CheckOpen  func() error // returns an error once the client is closed
 }
 
-// Conn is a client's connection to one NATS server after another. Any goroutine may call its methods. Except for WithTimeout,
-// Suspect and ProbingUntil, they can wait seconds for the lock of nats.go; see [Interruptible].
+// Conn is a client's connection to one NATS server after another. Any goroutine may call its
+// methods. Except for WithTimeout, Suspect and ProbingUntil, they can wait seconds for the lock of
+// nats.go; see [Interruptible].
 type Conn struct {
 	InFlight atomic.Int64 // bytes of the requests in flight, which a probe's ping may be queued behind
 
@@ -72,8 +76,8 @@ func (c *Conn) WithTimeout(ctx context.Context) (context.Context, context.Cancel
 	return context.WithTimeout(ctx, c.o.Timeout)
 }
 
-// Ready returns an error if a request cannot be sent now, or if the user may not receive the reply. It checks the
-// permission before the first request, and again if the inbox may have been revoked.
+// Ready returns an error if a request cannot be sent now, or if the user may not receive the reply.
+// It checks the permission before the first request, and again if the inbox may have been revoked.
 func (c *Conn) Ready(ctx context.Context) error {
 	if err := c.CannotSend(ctx); err != nil {
 		return err
@@ -112,7 +116,8 @@ func (c *Conn) CannotSend(ctx context.Context) error {
 	return nil
 }
 
-// ClosedError returns the error for a request on a closed connection. It also matches that of Options.CheckOpen.
+// ClosedError returns the error for a request on a closed connection. It also matches that of
+// Options.CheckOpen.
 func (c *Conn) ClosedError() error {
 	if err := c.o.CheckOpen(); err != nil {
 		return fmt.Errorf("%w: %w", err, nats.ErrConnectionClosed)

@@ -21,9 +21,9 @@ import (
 // [protocol.MaxOpenChunks] ahead, and as many again if the reply is resumed.
 const chunkBuffer = 4 * protocol.MaxOpenChunks
 
-// replyMux receives the replies to all of a client's requests on one subscription. The inbox of nats.go accepts only
-// one message per request, and a subscription per request would have to be propagated to every NATS server of the
-// cluster, and withdrawn again.
+// replyMux receives the replies to all of a client's requests on one subscription. The inbox of
+// nats.go accepts only one message per request, and a subscription per request would have to be
+// propagated to every NATS server of the cluster, and withdrawn again.
 type replyMux struct {
 	nc         *nats.Conn
 	ackPrefix  string        // of the subjects on which chunks are acknowledged
@@ -39,7 +39,8 @@ type replyMux struct {
 	closing bool               // the subscription ends with the last open request
 }
 
-// Reply receives the reply to one request. Each attempt has its own reply subject. Only one goroutine uses a Reply.
+// Reply receives the reply to one request. Each attempt has its own reply subject. Only one
+// goroutine uses a Reply.
 type Reply struct {
 	Messages   chan *nats.Msg  // for any attempt
 	ConnClosed <-chan struct{} // closed with the connection
@@ -85,8 +86,8 @@ func (a *replyMux) subscribe() error {
 	return nil
 }
 
-// try subscribes to subject to test the permission for it, unless there is a subscription. If it did, it returns a
-// function that undoes this.
+// try subscribes to subject to test the permission for it, unless there is a subscription. If it
+// did, it returns a function that undoes this.
 func (a *replyMux) try(subject string) (withdraw func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -144,7 +145,8 @@ func (a *replyMux) renew() {
 	}
 }
 
-// receive routes a message to its request, whose buffer holds all that a node sends without an acknowledgement.
+// receive routes a message to its request, whose buffer holds all that a node sends without an
+// acknowledgement.
 func (a *replyMux) receive(m *nats.Msg) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -159,15 +161,17 @@ func (a *replyMux) receive(m *nats.Msg) {
 	}
 }
 
-// endUnwanted ends the list that m starts, because its request was given up. The node would otherwise wait for an
-// acknowledgement. Later chunks need no reply: either the first one has ended the list, or its reader has.
+// endUnwanted ends the list that m starts, because its request was given up. The node would
+// otherwise wait for an acknowledgement. Later chunks need no reply: either the first one has ended
+// the list, or its reader has.
 func (a *replyMux) endUnwanted(m *nats.Msg) {
 	if m.Header.Get(protocol.HeaderChunk) == "1" && strings.HasPrefix(m.Reply, a.ackPrefix) {
 		go a.nc.Publish(m.Reply, []byte(protocol.AckEnough)) // the connection may be blocked
 	}
 }
 
-// Close ends the subscription to replies once the last open request has ended. It does not close the NATS connection.
+// Close ends the subscription to replies once the last open request has ended. It does not close
+// the NATS connection.
 func (c *Conn) Close() {
 	a := &c.replies
 	a.mu.Lock()
@@ -202,9 +206,9 @@ func (o *Reply) Drop() {
 	o.mux.unsubscribeIfDone()
 }
 
-// findInbox makes sure that replies go to an inbox that the user may subscribe to. If the default inbox is denied, it
-// switches to the user's private one. The default comes first because an external NATS setup may route replies only
-// there. The caller must hold permissionCheck.
+// findInbox makes sure that replies go to an inbox that the user may subscribe to. If the default
+// inbox is denied, it switches to the user's private one. The default comes first because an
+// external NATS setup may route replies only there. The caller must hold permissionCheck.
 func (c *Conn) findInbox(ctx context.Context) error {
 	current := c.replies.inbox()
 	denied, err := c.probeInbox(ctx, current)
@@ -225,8 +229,9 @@ func (c *Conn) findInbox(ctx context.Context) error {
 	return &natserr.Forbidden{Text: text, Err: ErrInboxForbidden}
 }
 
-// PrepareWatch finds the inbox before a watch subscribes. A later denial of the default inbox could hide that of the watch's
-// subscriptions, so each of them would need a probe. It returns the connection's last error that does not concern the watch.
+// PrepareWatch finds the inbox before a watch subscribes. A later denial of the default inbox could
+// hide that of the watch's subscriptions, so each of them would need a probe. It returns the
+// connection's last error that does not concern the watch.
 func (c *Conn) PrepareWatch(ctx context.Context) (before error) {
 	before = c.nc.LastError()
 	if !c.inboxAllowed.Load() {
@@ -239,8 +244,9 @@ func (c *Conn) PrepareWatch(ctx context.Context) (before error) {
 	return before
 }
 
-// probeInbox is probePermission for an inbox. Until one is found, the probe is the real subscription, because every
-// subscription to a new subject, and its removal, is propagated to all NATS servers.
+// probeInbox is probePermission for an inbox. Until one is found, the probe is the real
+// subscription, because every subscription to a new subject, and its removal, is propagated to all
+// NATS servers.
 func (c *Conn) probeInbox(ctx context.Context, inbox string) (denied bool, err error) {
 	before := c.nc.LastError()
 	if withdraw := c.replies.try(inbox); withdraw != nil {
@@ -255,13 +261,14 @@ func (c *Conn) probeInbox(ctx context.Context, inbox string) (denied bool, err e
 	return c.probePermission(ctx, natserr.Subscribe, inbox)
 }
 
-// otherInboxes returns a subject in each of the user's private inboxes and in the default one, except for the inbox of
-// current. It returns none if the application has chosen a prefix.
+// otherInboxes returns a subject in each of the user's private inboxes and in the default one,
+// except for the inbox of current. It returns none if the application has chosen a prefix.
 func (c *Conn) otherInboxes(current string) (subjects []string) {
 	if prefix := c.nc.Opts.InboxPrefix; prefix != "" && prefix+"." != nats.InboxPrefix {
 		return nil
 	}
-	// With an auth callout, a connection has both a user and a JWT. Either may determine its permissions.
+	// With an auth callout, a connection has both a user and a JWT. Either may determine its
+	// permissions.
 	name, key := jwtUserOf(c.nc)
 	var prefixes []string
 	for _, user := range []string{userOf(c.nc), c.nc.Opts.Nkey, name, key} {
@@ -277,7 +284,8 @@ func (c *Conn) otherInboxes(current string) (subjects []string) {
 	return subjects
 }
 
-// userOf returns the user name that a connection logs in with, or "". As in nats.go, the URL takes precedence.
+// userOf returns the user name that a connection logs in with, or "". As in nats.go, the URL takes
+// precedence.
 func userOf(conn *nats.Conn) string {
 	if u, err := url.Parse(conn.ConnectedUrl()); err == nil && u.User != nil {
 		if _, ok := u.User.Password(); !ok {
@@ -292,8 +300,8 @@ func userOf(conn *nats.Conn) string {
 	return conn.Opts.User
 }
 
-// jwtUserOf returns the name and the public key in the JWT that a connection logs in with, if it has one. It need not verify
-// the JWT, because the NATS server decides which inbox is allowed.
+// jwtUserOf returns the name and the public key in the JWT that a connection logs in with, if it
+// has one. It need not verify the JWT, because the NATS server decides which inbox is allowed.
 func jwtUserOf(conn *nats.Conn) (name, key string) {
 	if conn.Opts.UserJWT == nil {
 		return "", ""

@@ -25,15 +25,18 @@ const (
 	maxServers       = 64          // restoring addresses never grows the pool beyond this
 )
 
-// knownServers remembers the addresses in the connection's server pool, so that the client can leave a partitioned server.
+// knownServers remembers the addresses in the connection's server pool, so that the client can
+// leave a partitioned server.
 //
-// nats.go drops a discovered address as soon as the current server stops advertising it. A partitioned server advertises
-// only its own side, so the addresses disappear just when they are needed. They are restored only then, because setting the
-// pool pins every address in it: nats.go never drops it again, and no longer shows whether it is advertised.
+// nats.go drops a discovered address as soon as the current server stops advertising it. A
+// partitioned server advertises only its own side, so the addresses disappear just when they are
+// needed. They are restored only then, because setting the pool pins every address in it: nats.go
+// never drops it again, and no longer shows whether it is advertised.
 //
-// Dead addresses slow down every reconnect, so each new address replaces an old one, as it does when a pod is recreated. If
-// that was pinned, it stays in the pool until the next partition, because removing it would pin the new addresses and hide that
-// partition. Meanwhile the dialer tries it only in the second round, in case it is still in use, as after scaling up. An address
+// Dead addresses slow down every reconnect, so each new address replaces an old one, as it does
+// when a pod is recreated. If that was pinned, it stays in the pool until the next partition,
+// because removing it would pin the new addresses and hide that partition. Meanwhile the dialer
+// tries it only in the second round, in case it is still in use, as after scaling up. An address
 // that the application has passed is never replaced.
 type knownServers struct {
 	mu     sync.Mutex
@@ -56,8 +59,8 @@ type knownServer struct {
 	seen time.Time // when it was last known to be advertised
 }
 
-// remember copies the server pool, and reports whether a pinned address has just been replaced. Call it only while the cluster
-// works, because it also forgets removed servers.
+// remember copies the server pool, and reports whether a pinned address has just been replaced.
+// Call it only while the cluster works, because it also forgets removed servers.
 func (k *knownServers) remember(now time.Time, pool func() []nats.Server) (replaced bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -96,7 +99,8 @@ func (k *knownServers) remember(now time.Time, pool func() []nats.Server) (repla
 	return replaced
 }
 
-// isNew reports whether s has joined the pool since the last copy. The caller must hold k.mu, as for isReplaced.
+// isNew reports whether s has joined the pool since the last copy. The caller must hold k.mu, as
+// for isReplaced.
 func (k *knownServers) isNew(s nats.Server) bool {
 	_, known := k.byHost[s.URL.Host]
 	return !known && !k.isReplaced(s)
@@ -107,7 +111,8 @@ func (k *knownServers) isReplaced(s nats.Server) bool {
 	return pinned && !wanted
 }
 
-// tellDialer passes the replaced addresses to the connection's dialer, unless that is the application's.
+// tellDialer passes the replaced addresses to the connection's dialer, unless that is the
+// application's.
 func (k *knownServers) tellDialer(conn *nats.Conn) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -116,9 +121,10 @@ func (k *knownServers) tellDialer(conn *nats.Conn) {
 	}
 }
 
-// beyondPartition returns the remembered servers that are missing from pool, provided that they could form a quorum: apart from
-// one for each new address, there are at least two, and more than the discovered servers that remain. Losing fewer is an
-// ordinary failure, during which a reconnect would only add load.
+// beyondPartition returns the remembered servers that are missing from pool, provided that they
+// could form a quorum: apart from one for each new address, there are at least two, and more than
+// the discovered servers that remain. Losing fewer is an ordinary failure, during which a reconnect
+// would only add load.
 func (k *knownServers) beyondPartition(pool []nats.Server, discovered int) (missing []*url.URL) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -139,8 +145,8 @@ func (k *knownServers) beyondPartition(pool []nats.Server, discovered int) (miss
 	return missing
 }
 
-// setPool puts restored first in the connection's pool, and removes the replaced addresses other than the current one. It
-// reports whether it has changed the pool.
+// setPool puts restored first in the connection's pool, and removes the replaced addresses other
+// than the current one. It reports whether it has changed the pool.
 func (k *knownServers) setPool(conn *nats.Conn, restored []*url.URL) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -180,8 +186,9 @@ func (k *knownServers) setPool(conn *nats.Conn, restored []*url.URL) bool {
 	return true
 }
 
-// losesTLSName reports whether pinning these servers could break their certificate check permanently. nats.go verifies a
-// discovered IP address against the host name through which it was discovered, but a pinned one against the address.
+// losesTLSName reports whether pinning these servers could break their certificate check
+// permanently. nats.go verifies a discovered IP address against the host name through which it was
+// discovered, but a pinned one against the address.
 func losesTLSName(state tls.ConnectionState, config *tls.Config, servers []*url.URL) bool {
 	return state.ServerName != "" && (config == nil || config.ServerName == "") &&
 		slices.ContainsFunc(servers, func(u *url.URL) bool { return net.ParseIP(u.Hostname()) != nil })
@@ -195,7 +202,8 @@ func (c *Conn) rememberServers(now time.Time) {
 	}
 }
 
-// prefetchPool returns the server pool, and has the dialer look up the names that it has not needed yet.
+// prefetchPool returns the server pool, and has the dialer look up the names that it has not needed
+// yet.
 func (c *Conn) prefetchPool() []nats.Server {
 	pool := c.nc.ServerPool()
 	if dialer := dial.DialerOf(&c.nc.Opts); dialer != nil && c.nc.Opts.SkipHostLookup && c.nc.Opts.InProcessServer == nil {
@@ -206,8 +214,8 @@ func (c *Conn) prefetchPool() []nats.Server {
 	return pool
 }
 
-// restoreServers puts the servers beyond a partition first in the pool, and reports whether it could. If they are down, nats.go
-// returns to the current one.
+// restoreServers puts the servers beyond a partition first in the pool, and reports whether it
+// could. If they are down, nats.go returns to the current one.
 func (c *Conn) restoreServers(missing []*url.URL) bool {
 	rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
 	if !c.servers.setPool(c.nc, missing) {
@@ -218,8 +226,8 @@ func (c *Conn) restoreServers(missing []*url.URL) bool {
 	return true
 }
 
-// confirmPartition logs a warning if the cluster works at one of the missing servers. Until then, a partitioned server looks
-// just like the last one to stop when all nodes are replaced.
+// confirmPartition logs a warning if the cluster works at one of the missing servers. Until then, a
+// partitioned server looks just like the last one to stop when all nodes are replaced.
 func (c *Conn) confirmPartition() {
 	p := c.servers.suspected.Load()
 	if p == nil || c.Number() == p.connection || !c.servers.suspected.CompareAndSwap(p, nil) {

@@ -19,7 +19,8 @@ import (
 	"github.com/watchcast/watchcast/nats/internal/dial"
 )
 
-// TestReplacedServersAreNoPartition checks that new addresses replace old ones, and that a real partition is still detected.
+// TestReplacedServersAreNoPartition checks that new addresses replace old ones, and that a real
+// partition is still detected.
 func TestReplacedServersAreNoPartition(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ name, history, now, want string }{
@@ -47,8 +48,9 @@ func TestReplacedServersAreNoPartition(t *testing.T) {
 	}
 }
 
-// TestPinnedServersAreReplaced checks that the pool does not grow in the rolling restarts that follow a partition, that it
-// keeps an address of the application even if that is dead, and that the client still notices the next partition.
+// TestPinnedServersAreReplaced checks that the pool does not grow in the rolling restarts that
+// follow a partition, that it keeps an address of the application even if that is dead, and that
+// the client still notices the next partition.
 func TestPinnedServersAreReplaced(t *testing.T) {
 	t.Parallel()
 	var running []*server.Server
@@ -124,7 +126,8 @@ func TestPinnedServersAreReplaced(t *testing.T) {
 	}
 }
 
-// TestOnlyARealPartitionIsAWarning checks that the client always tries the missing servers, but warns only if they are running.
+// TestOnlyARealPartitionIsAWarning checks that the client always tries the missing servers, but
+// warns only if they are running.
 func TestOnlyARealPartitionIsAWarning(t *testing.T) {
 	t.Parallel()
 	for name, warnings := range map[string]int{"partitioned": 1, "stopped": 0} {
@@ -189,7 +192,8 @@ func TestOnlyAPartitionRestoresServers(t *testing.T) {
 	}
 }
 
-// TestRestoringKeepsTLSNames checks that IP addresses are not restored if their certificates are verified against a host name.
+// TestRestoringKeepsTLSNames checks that IP addresses are not restored if their certificates are
+// verified against a host name.
 func TestRestoringKeepsTLSNames(t *testing.T) {
 	t.Parallel()
 	ip, name := []*url.URL{{Host: "192.0.2.1:4222"}}, []*url.URL{{Host: "n2.example:4222"}}

@@ -13,7 +13,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// Watches is all that a [Monitor] knows of a client's watches. Only the goroutine of [Monitor.Run] calls it.
+// Watches is all that a [Monitor] knows of a client's watches. Only the goroutine of [Monitor.Run]
+// calls it.
 type Watches interface {
 	// Leader returns what the beacons show now.
 	Leader() Leader
@@ -27,7 +28,8 @@ type Watches interface {
 	Reconnected()           // to a new connection, so events were probably lost
 	Connected(bundles bool) // to the same one; false if the server may have revoked a subscription to bundles of events
 
-	// Revoked reports that the server has ended a subscription. subjects includes the earlier ones that are still revoked.
+	// Revoked reports that the server has ended a subscription. subjects includes the earlier ones
+	// that are still revoked.
 	Revoked(subjects []string)
 	// Poll asks the watches to request their changes, because a subscription is still revoked.
 	Poll()
@@ -40,8 +42,9 @@ type Leader struct {
 	SlowSuffices bool      // the client uses only the beacons with the longer period
 }
 
-// Monitor detects a replaced, closed or dead connection. It also detects subscriptions that the NATS server has revoked in a
-// configuration reload. If a later reload allows one again, neither the server nor nats.go restores it on the same connection.
+// Monitor detects a replaced, closed or dead connection. It also detects subscriptions that the
+// NATS server has revoked in a configuration reload. If a later reload allows one again, neither
+// the server nor nats.go restores it on the same connection.
 type Monitor struct {
 	c       *Conn
 	watches Watches
@@ -55,13 +58,15 @@ type Monitor struct {
 	noBundles bool           // a denied subscription may have been one to bundles
 }
 
-// NewMonitor returns a monitor that reports everything from now on, even if it runs later. Call it before the watches subscribe.
+// NewMonitor returns a monitor that reports everything from now on, even if it runs later. Call it
+// before the watches subscribe.
 func (c *Conn) NewMonitor(watches Watches, maxPoll time.Duration) *Monitor {
 	return &Monitor{c: c, watches: watches, maxPoll: maxPoll, number: c.Number(), examined: c.nc.LastError()}
 }
 
-// Run checks the connection when its status changes and when wake is signaled. It has no timer, so signal wake after each
-// beacon and while beacons are overdue. It returns nil when ctx ends, or [nats.ErrConnectionClosed].
+// Run checks the connection when its status changes and when wake is signaled. It has no timer, so
+// signal wake after each beacon and while beacons are overdue. It returns nil when ctx ends, or
+// [nats.ErrConnectionClosed].
 func (m *Monitor) Run(ctx context.Context, wake chan struct{}) error {
 	c := m.c
 	status := c.nc.StatusChanged(nats.CONNECTED, nats.RECONNECTING, nats.CLOSED)

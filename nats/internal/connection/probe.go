@@ -12,16 +12,18 @@ import (
 	"github.com/watchcast/watchcast/nats/internal/dial"
 )
 
-// minLinkRate is the lowest rate at which a link has to carry requests, in bytes per second. The operating
-// system accepts a large request immediately, and does not report how much of it has been sent.
+// minLinkRate is the lowest rate at which a link has to carry requests, in bytes per second. The
+// operating system accepts a large request immediately, and does not report how much of it has been
+// sent.
 const minLinkRate = 32 << 10
 
-// probe pings the NATS server and reconnects if it does not reply: nothing closes the connection to a frozen or vanished
-// host, and nats.go's own pings take a minute to detect it. The returned channel is closed when the server has received
-// everything that was sent before, or when the probe has given up.
+// probe pings the NATS server and reconnects if it does not reply: nothing closes the connection to
+// a frozen or vanished host, and nats.go's own pings take a minute to detect it. The returned
+// channel is closed when the server has received everything that was sent before, or when the probe
+// has given up.
 //
-// A probe takes no context. If it ended with the request that started it, a client whose deadlines are shorter than
-// the timeout would never leave a dead server.
+// A probe takes no context. If it ended with the request that started it, a client whose deadlines
+// are shorter than the timeout would never leave a dead server.
 func (c *Conn) probe(timeout time.Duration) <-chan struct{} {
 	began := time.Now()
 	deadline := began.Add(timeout)
@@ -43,8 +45,9 @@ func (c *Conn) probe(timeout time.Duration) <-chan struct{} {
 		if err == nil || ctx.Err() == nil {
 			return
 		}
-		// Any received byte proves the server alive: on a slow link, the pong is queued behind other messages. If
-		// this process is starved, the bytes are still unread. Yielding lets the reader, and all else, run first.
+		// Any received byte proves the server alive: on a slow link, the pong is queued behind
+		// other messages. If this process is starved, the bytes are still unread. Yielding lets the
+		// reader, and all else, run first.
 		for range graceTicks {
 			time.Sleep(graceTick)
 			runtime.Gosched()
@@ -79,8 +82,9 @@ func (c *Conn) Suspect(timeout time.Duration) {
 	}
 }
 
-// flush waits until the NATS server has processed everything sent so far, in particular subscriptions. If the
-// connection is lost, flush retries on the next one, where nats.go has resubscribed.
+// flush waits until the NATS server has processed everything sent so far, in particular
+// subscriptions. If the connection is lost, flush retries on the next one, where nats.go has
+// resubscribed.
 func (c *Conn) flush(ctx context.Context) error {
 	timeout := c.o.Congestion.PingTimeout(ctx)
 	ctx, cancel := c.WithTimeout(ctx)
@@ -110,9 +114,10 @@ func (c *Conn) flush(ctx context.Context) error {
 
 // ping waits for a connection, and then for a round trip to its server.
 //
-// WORKAROUND(nats-io/nats.go): remove the first wait when a failed reconnect clears the pending flushes. If a connection breaks while
-// version 1.56.0 resubscribes, it discards the buffered pings but still expects their pongs. Every flush on the next connection then
-// waits for the pong of a later one. Pings from nats.go itself or from the application can still cause that.
+// WORKAROUND(nats-io/nats.go): remove the first wait when a failed reconnect clears the pending
+// flushes. If a connection breaks while version 1.56.0 resubscribes, it discards the buffered pings
+// but still expects their pongs. Every flush on the next connection then waits for the pong of a
+// later one. Pings from nats.go itself or from the application can still cause that.
 func (c *Conn) ping(ctx context.Context) error {
 	if c.nc.IsReconnecting() {
 		changed := c.nc.StatusChanged(nats.CONNECTED, nats.CLOSED)

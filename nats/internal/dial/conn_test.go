@@ -69,8 +69,8 @@ func TestLongWriteOnASlowLink(t *testing.T) {
 	})
 }
 
-// TestHandshakeTimeout checks that only a server that has sent something gets more time, and that the limit ends with
-// the handshake.
+// TestHandshakeTimeout checks that only a server that has sent something gets more time, and that
+// the limit ends with the handshake.
 func TestHandshakeTimeout(t *testing.T) {
 	for _, test := range []struct {
 		name          string
@@ -102,8 +102,8 @@ func TestHandshakeTimeout(t *testing.T) {
 	}
 }
 
-// TestBusyServerCompletesHandshake checks that nats.go stays with a server whose handshake outlasts [nats.Timeout], and
-// skips a frozen one on the way.
+// TestBusyServerCompletesHandshake checks that nats.go stays with a server whose handshake outlasts
+// [nats.Timeout], and skips a frozen one on the way.
 func TestBusyServerCompletesHandshake(t *testing.T) {
 	t.Parallel()
 	const timeout = time.Second
@@ -118,8 +118,8 @@ func TestBusyServerCompletesHandshake(t *testing.T) {
 	})
 }
 
-// TestDialerHurriesAfterALoss checks that unreachable addresses cost little just after a working connection is lost, and
-// that a distant host still gets its time later.
+// TestDialerHurriesAfterALoss checks that unreachable addresses cost little just after a working
+// connection is lost, and that a distant host still gets its time later.
 func TestDialerHurriesAfterALoss(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -219,7 +219,8 @@ func subscriptionAfterDroppedWrite(t *testing.T, options []nats.Option) {
 	})
 }
 
-// TestReconnectBackoff checks that the pause between connection attempts grows, unless the application has turned off jitter.
+// TestReconnectBackoff checks that the pause between connection attempts grows, unless the
+// application has turned off jitter.
 func TestReconnectBackoff(t *testing.T) {
 	t.Parallel()
 	longest := func(round int, options ...nats.Option) (pause time.Duration) {
@@ -242,7 +243,8 @@ func TestReconnectBackoff(t *testing.T) {
 	}
 }
 
-// TestReplacedAddressIsSkippedOnce checks that a server is still reached if its address was wrongly taken for replaced.
+// TestReplacedAddressIsSkippedOnce checks that a server is still reached if its address was wrongly
+// taken for replaced.
 func TestReplacedAddressIsSkippedOnce(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/internal/natslink"
 )
 
-// explainLogins returns a function that adds [natslink.LoginHint] to an error. It wraps the handlers in o, so that the hint also
-// covers the secret that they returned last.
+// explainLogins returns a function that adds [natslink.LoginHint] to an error. It wraps the
+// handlers in o, so that the hint also covers the secret that they returned last.
 func explainLogins(o *nats.Options) func(error) error {
 	var latest atomic.Value
 	latest.Store("")

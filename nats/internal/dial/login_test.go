@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
-// A handler may prompt for the secret, or return the next of several candidates, so the hint must not call it again.
+// A handler may prompt for the secret, or return the next of several candidates, so the hint must
+// not call it again.
 func TestRejectedLoginCallsItsHandlerOnce(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.Authorization = "right" })

@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestOnlyAReconnectSkipsSlowDNS checks that a first connection waits for DNS, even after another server has greeted and then
-// rejected the client.
+// TestOnlyAReconnectSkipsSlowDNS checks that a first connection waits for DNS, even after another
+// server has greeted and then rejected the client.
 func TestOnlyAReconnectSkipsSlowDNS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &Dialer{Names: resolver.ForClient()}
@@ -44,8 +44,9 @@ func TestOnlyAReconnectSkipsSlowDNS(t *testing.T) {
 	})
 }
 
-// TestDialerUsesEveryAddress checks that clients spread over the addresses of a name, and skip those that refuse. It also checks
-// that they keep the addresses if DNS has failed for the right search domain, which Go reports as "no such host".
+// TestDialerUsesEveryAddress checks that clients spread over the addresses of a name, and skip
+// those that refuse. It also checks that they keep the addresses if DNS has failed for the right
+// search domain, which Go reports as "no such host".
 func TestDialerUsesEveryAddress(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -88,8 +89,8 @@ func TestDialerUsesEveryAddress(t *testing.T) {
 	}
 }
 
-// TestClientLeavesMovedName checks that a client survives a failed first lookup, and that it leaves a remembered address
-// when DNS recovers with another one.
+// TestClientLeavesMovedName checks that a client survives a failed first lookup, and that it leaves
+// a remembered address when DNS recovers with another one.
 func TestClientLeavesMovedName(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

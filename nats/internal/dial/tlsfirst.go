@@ -28,7 +28,8 @@ func TLSFirst() nats.Option {
 	}
 }
 
-// tlsFirstDialer adds TLS in place of nats.go, which rejects a greeting that does not offer TLS even if it arrived over TLS.
+// tlsFirstDialer adds TLS in place of nats.go, which rejects a greeting that does not offer TLS
+// even if it arrived over TLS.
 type tlsFirstDialer struct {
 	nats.CustomDialer
 	options *nats.Options // read late, to honor the options that follow
@@ -39,7 +40,8 @@ var _ interface{ SkipTLSHandshake() bool } = tlsFirstDialer{} // nats.go finds i
 // SkipTLSHandshake keeps nats.go from adding TLS again.
 func (tlsFirstDialer) SkipTLSHandshake() bool { return true }
 
-// Dial implements [nats.CustomDialer]. The handshake happens on first use, within the deadline that nats.go sets.
+// Dial implements [nats.CustomDialer]. The handshake happens on first use, within the deadline that
+// nats.go sets.
 func (d tlsFirstDialer) Dial(network, address string) (net.Conn, error) {
 	config, err := d.config(address)
 	if err != nil {
@@ -74,8 +76,8 @@ func (d tlsFirstDialer) config(address string) (config *tls.Config, err error) {
 	return config, err
 }
 
-// tlsName returns the name for which the certificate at an address must be valid. As in nats.go, a discovered IP address
-// is verified against a host name that the application has passed.
+// tlsName returns the name for which the certificate at an address must be valid. As in nats.go, a
+// discovered IP address is verified against a host name that the application has passed.
 func tlsName(address string, servers []string) string {
 	host, _, _ := net.SplitHostPort(address) // the dialer rejects an invalid address
 	name := host
@@ -106,8 +108,8 @@ func (c *tlsFirstConn) Read(p []byte) (int, error) {
 		if err := c.Handshake(); err != nil {
 			return 0, err
 		}
-		// A balancer completes the handshake even if its server is frozen, so only the greeting earns the extra time
-		// that a slowConn gives.
+		// A balancer completes the handshake even if its server is frozen, so only the greeting
+		// earns the extra time that a slowConn gives.
 		c.SetReadDeadline(time.Now().Add(c.timeout)) // fails only if the connection is closed
 		const greeting = "INFO {"
 		start := make([]byte, len(greeting))

@@ -19,7 +19,8 @@ type connectedDialer struct{ conn net.Conn }
 
 func (d connectedDialer) Dial(string, string) (net.Conn, error) { return d.conn, nil }
 
-// TestTLSFirstSkipsAFrozenServer checks that a balancer's handshake does not pass for a sign of life from the server behind it.
+// TestTLSFirstSkipsAFrozenServer checks that a balancer's handshake does not pass for a sign of
+// life from the server behind it.
 func TestTLSFirstSkipsAFrozenServer(t *testing.T) {
 	t.Parallel()
 	ca, err := certs.OpenAuthority(t.TempDir())

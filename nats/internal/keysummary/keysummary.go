@@ -1,8 +1,9 @@
-// Package keysummary summarizes a set of keys in a small bitmap, from which a watch can tell that none of them matches its
-// pattern. Beacons carry such bitmaps, so the layout is part of the protocol; see docs/protocol.md.
+// Package keysummary summarizes a set of keys in a small bitmap, from which a watch can tell that
+// none of them matches its pattern. Beacons carry such bitmaps, so the layout is part of the
+// protocol; see docs/protocol.md.
 //
-// A key sets one bit for each of its first three prefixes: a, a.b and a.b.c. Each depth has its own bits, so thousands of
-// changes under one prefix do not hide that another prefix has none.
+// A key sets one bit for each of its first three prefixes: a, a.b and a.b.c. Each depth has its own
+// bits, so thousands of changes under one prefix do not hide that another prefix has none.
 package keysummary
 
 import (
@@ -21,7 +22,8 @@ const (
 	Bits = depths * bitsPerDepth
 )
 
-// Positions yields the bits for the subject form of a key, or for the tokens of a pattern before its first wildcard.
+// Positions yields the bits for the subject form of a key, or for the tokens of a pattern before
+// its first wildcard.
 func Positions(form string) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		hash := uint32(2166136261) // FNV-1a
@@ -64,7 +66,8 @@ func NewPattern(pattern string) Pattern {
 	return slices.Collect(Positions(fanout.PlainBlanks(pattern)))
 }
 
-// MayMatch reports whether a key in the bitmap may match the pattern. It returns true for a bitmap of an unknown size.
+// MayMatch reports whether a key in the bitmap may match the pattern. It returns true for a bitmap
+// of an unknown size.
 func (p Pattern) MayMatch(bitmap []byte) bool {
 	if len(bitmap) != Bits/8 {
 		return len(bitmap) > 0

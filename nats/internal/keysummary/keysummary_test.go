@@ -19,7 +19,8 @@ func bitmapOf(keys ...string) []byte {
 	return Bitmap(func(position int) bool { return set[position] })
 }
 
-// TestEveryMatchIsFound tries each key with every pattern that matches it, in both spellings of whitespace.
+// TestEveryMatchIsFound tries each key with every pattern that matches it, in both spellings of
+// whitespace.
 func TestEveryMatchIsFound(t *testing.T) {
 	for _, key := range []string{"a", "a.b", "a.b.c.d.e", ".a..b.", "*.>", "a b.%", "é\u00a0.\u2003x", "\xff.\x00"} {
 		tokens := strings.Split(fanout.SubjectForm(key), ".")
@@ -62,7 +63,8 @@ func TestMayMatch(t *testing.T) {
 	}
 }
 
-// TestPositionsAreStable checks the example in docs/protocol.md. Clients and nodes of different versions must agree on it.
+// TestPositionsAreStable checks the example in docs/protocol.md. Clients and nodes of different
+// versions must agree on it.
 func TestPositionsAreStable(t *testing.T) {
 	if got, want := slices.Collect(Positions("app.db.host.port")), []int{138, 311, 743}; !slices.Equal(got, want) {
 		t.Errorf("Positions() = %v, want %v", got, want)

@@ -4,9 +4,10 @@ import "sort"
 
 // keyTable maps keys to their states, for a [Tracker].
 //
-// Most keys of a large watch are listed once and rarely change. A list arrives in key order, so the table appends its
-// keys to sorted segments. That takes about a third of the memory of a map, needs no rehashing, and leaves the garbage
-// collector no pointers to follow. A key moves to the map when it changes, so busy keys need no binary search.
+// Most keys of a large watch are listed once and rarely change. A list arrives in key order, so the
+// table appends its keys to sorted segments. That takes about a third of the memory of a map, needs
+// no rehashing, and leaves the garbage collector no pointers to follow. A key moves to the map when
+// it changes, so busy keys need no binary search.
 type keyTable struct {
 	changed  map[string]keyState
 	segments []*segment // from a single list, in key order
@@ -66,7 +67,8 @@ func (t *keyTable) set(key string, k keyState) {
 	}
 }
 
-// addListed adds an entry of a list. The table must not have the key, and the revision must not be 0.
+// addListed adds an entry of a list. The table must not have the key, and the revision must not
+// be 0.
 func (t *keyTable) addListed(key string, k keyState) {
 	if t.len() < minListed || len(t.segments) > 0 && (k.list != t.list || !t.follows(key)) {
 		t.set(key, k)

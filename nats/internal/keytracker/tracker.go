@@ -1,4 +1,5 @@
-// Package keytracker decides for a watch whether a change is new, and whether an earlier one was lost.
+// Package keytracker decides for a watch whether a change is new, and whether an earlier one was
+// lost.
 package keytracker
 
 import (
@@ -22,9 +23,9 @@ import (
 // change names a previous one that is above the floor and above the last change seen of the key,
 // that previous change was lost.
 //
-// If there are too many deleted keys above the floor, they are forgotten, and the floor rises to the newest of them.
-// Changes up to there are ignored, because they may predate their key's deletion. A self-healing watch then needs a
-// new list.
+// If there are too many deleted keys above the floor, they are forgotten, and the floor rises to
+// the newest of them. Changes up to there are ignored, because they may predate their key's
+// deletion. A self-healing watch then needs a new list.
 type Tracker struct {
 	Floor     uint64 // all changes up to this revision are known, once the watch is settled
 	MustReach uint64 // highest revision of a lost change; the floor has to reach it
@@ -46,15 +47,16 @@ type keyState struct {
 	alive    bool   // the key exists
 }
 
-// Layout of keyState.sum, from the highest bit: a hash of the value, a hash of the revision and the time, and sumHasTime.
+// Layout of keyState.sum, from the highest bit: a hash of the value, a hash of the revision and the
+// time, and sumHasTime.
 const (
 	sumValueShift = 24
 	sumHasTime    = 1
 )
 
-// sumOf returns a hash of a put. Revisions alone do not show whether a key has changed, because the backup of another
-// cluster may have been restored, in which the same revisions belong to other changes. The time counts because a report's
-// digest depends on it.
+// sumOf returns a hash of a put. Revisions alone do not show whether a key has changed, because the
+// backup of another cluster may have been restored, in which the same revisions belong to other
+// changes. The time counts because a report's digest depends on it.
 func (t *Tracker) sumOf(value []byte, revision uint64, at time.Time) uint64 {
 	sum := (revision<<30 + uint64(at.Nanosecond())) * 0x9e3779b97f4a7c15 >> (64 - sumValueShift) &^ sumHasTime
 	if !at.IsZero() {
@@ -66,8 +68,9 @@ func (t *Tracker) sumOf(value []byte, revision uint64, at time.Time) uint64 {
 	return sum | maphash.Bytes(t.seed, value)<<sumValueShift
 }
 
-// isSamePut reports whether a listed entry is the put that k describes. Package raftwatch lists a key that it has
-// restored from a snapshot without a time, and with only an upper bound for its revision, so then the value decides.
+// isSamePut reports whether a listed entry is the put that k describes. Package raftwatch lists a
+// key that it has restored from a snapshot without a time, and with only an upper bound for its
+// revision, so then the value decides.
 func (k keyState) isSamePut(revision, sum uint64) bool {
 	if k.sum == sum && (revision <= k.revision || k.revision == 0) { // the sums of two puts of one value can collide
 		return true
@@ -76,7 +79,8 @@ func (k keyState) isSamePut(revision, sum uint64) bool {
 	return estimated && k.revision > 0 && k.sum>>sumValueShift == sum>>sumValueShift
 }
 
-// New returns an empty tracker. A raw watch never gets the state, so its changes below the floor are also new.
+// New returns an empty tracker. A raw watch never gets the state, so its changes below the floor
+// are also new.
 func New(raw bool) *Tracker {
 	return &Tracker{seed: maphash.MakeSeed(), raw: raw, keys: newKeyTable(), deleted: make(map[string]struct{})}
 }
@@ -174,8 +178,8 @@ func (t *Tracker) MissingFromList(at uint64) []string {
 	return t.keys.where(func(k keyState) bool { return k.alive && k.list != t.lists && k.revision <= at })
 }
 
-// ApplyUnlisted processes the absence of a key from the list at a revision. It reports whether that is new: the key
-// may have been changed again after the list.
+// ApplyUnlisted processes the absence of a key from the list at a revision. It reports whether that
+// is new: the key may have been changed again after the list.
 func (t *Tracker) ApplyUnlisted(key string, at uint64) (isNew bool, previous uint64) {
 	k := t.keys.get(key)
 	if !k.alive || k.revision > at {
@@ -228,8 +232,9 @@ func (t *Tracker) ForgetDeleted() {
 	clear(t.deleted)
 }
 
-// Restart makes every change count as new, because a store with different revisions has replaced the known one.
-// Existing keys are kept, so that the next list shows which of them are gone and which are unchanged.
+// Restart makes every change count as new, because a store with different revisions has replaced
+// the known one. Existing keys are kept, so that the next list shows which of them are gone and
+// which are unchanged.
 func (t *Tracker) Restart() {
 	for key := range t.deleted {
 		t.keys.remove(key)

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// TestRestoredValueAtTheSameRevision: after a restore, a key can have another value at the revision that the watch knows.
-// The list must report it, whichever hash the size of the value selects.
+// TestRestoredValueAtTheSameRevision: after a restore, a key can have another value at the revision
+// that the watch knows. The list must report it, whichever hash the size of the value selects.
 func TestRestoredValueAtTheSameRevision(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1, 4<<10 - 1, 4 << 10, 200_000} {
@@ -37,7 +37,8 @@ func TestRestoredValueAtTheSameRevision(t *testing.T) {
 	}
 }
 
-// TestListedWithoutTime: an entry without a time has an estimated revision, so only its value shows whether it is new.
+// TestListedWithoutTime: an entry without a time has an estimated revision, so only its value shows
+// whether it is new.
 func TestListedWithoutTime(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1, 4 << 10} {
@@ -70,8 +71,8 @@ func TestListedWithoutTime(t *testing.T) {
 	}
 }
 
-// TestRepeatedPutWithTheSameSum: only 23 bits of a sum cover the revision and the time, so they must not decide whether
-// a later put of the same value is new.
+// TestRepeatedPutWithTheSameSum: only 23 bits of a sum cover the revision and the time, so they
+// must not decide whether a later put of the same value is new.
 func TestRepeatedPutWithTheSameSum(t *testing.T) {
 	t.Parallel()
 	keys := New(false)
@@ -88,7 +89,8 @@ func TestRepeatedPutWithTheSameSum(t *testing.T) {
 	}
 }
 
-// TestReplacedStore checks that a key that is unchanged in a replacement store is not returned again.
+// TestReplacedStore checks that a key that is unchanged in a replacement store is not returned
+// again.
 func TestReplacedStore(t *testing.T) {
 	k := New(false)
 	same := protocol.Change{Op: fanout.Put, Key: "same", Revision: 5}
@@ -208,9 +210,10 @@ func (s *modelStore) since(floor uint64) ([]protocol.Change, bool) {
 	return all, true
 }
 
-// TestKeyTrackerModel delivers events in any order, or not at all, together with lists and replies to since requests.
-// The changes that the tracker reports as new must add up to the store's state, even if deleted keys were forgotten.
-// A loss must be reported if and only if there was one, except for losses that the store itself cannot detect.
+// TestKeyTrackerModel delivers events in any order, or not at all, together with lists and replies
+// to since requests. The changes that the tracker reports as new must add up to the store's state,
+// even if deleted keys were forgotten. A loss must be reported if and only if there was one, except
+// for losses that the store itself cannot detect.
 func TestKeyTrackerModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// TestBackupScheduleHungDisk: a hung disk is reported after one interval, and does not block a closing node.
+// TestBackupScheduleHungDisk: a hung disk is reported after one interval, and does not block a
+// closing node.
 func TestBackupScheduleHungDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

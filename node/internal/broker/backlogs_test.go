@@ -24,8 +24,8 @@ func publishSize(t *testing.T, b *Broker, size int) {
 	}
 }
 
-// TestLargestBacklogIsFreed: a burst within the budget disconnects nobody. Beyond it, only the largest backlog goes, and
-// the server does not keep it for a last flush.
+// TestLargestBacklogIsFreed: a burst within the budget disconnects nobody. Beyond it, only the
+// largest backlog goes, and the server does not keep it for a last flush.
 func TestLargestBacklogIsFreed(t *testing.T) {
 	t.Parallel()
 	b := slowServer(t, large)
@@ -49,8 +49,8 @@ func TestLargestBacklogIsFreed(t *testing.T) {
 	}
 }
 
-// TestBacklogOfOneMessageIsSpared: a beacon does not end that protection, but a second value does, even far below the
-// largest payload. An in-process connection is always spared.
+// TestBacklogOfOneMessageIsSpared: a beacon does not end that protection, but a second value does,
+// even far below the largest payload. An in-process connection is always spared.
 func TestBacklogOfOneMessageIsSpared(t *testing.T) {
 	t.Parallel()
 	b := slowServer(t, 4*large)

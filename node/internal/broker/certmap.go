@@ -13,9 +13,9 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// mapCertificate returns the user that a client's certificate identifies under verify_and_map, or nil. It considers
-// only users whose connection types are allowed. nats-server does not export its mapping, so
-// TestLoginsAgreeWithNATSServer compares the two.
+// mapCertificate returns the user that a client's certificate identifies under verify_and_map, or
+// nil. It considers only users whose connection types are allowed. nats-server does not export its
+// mapping, so TestLoginsAgreeWithNATSServer compares the two.
 func (t *userTable) mapCertificate(state *tls.ConnectionState, allowed func(types map[string]struct{}) bool) *server.User {
 	if state == nil || len(state.PeerCertificates) == 0 {
 		return nil
@@ -48,7 +48,8 @@ func (t *userTable) mapCertificate(state *tls.ConnectionState, allowed func(type
 	return nil
 }
 
-// A distinguishedName is a list of comparable components. Each is a sorted list of attributes, usually just one.
+// A distinguishedName is a list of comparable components. Each is a sorted list of attributes,
+// usually just one.
 type distinguishedName = []string
 
 func attribute(kind, value string) string { return fmt.Sprintf("%s=%q", strings.ToUpper(kind), value) }
@@ -63,8 +64,8 @@ var attributeTypes = map[string]string{
 	"2.5.4.10": "O", "2.5.4.11": "OU", "2.5.4.17": "POSTALCODE", "0.9.2342.19200300.100.1.25": "DC",
 }
 
-// subjectDN converts a certificate's subject. An attribute of another type gets an empty one, which matches no user.
-// domain lists the domain components, as in ",DC=example,DC=com".
+// subjectDN converts a certificate's subject. An attribute of another type gets an empty one, which
+// matches no user. domain lists the domain components, as in ",DC=example,DC=com".
 func subjectDN(subject pkix.RDNSequence) (dn distinguishedName, domain string) {
 	for _, set := range subject {
 		var attributes []string

@@ -9,8 +9,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 )
 
-// TestRestartWhileSpawningProcesses: an application that starts child processes can stop a node and restart it
-// on the same address, although a child holds the parent's listeners between fork and exec.
+// TestRestartWhileSpawningProcesses: an application that starts child processes can stop a node and
+// restart it on the same address, although a child holds the parent's listeners between fork and
+// exec.
 func TestRestartWhileSpawningProcesses(t *testing.T) {
 	t.Parallel()
 	var children sync.WaitGroup

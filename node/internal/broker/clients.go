@@ -11,14 +11,14 @@ import (
 
 const (
 	ownConns = 2 // the node's own connections to the embedded server
-	// evictBatch is how many clients are disconnected together to make room. If it were only one, a new client
-	// might take the free slot first.
+	// evictBatch is how many clients are disconnected together to make room. If it were only one, a
+	// new client might take the free slot first.
 	evictBatch = 16
 )
 
-// InProcessConn opens one of the node's own connections; nats.go calls it on each reconnect. nats-server cannot
-// reserve connection slots, and the node cannot serve without its connections, so if the server is full, some
-// clients are disconnected first.
+// InProcessConn opens one of the node's own connections; nats.go calls it on each reconnect.
+// nats-server cannot reserve connection slots, and the node cannot serve without its connections,
+// so if the server is full, some clients are disconnected first.
 func (b *Broker) InProcessConn() (net.Conn, error) {
 	if clients := b.Server.NumClients(); clients >= b.options.Embedded.MaxClients+ownConns {
 		b.disconnectNewest(clients)
@@ -48,8 +48,8 @@ func (b *Broker) Clients() (connected, limit int) {
 	return max(0, b.Server.NumClients()-ownConns), b.options.Embedded.MaxClients
 }
 
-// DisconnectSubscribers disconnects the embedded server's clients that subscribe to events and connected before
-// the given time. Reconnecting tells them that they may have missed events.
+// DisconnectSubscribers disconnects the embedded server's clients that subscribe to events and
+// connected before the given time. Reconnecting tells them that they may have missed events.
 func (b *Broker) DisconnectSubscribers(before time.Time) {
 	events, bundles := b.options.Subjects.Events(">"), b.options.Subjects.AllBundles()
 	count := disconnect(b, func(c *server.ConnInfo) bool {
@@ -62,13 +62,14 @@ func (b *Broker) DisconnectSubscribers(before time.Time) {
 	}
 }
 
-// DisconnectClients disconnects the embedded server's clients, and returns how many there were. It spares
-// in-process clients, which have no other server to go to.
+// DisconnectClients disconnects the embedded server's clients, and returns how many there were. It
+// spares in-process clients, which have no other server to go to.
 func (b *Broker) DisconnectClients() int {
 	return disconnect(b, func(c *server.ConnInfo) bool { return c.Port != 0 })
 }
 
-// disconnect disconnects the embedded server's clients that meet a condition, and returns how many there were.
+// disconnect disconnects the embedded server's clients that meet a condition, and returns how many
+// there were.
 func disconnect(b *Broker, condition func(*server.ConnInfo) bool) (count int) {
 	if b.Server == nil {
 		return 0
@@ -87,7 +88,8 @@ func disconnect(b *Broker, condition func(*server.ConnInfo) bool) (count int) {
 	return count
 }
 
-// ownConnections returns the server's IDs for the node's connections. They change with each reconnect.
+// ownConnections returns the server's IDs for the node's connections. They change with each
+// reconnect.
 func (b *Broker) ownConnections() (own []uint64) {
 	for _, conn := range []*natsgo.Conn{b.Publisher, b.Service} {
 		if id, err := conn.GetClientID(); err == nil {

@@ -40,8 +40,8 @@ func TestConfigVariablesAndIncludes(t *testing.T) {
 	}
 }
 
-// TestConfigEncodings: a file means the same with a byte order mark, in UTF-16, and with Windows line endings.
-// A user name or password that no client could send is rejected.
+// TestConfigEncodings: a file means the same with a byte order mark, in UTF-16, and with Windows
+// line endings. A user name or password that no client could send is rejected.
 func TestConfigEncodings(t *testing.T) {
 	t.Parallel()
 	const text = "# Who may connect\nauthorization { users = [\n {user: app, password: \"s€cret\"}\n ] }\n"
@@ -72,7 +72,8 @@ func TestConfigEncodings(t *testing.T) {
 	}
 }
 
-// TestPEMAdvice: the advice follows from what is wrong with a certificate or key, and never from a file's name.
+// TestPEMAdvice: the advice follows from what is wrong with a certificate or key, and never from a
+// file's name.
 func TestPEMAdvice(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -7,15 +7,17 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 )
 
-// connState is a copy of a connection's state, for callers that must not block. Every method of [natsgo.Conn] takes a lock,
-// which nats.go holds while it dials, logs in, or writes to a silent server.
+// connState is a copy of a connection's state, for callers that must not block. Every method of
+// [natsgo.Conn] takes a lock, which nats.go holds while it dials, logs in, or writes to a silent
+// server.
 type connState struct {
 	down       atomic.Bool
 	rejected   atomic.Bool // the last attempt to reconnect failed because of the credentials
 	maxPayload atomic.Int64
 }
 
-// follow is the [natsgo.Option] that keeps s current. nats.go calls the handlers one at a time, in order.
+// follow is the [natsgo.Option] that keeps s current. nats.go calls the handlers one at a time, in
+// order.
 func (s *connState) follow(o *natsgo.Options) error {
 	o.DisconnectedErrCB = func(*natsgo.Conn, error) { s.down.Store(true) }
 	o.ReconnectErrCB = func(_ *natsgo.Conn, err error) { s.rejected.Store(isAuthError(err)) }
@@ -27,11 +29,12 @@ func (s *connState) follow(o *natsgo.Options) error {
 	return nil
 }
 
-// MaxPayload returns the size of the largest message that the NATS server accepts, in bytes. It does not block.
+// MaxPayload returns the size of the largest message that the NATS server accepts, in bytes. It
+// does not block.
 func (b *Broker) MaxPayload() int64 { return b.serviceState.maxPayload.Load() }
 
-// Unready returns a one-line reason that the node cannot receive requests or beacons or cannot publish, or ""
-// if it can. It does not block.
+// Unready returns a one-line reason that the node cannot receive requests or beacons or cannot
+// publish, or "" if it can. It does not block.
 func (b *Broker) Unready() string {
 	for _, c := range []struct {
 		user  string

@@ -28,8 +28,8 @@ type External struct {
 	Login Login
 	TLS   TLS
 
-	// The same for the connection that publishes events. If both are empty, that connection uses URL and Login,
-	// so both connections share one user.
+	// The same for the connection that publishes events. If both are empty, that connection uses
+	// URL and Login, so both connections share one user.
 	PublisherURL   string
 	PublisherLogin Login
 
@@ -44,7 +44,8 @@ type Login struct {
 
 func (l Login) on() bool { return l != Login{} }
 
-// TLS holds PEM files. They are reread for each connection, and their last valid content stays in use.
+// TLS holds PEM files. They are reread for each connection, and their last valid content stays in
+// use.
 type TLS struct {
 	Cert string // certificate of the node
 	Key  string
@@ -166,8 +167,9 @@ func (t TLS) option(files *reload.Value[externalTLS]) natsgo.Option {
 // ownPublisher reports whether the connection that publishes events has its own user.
 func (e *External) ownPublisher() bool { return e.PublisherURL != "" || e.PublisherLogin.on() }
 
-// Timing of connections to external NATS. A server that fails silently is detected after a few pings, and the
-// next one is tried. The delay grows after each round of attempts, because the server logs every rejected one.
+// Timing of connections to external NATS. A server that fails silently is detected after a few
+// pings, and the next one is tried. The delay grows after each round of attempts, because the
+// server logs every rejected one.
 const (
 	externalPing      = 5 * time.Second
 	minReconnectDelay = 200 * time.Millisecond
@@ -207,7 +209,8 @@ func (e *External) connection(user string) (urls string, options []natsgo.Option
 	return urls, options, nil
 }
 
-// resolveServers keeps the IP addresses of a connection's servers at hand, because DNS may fail together with the current one.
+// resolveServers keeps the IP addresses of a connection's servers at hand, because DNS may fail
+// together with the current one.
 func (b *Broker) resolveServers(ctx context.Context, conn *natsgo.Conn) {
 	for ; ctx.Err() == nil; lifecycle.Tick(ctx, time.Second) {
 		for _, server := range conn.Servers() {
@@ -217,8 +220,8 @@ func (b *Broker) resolveServers(ctx context.Context, conn *natsgo.Conn) {
 	}
 }
 
-// withoutCredentials removes the credentials from a list of URLs, so that it can be dialed as another
-// user. To print a URL use [nats.Redact], which also handles malformed ones.
+// withoutCredentials removes the credentials from a list of URLs, so that it can be dialed as
+// another user. To print a URL use [nats.Redact], which also handles malformed ones.
 func withoutCredentials(urls string) string {
 	list := strings.Split(urls, ",")
 	for i, u := range list {
@@ -239,8 +242,9 @@ func (e *External) warnShared(log *slog.Logger) {
 	}
 }
 
-// warnOneRoot warns if only one subject root differs from its default. A cluster with the default roots on the same
-// servers would share the other one, and with different event subjects neither cluster could notice that.
+// warnOneRoot warns if only one subject root differs from its default. A cluster with the default
+// roots on the same servers would share the other one, and with different event subjects neither
+// cluster could notice that.
 func warnOneRoot(s protocol.Subjects, log *slog.Logger) {
 	if s.Check() == nil && (s.Watch == protocol.DefaultWatchRoot) != (s.KV == protocol.DefaultKVRoot) {
 		log.Warn("only one of --watch-root and --kv-root differs from its default; if another cluster uses these NATS servers, "+
@@ -254,9 +258,9 @@ func isAuthError(err error) bool {
 		errors.Is(err, natsgo.ErrAccountAuthExpired)
 }
 
-// checkServicePermissions fails if the Service connection's user may not subscribe to requests. Otherwise a
-// node that cannot serve any request would start silently. It subscribes to an unused key, so it takes no
-// requests away from other nodes.
+// checkServicePermissions fails if the Service connection's user may not subscribe to requests.
+// Otherwise a node that cannot serve any request would start silently. It subscribes to an unused
+// key, so it takes no requests away from other nodes.
 func (b *Broker) checkServicePermissions(ctx context.Context) error {
 	conn := b.Service
 	nobody := nuid.Next()

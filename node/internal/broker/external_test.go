@@ -9,7 +9,8 @@ import (
 	"github.com/nats-io/nkeys"
 )
 
-// TestSeparatePublisherCredentials: each connection uses its own credentials, and never sends the other's.
+// TestSeparatePublisherCredentials: each connection uses its own credentials, and never sends the
+// other's.
 func TestSeparatePublisherCredentials(t *testing.T) {
 	key, err := nkeys.CreateUser()
 	if err != nil {

@@ -20,8 +20,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestServerLogIsLimited: the same error about many clients is logged once. A failed route or a lost connection
-// is a warning, not an error.
+// TestServerLogIsLimited: the same error about many clients is logged once. A failed route or a
+// lost connection is a warning, not an error.
 func TestServerLogIsLimited(t *testing.T) {
 	var out bytes.Buffer
 	b := logger{log: logging.Limit(slog.New(slog.NewTextHandler(&out, nil)))}
@@ -40,7 +40,8 @@ func TestServerLogIsLimited(t *testing.T) {
 	}
 }
 
-// TestOnlyTheGuardsReadIsNotAnError: put and hold try to read the key that they write. Every other denied request is an error.
+// TestOnlyTheGuardsReadIsNotAnError: put and hold try to read the key that they write. Every other
+// denied request is an error.
 func TestOnlyTheGuardsReadIsNotAnError(t *testing.T) {
 	t.Parallel()
 	s, _ := natstest.Serve(t, &server.Options{
@@ -68,8 +69,9 @@ func TestOnlyTheGuardsReadIsNotAnError(t *testing.T) {
 	}
 }
 
-// TestExpectedErrorsAreNotLogged: a real server's errors about a health check, and about subscriptions for which clients
-// have a fallback, are debug lines. No key or client name makes another violation one of them.
+// TestExpectedErrorsAreNotLogged: a real server's errors about a health check, and about
+// subscriptions for which clients have a fallback, are debug lines. No key or client name makes
+// another violation one of them.
 func TestExpectedErrorsAreNotLogged(t *testing.T) {
 	t.Parallel()
 	s, _ := natstest.Serve(t, &server.Options{

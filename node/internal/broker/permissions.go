@@ -14,15 +14,15 @@ import (
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
-// serverRequests are the subjects on which nats-server itself serves requests. It publishes to the reply
-// subject without checking that the requester may publish there. A request to $SYS.REQ.USER.INFO with the reply
-// subject watch.x would forge an event, and with kv.delete.k it would delete a key, so neither clients nor the
-// node's service may publish to these subjects.
+// serverRequests are the subjects on which nats-server itself serves requests. It publishes to the
+// reply subject without checking that the requester may publish there. A request to
+// $SYS.REQ.USER.INFO with the reply subject watch.x would forge an event, and with kv.delete.k it
+// would delete a key, so neither clients nor the node's service may publish to these subjects.
 const serverRequests = "$SYS.>"
 
-// restrict returns the permissions p, or all permissions if p is nil, without the subjects that only
-// nodes may use. Denied subjects override allowed ones in nats-server, also for queue groups, so
-// nothing in p can undo this.
+// restrict returns the permissions p, or all permissions if p is nil, without the subjects that
+// only nodes may use. Denied subjects override allowed ones in nats-server, also for queue groups,
+// so nothing in p can undo this.
 func restrict(p *server.Permissions, s nats.Subjects) *server.Permissions {
 	r := &server.Permissions{Publish: &server.SubjectPermission{}, Subscribe: &server.SubjectPermission{}}
 	if p != nil && p.Publish != nil {
@@ -38,8 +38,8 @@ func restrict(p *server.Permissions, s nats.Subjects) *server.Permissions {
 	return r
 }
 
-// bundlesFor derives the permissions for bundles from those for events. A subscription may receive a bundle only if it
-// may receive every event that can be in it.
+// bundlesFor derives the permissions for bundles from those for events. A subscription may receive
+// a bundle only if it may receive every event that can be in it.
 func bundlesFor(p *server.SubjectPermission, s nats.Subjects) (allow, deny []string) {
 	every := []string{s.AllBundles()}
 	bundles, events := strings.TrimSuffix(s.AllBundles(), ">"), strings.TrimSuffix(s.Events(">"), ">")
@@ -68,7 +68,8 @@ func bundlesFor(p *server.SubjectPermission, s nats.Subjects) (allow, deny []str
 	return allow, deny
 }
 
-// bundlesWith returns patterns for all bundles that can contain an event whose subject matches the given pattern.
+// bundlesWith returns patterns for all bundles that can contain an event whose subject matches the
+// given pattern.
 func bundlesWith(subject string, s nats.Subjects) []string {
 	bundles, events := strings.TrimSuffix(s.AllBundles(), ">"), strings.TrimSuffix(s.Events(">"), ">")
 	if !server.SubjectsCollide(subject, events+">") {
@@ -78,8 +79,9 @@ func bundlesWith(subject string, s nats.Subjects) []string {
 	if !below || keys == ">" {
 		return []string{s.AllBundles()}
 	}
-	// The events can be in the bundles of each prefix. The patterns end with the same wildcard as the subscriptions of
-	// watches, so nats-server closes a subscription that loses the right, instead of silently dropping its bundles.
+	// The events can be in the bundles of each prefix. The patterns end with the same wildcard as
+	// the subscriptions of watches, so nats-server closes a subscription that loses the right,
+	// instead of silently dropping its bundles.
 	patterns := []string{bundles + "*"}
 	for i, c := range keys {
 		if c == '.' {
@@ -92,8 +94,9 @@ func bundlesWith(subject string, s nats.Subjects) []string {
 	return patterns
 }
 
-// setUsers sets a server's users: the operator's, with restricted permissions, and the node's own. If the
-// operator defines none, clients without credentials become the user anonymous. file may be nil.
+// setUsers sets a server's users: the operator's, with restricted permissions, and the node's own.
+// If the operator defines none, clients without credentials become the user anonymous. file may be
+// nil.
 func setUsers(o *server.Options, file *Config, own []*server.NkeyUser, anonymous string, s nats.Subjects) {
 	o.Users, o.Nkeys, o.NoAuthUser = nil, nil, ""
 	o.AuthTimeout = handshakeTimeout.Seconds()
@@ -119,11 +122,12 @@ func setUsers(o *server.Options, file *Config, own []*server.NkeyUser, anonymous
 
 const keysExample = `write it as keys: {write: ["shop"], read: ["flags"]}`
 
-// withoutKeysErrors removes the errors about users' keys settings from the result of nats-server's option
-// parser, which fills in the options regardless. It compares positions, so that keys anywhere else remains an
-// error. Warnings are dropped, as in [server.ProcessConfigFile].
+// withoutKeysErrors removes the errors about users' keys settings from the result of nats-server's
+// option parser, which fills in the options regardless. It compares positions, so that keys
+// anywhere else remains an error. Warnings are dropped, as in [server.ProcessConfigFile].
 //
-// WORKAROUND(nats-io/nats-server): remove the comparison of whole messages when the parser's errors expose their field.
+// WORKAROUND(nats-io/nats-server): remove the comparison of whole messages when the parser's errors
+// expose their field.
 func withoutKeysErrors(err error, tree map[string]any) error {
 	all, ok := err.(interface{ Errors() []error })
 	if !ok {
@@ -145,7 +149,8 @@ func withoutKeysErrors(err error, tree map[string]any) error {
 	return errors.Join(slices.DeleteFunc(all.Errors(), func(e error) bool { return expected[e.Error()] })...)
 }
 
-// expandKeys replaces the permissions of each user who has keys. default_permissions does not apply to such a user.
+// expandKeys replaces the permissions of each user who has keys. default_permissions does not apply
+// to such a user.
 func expandKeys(o *server.Options, authorization any, s nats.Subjects) error {
 	blocks := make(map[string]map[string]any)
 	for _, user := range userBlocks(authorization) {

@@ -16,7 +16,8 @@ func userWith(settings string) string {
 	return `authorization { users = [{user: u, password: p, ` + settings + `}] }`
 }
 
-// TestKeysLimitTheUser covers each way to write keys. A user whose keys were overlooked would have full access.
+// TestKeysLimitTheUser covers each way to write keys. A user whose keys were overlooked would have
+// full access.
 func TestKeysLimitTheUser(t *testing.T) {
 	t.Parallel()
 	const nkey = "UDXU4RCSJNZOIQHZNWXHXORDPRTGNJAHAHFRGZNEEJCPQTT2M7NLCNF4"

@@ -35,8 +35,8 @@ func embeddedOptions(t *testing.T, e Embedded) *server.Options {
 	return o
 }
 
-// TestIdleClientIsPinged: a quiet connection carries a ping every 30 s. A client that is suspended just before a ping keeps its
-// connection for six minutes.
+// TestIdleClientIsPinged: a quiet connection carries a ping every 30 s. A client that is suspended
+// just before a ping keeps its connection for six minutes.
 func TestIdleClientIsPinged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := embeddedOptions(t, Embedded{MaxClients: 1})
@@ -79,7 +79,8 @@ func TestIdleClientIsPinged(t *testing.T) {
 	})
 }
 
-// TestRoutesKeepTheirOwnPings: routes would otherwise inherit the clients' settings, and detect a failure much later.
+// TestRoutesKeepTheirOwnPings: routes would otherwise inherit the clients' settings, and detect a
+// failure much later.
 func TestRoutesKeepTheirOwnPings(t *testing.T) {
 	t.Parallel()
 	o := embeddedOptions(t, Embedded{Routes: "127.0.0.1:0", Secrets: func() ([]string, error) { return nil, nil }})

@@ -2,8 +2,9 @@ package broker
 
 import "reflect"
 
-// privateValue returns a nested field of the struct at pointer, which may be set although it is not exported. The result is invalid if
-// there is no such field, because an application may build with another version of nats-server. docs/architecture.md lists all uses.
+// privateValue returns a nested field of the struct at pointer, which may be set although it is not
+// exported. The result is invalid if there is no such field, because an application may build with
+// another version of nats-server. docs/architecture.md lists all uses.
 func privateValue(pointer any, path ...string) reflect.Value {
 	v := reflect.ValueOf(pointer).Elem()
 	for _, name := range path {

@@ -13,10 +13,12 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// recheck is one reload's pass over the clients. It finds those whose permissions cannot be replaced while they are connected.
+// recheck is one reload's pass over the clients. It finds those whose permissions cannot be
+// replaced while they are connected.
 //
-// nats-server accepts a subscription such as watch.> although watch.secret.> is denied, and filters the messages. It turns
-// that filter off for a moment when it replaces a client's permissions. See ADR 45.
+// nats-server accepts a subscription such as watch.> although watch.secret.> is denied, and filters
+// the messages. It turns that filter off for a moment when it replaces a client's permissions. See
+// ADR 45.
 type recheck struct {
 	reserved      []string                   // the subjects that are denied to every user
 	subscriptions func() map[uint64][]string // by client ID; nil if they are unknown
@@ -38,11 +40,13 @@ func newRecheck(s *server.Server, subjects nats.Subjects) *recheck {
 	})}
 }
 
-// needsFilter reports whether a client with the permissions p may have a subscription that overlaps with a denied subject.
+// needsFilter reports whether a client with the permissions p may have a subscription that overlaps
+// with a denied subject.
 //
-// A client can subscribe just after the subscriptions were listed. For the operator's deny rules, which hide keys, it
-// therefore counts what the client may subscribe to. That would be too coarse for the reserved subjects, because it would
-// include every user without an allow list. Such a user can receive all values anyway.
+// A client can subscribe just after the subscriptions were listed. For the operator's deny rules,
+// which hide keys, it therefore counts what the client may subscribe to. That would be too coarse
+// for the reserved subjects, because it would include every user without an allow list. Such a user
+// can receive all values anyway.
 func (r *recheck) needsFilter(id uint64, p *server.SubjectPermission) bool {
 	possible := []string{">"}
 	if len(p.Allow) > 0 {
@@ -67,7 +71,8 @@ func (r *recheck) needsFilter(id uint64, p *server.SubjectPermission) bool {
 	return overlap(possible, r.reserved) && (r.subscriptions() == nil || overlap(r.subscriptions()[id], r.reserved))
 }
 
-// overlap reports whether a message can match both one of the subjects and an entry of a deny list, in any queue group.
+// overlap reports whether a message can match both one of the subjects and an entry of a deny list,
+// in any queue group.
 func overlap(subjects, deny []string) bool {
 	return slices.ContainsFunc(deny, func(entry string) bool {
 		denied, _, _ := strings.Cut(entry, " ")

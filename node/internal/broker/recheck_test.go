@@ -15,7 +15,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// pausedAuth calls a function after each check, which in a reload is just before the server rebuilds the deny filter.
+// pausedAuth calls a function after each check, which in a reload is just before the server
+// rebuilds the deny filter.
 type pausedAuth struct {
 	*clientAuth
 	after atomic.Pointer[func()]
@@ -88,8 +89,9 @@ func (r *reloadable) connect(url, user string) *natsgo.Conn {
 	return conn
 }
 
-// TestReloadLeaksNoDeniedMessage: a message that is denied before and after a reload is not delivered during it. A client
-// is disconnected only if its own permissions change, and it depends on the server to filter its messages.
+// TestReloadLeaksNoDeniedMessage: a message that is denied before and after a reload is not
+// delivered during it. A client is disconnected only if its own permissions change, and it depends
+// on the server to filter its messages.
 func TestReloadLeaksNoDeniedMessage(t *testing.T) {
 	t.Parallel()
 	const (
@@ -171,8 +173,8 @@ func TestSessionsAreForgotten(t *testing.T) {
 	wait.Eventually(t, "the session is forgotten", func() bool { runtime.GC(); return !known() })
 }
 
-// TestReloadTakesLinearTime: checking a client's connection type does not get more expensive with more clients, which would
-// make a reload quadratic. Allocated bytes stand in for time.
+// TestReloadTakesLinearTime: checking a client's connection type does not get more expensive with
+// more clients, which would make a reload quadratic. Allocated bytes stand in for time.
 func TestReloadTakesLinearTime(t *testing.T) {
 	const standard = "allowed_connection_types: [STANDARD]"
 	r := startReloadable(t, standard)

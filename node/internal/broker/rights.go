@@ -12,19 +12,20 @@ import (
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
-// maxRightsReply limits the reply subject, which the client chooses. An overlong one would make the server close the
-// node's connection.
+// maxRightsReply limits the reply subject, which the client chooses. An overlong one would make the
+// server close the node's connection.
 const maxRightsReply = 1 << 10
 
-// serveRights tells users with keys their prefixes. The NATS server drops a forbidden request before any node sees it,
-// so a client can explain the rejection only by asking.
+// serveRights tells users with keys their prefixes. The NATS server drops a forbidden request
+// before any node sees it, so a client can explain the rejection only by asking.
 func (b *Broker) serveRights(file *Config) error {
 	b.storeRights(file)
 	_, err := b.Service.QueueSubscribe(b.options.Subjects.Rights(), "rights", func(m *natsgo.Msg) {
 		if m.Reply == "" || len(m.Reply) > maxRightsReply {
 			return
 		}
-		// A request does not identify its sender, but only the owner of a private inbox receives the reply.
+		// A request does not identify its sender, but only the owner of a private inbox receives
+		// the reply.
 		inbox, _, _ := strings.Cut(m.Reply, ".")
 		reply := &natsgo.Msg{Data: (*b.rights.Load())[inbox]}
 		if reply.Data == nil {

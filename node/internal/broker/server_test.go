@@ -12,7 +12,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestAddressTakenAfterCheck: the node recognizes nats-server's fatal error for an address in use, at each listener.
+// TestAddressTakenAfterCheck: the node recognizes nats-server's fatal error for an address in use,
+// at each listener.
 func TestAddressTakenAfterCheck(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

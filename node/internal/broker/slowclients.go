@@ -16,51 +16,53 @@ import (
 
 // Limits on the bytes that the embedded server buffers for a connection.
 //
-// Above three quarters of maxPending, nats-server stalls publishers by 10 ms per 64 KiB. That is intended for
-// routes, which must not lose messages. With NoFastProducerStall, nats-server would instead drop messages for a
-// slow route and keep it open. The node at the other end would then report that it has every event, and its
-// subscribers would never learn of the loss.
+// Above three quarters of maxPending, nats-server stalls publishers by 10 ms per 64 KiB. That is
+// intended for routes, which must not lose messages. With NoFastProducerStall, nats-server would
+// instead drop messages for a slow route and keep it open. The node at the other end would then
+// report that it has every event, and its subscribers would never learn of the loss.
 //
-// Clients are disconnected long before that, because a stalled publisher delays every other client, whereas a
-// disconnected client knows that it may have missed something. A client is disconnected immediately if its
-// backlog exceeds maxClientPending, or if it exceeds slowPending for slowTime. A healthy client drains a burst
-// or a large reply faster than that. See limits.
+// Clients are disconnected long before that, because a stalled publisher delays every other client,
+// whereas a disconnected client knows that it may have missed something. A client is disconnected
+// immediately if its backlog exceeds maxClientPending, or if it exceeds slowPending for slowTime. A
+// healthy client drains a burst or a large reply faster than that. See limits.
 const (
 	maxPending       = 128 << 20
 	maxClientPending = 32 << 20
 	slowPending      = 16 << 20
 	slowTime         = time.Second
 
-	// slowPeriod is the interval between checks while a client is slow. Each check locks every connection, so
-	// checks are limited to 1/slowShare of the time. If a publisher was stalled, the next check follows after
-	// slowPeriod regardless.
+	// slowPeriod is the interval between checks while a client is slow. Each check locks every
+	// connection, so checks are limited to 1/slowShare of the time. If a publisher was stalled, the
+	// next check follows after slowPeriod regardless.
 	slowPeriod = 50 * time.Millisecond
 	slowShare  = 100
 
-	// calmPeriod is how often the number of sent bytes is sampled while no client is slow. A burst that starts
-	// between two samples stalls a publisher only if it exceeds 400 MB/s.
+	// calmPeriod is how often the number of sent bytes is sampled while no client is slow. A burst
+	// that starts between two samples stalls a publisher only if it exceeds 400 MB/s.
 	calmPeriod = 200 * time.Millisecond
 
-	// messageLine is the typical length of a message's protocol line, which nats-server does not count.
+	// messageLine is the typical length of a message's protocol line, which nats-server does not
+	// count.
 	messageLine = 128
 )
 
 const slowClientMessage = "disconnected a slow client; it misses events until it reconnects"
 
 // limits returns the backlog above which a client counts as slow, and the backlog above which it is
-// disconnected immediately. Both allow for the largest message, because nats-server also counts a message that
-// the client is still receiving.
+// disconnected immediately. Both allow for the largest message, because nats-server also counts a
+// message that the client is still receiving.
 func limits(maxPayload int) (soft, hard int) {
 	return max(slowPending, maxPayload+slowPending/2), max(maxClientPending, maxPayload+slowPending)
 }
 
-// nextCheckAfter returns the minimum time from the start of one check to the start of the next. took and before
-// are the durations of the last two checks. The shorter one counts, because a check may have waited for a lock
-// or for the CPU, and that must not leave slow clients unchecked for 100 times as long.
+// nextCheckAfter returns the minimum time from the start of one check to the start of the next.
+// took and before are the durations of the last two checks. The shorter one counts, because a check
+// may have waited for a lock or for the CPU, and that must not leave slow clients unchecked for 100
+// times as long.
 func nextCheckAfter(took, before time.Duration) time.Duration { return slowShare * min(took, before) }
 
-// disconnectSlow disconnects the embedded server's slow clients until ctx is done. It spares the node's own
-// connections, whose backlog comes from clients.
+// disconnectSlow disconnects the embedded server's slow clients until ctx is done. It spares the
+// node's own connections, whose backlog comes from clients.
 func (b *Broker) disconnectSlow(ctx context.Context) {
 	period := calmPeriod
 	since := make(map[uint64]time.Time) // when each client was first seen to be slow, by ID
@@ -113,15 +115,15 @@ func disconnectSlowClient(b *Broker, c *server.ConnInfo, more ...any) {
 	b.log.Warn(slowClientMessage, append(who, more...)...)
 }
 
-// sent estimates the total bytes that the server has sent. No connection's backlog can grow faster than this
-// total.
+// sent estimates the total bytes that the server has sent. No connection's backlog can grow faster
+// than this total.
 func (b *Broker) sent() (bytes int) {
 	bytes, _ = b.traffic()
 	return bytes
 }
 
-// traffic estimates the total bytes that the server has sent and received. A message counts as received once, and as sent once
-// per subscriber.
+// traffic estimates the total bytes that the server has sent and received. A message counts as
+// received once, and as sent once per subscriber.
 func (b *Broker) traffic() (sent, received int) {
 	all, err := b.Server.AccountStatz(nil)
 	if err != nil {
@@ -134,7 +136,8 @@ func (b *Broker) traffic() (sent, received int) {
 	return sent, received
 }
 
-// allClients returns the server's clients without its routes, largest backlog first. It locks every connection.
+// allClients returns the server's clients without its routes, largest backlog first. It locks every
+// connection.
 func allClients(b *Broker) []*server.ConnInfo {
 	all, err := natsServer(b).Connz(&server.ConnzOptions{Sort: server.ByPending, Limit: math.MaxInt32})
 	if err != nil {
@@ -143,7 +146,8 @@ func allClients(b *Broker) []*server.ConnInfo {
 	return all.Conns
 }
 
-// clientsWith returns up to 64 clients whose backlog exceeds the given number of bytes, largest first.
+// clientsWith returns up to 64 clients whose backlog exceeds the given number of bytes, largest
+// first.
 func clientsWith(b *Broker, waiting int) (slow []*server.ConnInfo) {
 	own := b.ownConnections()
 	for _, c := range allClients(b) {
@@ -154,8 +158,9 @@ func clientsWith(b *Broker, waiting int) (slow []*server.ConnInfo) {
 	return slow
 }
 
-// SlowClients returns how often the node or the server has disconnected a slow client. A client that the node
-// disconnects may count twice, because the server also counts it if it cannot flush the backlog.
+// SlowClients returns how often the node or the server has disconnected a slow client. A client
+// that the node disconnects may count twice, because the server also counts it if it cannot flush
+// the backlog.
 func (b *Broker) SlowClients() uint64 {
 	if b.Server == nil {
 		return 0

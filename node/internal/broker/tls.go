@@ -40,8 +40,8 @@ func (b *tlsBlock) Leaf() *x509.Certificate {
 	return b.config.Certificates[0].Leaf
 }
 
-// readTLSBlocks returns the blocks that a file contains. It reads their files again, because the pools in the options do not
-// reveal when a CA expires.
+// readTLSBlocks returns the blocks that a file contains. It reads their files again, because the
+// pools in the options do not reveal when a CA expires.
 func readTLSBlocks(o *server.Options, settings map[string]any) map[string]*tlsBlock {
 	blocks := make(map[string]*tlsBlock)
 	add := func(name string, config *tls.Config, parents ...any) {
@@ -101,7 +101,8 @@ func (c *Config) reloadClientTLS(log *slog.Logger) {
 		listen.YieldBeforeHandshake()
 		latest := files.Get().config.Clone()
 		latest.VerifyConnection = listener.VerifyConnection // nats-server sets it for ocsp_peer
-		// Small first records help a browser render early. For a list of keys, they only multiply the system calls.
+		// Small first records help a browser render early. For a list of keys, they only multiply
+		// the system calls.
 		latest.DynamicRecordSizingDisabled = true
 		return latest, nil
 	}
@@ -117,9 +118,10 @@ func currentTLS(config *tls.Config) *tls.Config {
 	return config
 }
 
-// reloadWebsocketTLS makes the WebSocket listener reload its certificates. Its CAs cannot change, because nats-server
-// uses GetConfigForClient itself there. It must be called between [server.NewServer] and the server's start, since
-// nats-server takes over a certificate that requires OCSP stapling.
+// reloadWebsocketTLS makes the WebSocket listener reload its certificates. Its CAs cannot change,
+// because nats-server uses GetConfigForClient itself there. It must be called between
+// [server.NewServer] and the server's start, since nats-server takes over a certificate that
+// requires OCSP stapling.
 func reloadWebsocketTLS(o *server.Options, c *Config, log *slog.Logger) {
 	if o.Websocket.TLSConfig == nil || len(o.Websocket.TLSConfig.Certificates) == 0 {
 		return
@@ -142,7 +144,8 @@ func reloadWebsocketTLS(o *server.Options, c *Config, log *slog.Logger) {
 	o.Websocket.TLSConfig = listener
 }
 
-// replacedFiles returns the settings whose files have changed since c was parsed, and are read only at startup.
+// replacedFiles returns the settings whose files have changed since c was parsed, and are read only
+// at startup.
 func (c *Config) replacedFiles() (names []string) {
 	for _, name := range []string{routesBlock, websocketBlock} {
 		b := c.blocks[name]
@@ -171,8 +174,8 @@ func (c *Config) Certificates() (all []tls.Certificate) {
 	return all
 }
 
-// CertificateExpiry returns the earliest expiry of the certificates and CAs that NATS connections use, or zero if there
-// are none from files.
+// CertificateExpiry returns the earliest expiry of the certificates and CAs that NATS connections
+// use, or zero if there are none from files.
 func (b *Broker) CertificateExpiry() (first time.Time) {
 	if b.externalTLS != nil {
 		files := b.externalTLS.Read()
@@ -194,7 +197,8 @@ func (b *Broker) CertificateExpiry() (first time.Time) {
 	return first
 }
 
-// RejectsCertificate reports whether the TLS files for NATS have changed, and cannot be used. It may read them.
+// RejectsCertificate reports whether the TLS files for NATS have changed, and cannot be used. It
+// may read them.
 func (b *Broker) RejectsCertificate() bool {
 	if c := b.options.Embedded.File; c != nil {
 		// Reading a block parses every user, so that is left to handshakes, scrapes and pollCAs.

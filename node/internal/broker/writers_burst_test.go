@@ -74,7 +74,8 @@ func (s *socketSubscriber) readUntil(prefix string) (string, error) {
 	}
 }
 
-// receive fails the test unless the subscriber gets these events in order. It returns early if the server closes the connection.
+// receive fails the test unless the subscriber gets these events in order. It returns early if the
+// server closes the connection.
 func (s *socketSubscriber) receive(t *testing.T, events [][]byte) (closed bool) {
 	t.Helper()
 	for ; s.received < len(events); s.received++ {
@@ -101,7 +102,8 @@ type queuedServer struct {
 	events      [][]byte
 }
 
-// tightBudget holds one burst for all subscribers. Each may collect only a part of it in the queue, so the brake is used.
+// tightBudget holds one burst for all subscribers. Each may collect only a part of it in the queue,
+// so the brake is used.
 const tightBudget = 256 << 10
 
 func startQueued(t *testing.T) *queuedServer {
@@ -152,7 +154,8 @@ func (s *queuedServer) lineUp(t *testing.T, subscribers []*socketSubscriber) {
 	})
 }
 
-// bursts publishes several bursts, and runs action during each. It reports whether the server has closed the connections.
+// bursts publishes several bursts, and runs action during each. It reports whether the server has
+// closed the connections.
 func (s *queuedServer) bursts(t *testing.T, action func() error) (closed bool) {
 	t.Helper()
 	for i := 0; i < 10 && !closed; i++ {
@@ -169,7 +172,8 @@ func (s *queuedServer) bursts(t *testing.T, action func() error) (closed bool) {
 	return closed
 }
 
-// TestQueuedBurst: queued subscribers get every event in order, whatever else the server does. Those that wait at a stop are still sent.
+// TestQueuedBurst: queued subscribers get every event in order, whatever else the server does.
+// Those that wait at a stop are still sent.
 func TestQueuedBurst(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -211,7 +215,8 @@ func TestQueuedBurst(t *testing.T) {
 	}
 }
 
-// TestFrozenWriterLeavesTheQueue: a subscriber that stops reading delays nobody, and [extendWrites] still controls its deadline.
+// TestFrozenWriterLeavesTheQueue: a subscriber that stops reading delays nobody, and [extendWrites]
+// still controls its deadline.
 func TestFrozenWriterLeavesTheQueue(t *testing.T) {
 	t.Parallel()
 	s := startQueued(t)
@@ -244,7 +249,8 @@ func TestFrozenWriterLeavesTheQueue(t *testing.T) {
 	})
 }
 
-// TestShrunkenCrowdSkipsTheQueue: once most clients have left, even a writer that was behind needs no turn.
+// TestShrunkenCrowdSkipsTheQueue: once most clients have left, even a writer that was behind needs
+// no turn.
 func TestShrunkenCrowdSkipsTheQueue(t *testing.T) {
 	t.Parallel()
 	s := startQueued(t)
@@ -261,7 +267,8 @@ func TestShrunkenCrowdSkipsTheQueue(t *testing.T) {
 	})
 }
 
-// TestCrowdIsQueued: a server with two cores finds the clients of a crowd, and they share the memory limit's budget.
+// TestCrowdIsQueued: a server with two cores finds the clients of a crowd, and they share the
+// memory limit's budget.
 func TestCrowdIsQueued(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // so this test is not parallel
 	o := Options{ID: "n1", Subjects: nats.Subjects{Watch: "watch", KV: "kv"}, Logger: wait.Logger(t), Failed: func(err error) { t.Error(err) }}

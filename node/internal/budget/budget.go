@@ -8,8 +8,8 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
-// Budget counts bytes up to a limit. A request above the limit is admitted when it is the only one, so none is too large.
-// Any goroutine may use a Budget.
+// Budget counts bytes up to a limit. A request above the limit is admitted when it is the only one,
+// so none is too large. Any goroutine may use a Budget.
 type Budget struct {
 	limit int64
 	used  atomic.Int64
@@ -22,8 +22,8 @@ func New(limit int64) *Budget {
 	return &Budget{limit: limit, turn: make(chan struct{}, 1), freed: make(chan struct{}, 1)}
 }
 
-// TryTake takes n bytes if they fit now, and 0 always does. It may overtake callers of [Budget.Take], which would
-// otherwise shut out everyone who cannot wait.
+// TryTake takes n bytes if they fit now, and 0 always does. It may overtake callers of
+// [Budget.Take], which would otherwise shut out everyone who cannot wait.
 func (b *Budget) TryTake(n int64) bool {
 	for n > 0 {
 		used := b.used.Load()

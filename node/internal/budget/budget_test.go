@@ -19,7 +19,8 @@ func TestTryTake(t *testing.T) {
 	}
 }
 
-// TestWaitersAreServedInOrder: a small request does not overtake a large one, and one that gives up takes nothing.
+// TestWaitersAreServedInOrder: a small request does not overtake a large one, and one that gives up
+// takes nothing.
 func TestWaitersAreServedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := New(10)

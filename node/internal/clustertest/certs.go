@@ -105,8 +105,8 @@ func (a *Authority) Into(f node.RaftTLS, changes ...func(*x509.Certificate)) {
 	}
 }
 
-// TLSBlock returns a tls section for a config file. With mutual, it also includes a CA and requires client
-// certificates.
+// TLSBlock returns a tls section for a config file. With mutual, it also includes a CA and requires
+// client certificates.
 func TLSBlock(files node.RaftTLS, mutual bool) string {
 	block := `tls { timeout: 30, cert_file: "` + files.Cert + `", key_file: "` + files.Key + `"`
 	if mutual {

@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// StartCluster starts nodes n1, n2, … with routes between their NATS servers, and waits until they have a
-// leader. adjust may change each configuration.
+// StartCluster starts nodes n1, n2, … with routes between their NATS servers, and waits until they
+// have a leader. adjust may change each configuration.
 func StartCluster(t testing.TB, size int, adjust ...func(*node.Config)) []*node.Node {
 	t.Helper()
 	var nodes []*node.Node
@@ -49,8 +49,8 @@ func StartCluster(t testing.TB, size int, adjust ...func(*node.Config)) []*node.
 	return nodes
 }
 
-// ClusterConfigs returns the configurations of nodes n1, n2, … that bootstrap a cluster, with routes
-// between their NATS servers. adjust may change each configuration.
+// ClusterConfigs returns the configurations of nodes n1, n2, … that bootstrap a cluster, with
+// routes between their NATS servers. adjust may change each configuration.
 func ClusterConfigs(t testing.TB, size int, adjust ...func(*node.Config)) (configs []node.Config) {
 	t.Helper()
 	peers := make(map[string]string)
@@ -73,8 +73,8 @@ func ClusterConfigs(t testing.TB, size int, adjust ...func(*node.Config)) (confi
 	return configs
 }
 
-// TryStartCluster starts the nodes without waiting for a leader. It returns nil if another process has taken
-// one of the free ports.
+// TryStartCluster starts the nodes without waiting for a leader. It returns nil if another process
+// has taken one of the free ports.
 func TryStartCluster(t testing.TB, size int, adjust ...func(*node.Config)) (nodes []*node.Node) {
 	t.Helper()
 	for _, c := range ClusterConfigs(t, size, adjust...) {
@@ -111,8 +111,9 @@ func Split(t testing.TB, nodes []*node.Node) (leader *node.Node, others []*node.
 	return leader, others
 }
 
-// AwaitSubscriptions waits until subscriptions have propagated to all NATS servers: a request to any of them
-// reaches the leader, and its event reaches every subscriber. It also drains those events from the watchers.
+// AwaitSubscriptions waits until subscriptions have propagated to all NATS servers: a request to
+// any of them reaches the leader, and its event reaches every subscriber. It also drains those
+// events from the watchers.
 func AwaitSubscriptions(t *testing.T, nodes []*node.Node, streams []*Subscriber, watchers []*fanout.Watcher) {
 	t.Helper()
 	var last uint64
@@ -139,8 +140,8 @@ func AwaitSubscriptions(t *testing.T, nodes []*node.Node, streams []*Subscriber,
 	}
 }
 
-// AwaitLeader waits until one of the nodes is the leader, and returns it. If there is none, it triggers an
-// election, because the election timeout in tests is long.
+// AwaitLeader waits until one of the nodes is the leader, and returns it. If there is none, it
+// triggers an election, because the election timeout in tests is long.
 func AwaitLeader(t *testing.T, nodes []*node.Node) *node.Node {
 	t.Helper()
 	var leader *node.Node
@@ -160,8 +161,8 @@ func AwaitLeader(t *testing.T, nodes []*node.Node) *node.Node {
 	return leader
 }
 
-// elect makes the node with the longest log stand for election, unless there is a leader or a candidate. It
-// sends TimeoutNow, as in a leadership transfer.
+// elect makes the node with the longest log stand for election, unless there is a leader or a
+// candidate. It sends TimeoutNow, as in a leadership transfer.
 func elect(nodes []*node.Node) {
 	var next, other *node.Node
 	for _, n := range nodes {
@@ -192,7 +193,8 @@ func elect(nodes []*node.Node) {
 	}
 }
 
-// BootstrapConfigs returns configurations without routes, for tests that start the nodes one by one.
+// BootstrapConfigs returns configurations without routes, for tests that start the nodes one by
+// one.
 func BootstrapConfigs(t *testing.T, size int) []node.Config {
 	t.Helper()
 	return ClusterConfigs(t, size, func(c *node.Config) {

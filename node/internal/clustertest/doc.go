@@ -13,7 +13,8 @@
 //
 // Where to look:
 //
-//   - config.go, node.go, cluster.go: configure, start, stop and join nodes, and reach their components
+//   - config.go, node.go, cluster.go: configure, start, stop and join nodes, and reach their
+//     components
 //   - network.go: clusters whose connections can be held, slowed down and cut
 //   - keys.go, nats.go, http.go: read and write in-process, over NATS and over HTTP
 //   - subscriber.go, mirror.go: record what watchers receive

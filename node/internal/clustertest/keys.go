@@ -32,8 +32,8 @@ func Put(t *testing.T, n *node.Node, key, value string) uint64 {
 	return revision
 }
 
-// PutAtLeader is Put for clusters whose election timeout is so short that the leader may change at any time on
-// a busy host.
+// PutAtLeader is Put for clusters whose election timeout is so short that the leader may change at
+// any time on a busy host.
 func PutAtLeader(t *testing.T, nodes []*node.Node, key, value string) (revision uint64) {
 	t.Helper()
 	wait.Eventually(t, "a leader accepts "+key, func() bool {

@@ -148,8 +148,8 @@ func (m *Mirror) Receiver(log *fanouttest.Log, name, pattern string) *fanouttest
 	return r
 }
 
-// RawReceiver returns what a raw watch returned. The watch may report losses for several reasons, but
-// the check accepts only those that the next event of the key also reported.
+// RawReceiver returns what a raw watch returned. The watch may report losses for several reasons,
+// but the check accepts only those that the next event of the key also reported.
 func (m *Mirror) RawReceiver(log *fanouttest.Log, name, pattern string, last uint64) *fanouttest.Receiver {
 	m.t.Helper()
 	m.Lock()
@@ -169,8 +169,8 @@ func (m *Mirror) RawReceiver(log *fanouttest.Log, name, pattern string, last uin
 	return r
 }
 
-// GaveOrLost reports whether the watch has delivered this value for the key, or has reported a loss since the
-// key's last change.
+// GaveOrLost reports whether the watch has delivered this value for the key, or has reported a loss
+// since the key's last change.
 func (m *Mirror) GaveOrLost(key, value string) bool {
 	m.Lock()
 	defer m.Unlock()

@@ -19,8 +19,9 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// natsServerFile is an environment variable that makes the test binary run nats-server with the given config
-// file. The binary already contains nats-server, and building another one would take seconds.
+// natsServerFile is an environment variable that makes the test binary run nats-server with the
+// given config file. The binary already contains nats-server, and building another one would take
+// seconds.
 const natsServerFile = "WATCHCAST_TEST_NATS_SERVER"
 
 // runNATSServer runs nats-server as its own main function does.
@@ -41,8 +42,8 @@ func runNATSServer(file string) error {
 	return nil
 }
 
-// NATSServers returns a function that starts nats-server in its own process, and waits until it listens
-// at addr.
+// NATSServers returns a function that starts nats-server in its own process, and waits until it
+// listens at addr.
 func NATSServers(t *testing.T) func(file, addr string) *NATSServer {
 	t.Helper()
 	program, err := os.Executable()
@@ -72,8 +73,8 @@ type NATSServer struct {
 	Addr string
 }
 
-// ExternalBroker starts a NATS server that outlives a test's nodes, so that its subscribers receive everything
-// that they publish.
+// ExternalBroker starts a NATS server that outlives a test's nodes, so that its subscribers receive
+// everything that they publish.
 func ExternalBroker(t *testing.T) *natsgo.Conn {
 	t.Helper()
 	s, _ := natstest.Serve(t, &server.Options{})
@@ -96,8 +97,8 @@ func AsJSON(t *testing.T, v any) string {
 	return string(data)
 }
 
-// SampleConfig writes a config file from the docs, with the given replacements, so that tests run what is
-// documented.
+// SampleConfig writes a config file from the docs, with the given replacements, so that tests run
+// what is documented.
 func SampleConfig(t *testing.T, name string, replace ...string) string {
 	t.Helper()
 	page := "external-nats.md"

@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// StartLinked starts a cluster of nodes n1, n2, … whose Raft traffic goes through links, and waits for a
-// leader. It returns the links by node id.
+// StartLinked starts a cluster of nodes n1, n2, … whose Raft traffic goes through links, and waits
+// for a leader. It returns the links by node id.
 func StartLinked(t *testing.T, size int, adjust ...func(*node.Config)) (nodes []*node.Node, links map[string]*faultnet.Link) {
 	t.Helper()
 	nodes = StartCluster(t, size, append([]func(*node.Config){WithHTTP, func(c *node.Config) {
@@ -40,22 +40,23 @@ type Network struct {
 	Clients map[string]*faultnet.Link // clients of a node's NATS server
 }
 
-// StartNetwork starts three nodes and waits for a leader. Each node knows the others by the addresses of its own links,
-// until the first leader replicates its addresses.
+// StartNetwork starts three nodes and waits for a leader. Each node knows the others by the
+// addresses of its own links, until the first leader replicates its addresses.
 func StartNetwork(t *testing.T, adjust ...func(*node.Config)) *Network {
 	t.Helper()
 	return startNetwork(t, 3, LinkRaft, adjust)
 }
 
-// StartTransparentNetwork is like [StartNetwork], but the nodes do not see the Raft links. Each link therefore carries
-// exactly the traffic of its two nodes, including their HTTP requests, whichever node is the leader.
+// StartTransparentNetwork is like [StartNetwork], but the nodes do not see the Raft links. Each
+// link therefore carries exactly the traffic of its two nodes, including their HTTP requests,
+// whichever node is the leader.
 func StartTransparentNetwork(t *testing.T, size int, adjust ...func(*node.Config)) *Network {
 	t.Helper()
 	return startNetwork(t, size, DetourRaft, adjust)
 }
 
-// DetourRaft is like [LinkRaft], but the nodes do not see the links. They would otherwise learn the real addresses, and
-// bypass the links from then on.
+// DetourRaft is like [LinkRaft], but the nodes do not see the links. They would otherwise learn the
+// real addresses, and bypass the links from then on.
 func DetourRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
 	return func(c *node.Config) {
 		Tuning(c).Via = make(map[string]string)
@@ -81,7 +82,8 @@ func startNetwork(t *testing.T, size int, linkRaft func(*testing.T, map[string]*
 		c.ElectionTimeout = 1500 * time.Millisecond
 		// The default, so that the NATS servers notice a partition as soon as in production.
 		Tuning(c).RoutePing = 0
-		// Each node sees the others at different addresses, so none may report its own to the leader.
+		// Each node sees the others at different addresses, so none may report its own to the
+		// leader.
 		Tuning(c).ChangeTimeout = time.Nanosecond
 	}}, adjust...)...)
 	for _, n := range w.Nodes {
@@ -144,12 +146,12 @@ func (p Path) Each(do func(*faultnet.Link)) {
 
 func (p Path) Heal() { p.Each((*faultnet.Link).Heal) }
 
-// Nowhere is an address without a server. NATS servers advertise it for routes, so that they can reach each
-// other only through the links.
+// Nowhere is an address without a server. NATS servers advertise it for routes, so that they can
+// reach each other only through the links.
 const Nowhere = "127.0.0.1:1"
 
-// LinkRaft makes each node of a cluster reach the others through its own links. It adds the links to
-// the map, as "n1-n2" for the connections that n1 dials to n2.
+// LinkRaft makes each node of a cluster reach the others through its own links. It adds the links
+// to the map, as "n1-n2" for the connections that n1 dials to n2.
 func LinkRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
 	return func(c *node.Config) {
 		if c.ID == "n1" { // a new cluster
@@ -166,8 +168,8 @@ func LinkRaft(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) 
 	}
 }
 
-// LinkRoutes makes a cluster's NATS servers connect through links. It adds the links to the map, as "n2-n1" for
-// the route that n2 dials to n1.
+// LinkRoutes makes a cluster's NATS servers connect through links. It adds the links to the map, as
+// "n2-n1" for the route that n2 dials to n1.
 func LinkRoutes(t *testing.T, links map[string]*faultnet.Link) func(*node.Config) {
 	return func(c *node.Config) {
 		var own int

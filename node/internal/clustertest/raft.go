@@ -17,7 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// Impersonator sends Raft requests in a node's name, over its own connections. The node may be stopped.
+// Impersonator sends Raft requests in a node's name, over its own connections. The node may be
+// stopped.
 type Impersonator struct {
 	t         *testing.T
 	Of        *node.Node
@@ -59,8 +60,8 @@ func (g Impersonator) Append(to *node.Node, term uint64, behind raft.Log, n int)
 	}
 }
 
-// Heartbeat sends a heartbeat as the leader of the other node's current term, and reports whether it was
-// accepted.
+// Heartbeat sends a heartbeat as the leader of the other node's current term, and reports whether
+// it was accepted.
 func (g Impersonator) Heartbeat(to *node.Node) (agreed bool) {
 	g.t.Helper()
 	return g.Send(to, &raft.AppendEntriesRequest{RPCHeader: g.Header(), Term: Inside(to).Consensus.Raft.CurrentTerm()})
@@ -110,9 +111,10 @@ func (g Impersonator) Votes(who *node.Node, term uint64, end raft.Log) bool {
 	return answer.Granted
 }
 
-// Depose turns a leader or candidate into a follower once its log reaches the index entry. It requests a vote
-// in the next term, which the node denies. Without that, a leader that has lost its quorum would stay in office
-// until its lease ends. The node needs [KeepDeadLeader], or it would stand for election itself.
+// Depose turns a leader or candidate into a follower once its log reaches the index entry. It
+// requests a vote in the next term, which the node denies. Without that, a leader that has lost its
+// quorum would stay in office until its lease ends. The node needs [KeepDeadLeader], or it would
+// stand for election itself.
 func (g Impersonator) Depose(leader *node.Node, entry uint64) {
 	g.t.Helper()
 	wait.Eventually(g.t, fmt.Sprintf("%s has entry %d", leader.ID(), entry), func() bool { return Inside(leader).Consensus.Raft.LastIndex() >= entry })
@@ -151,7 +153,8 @@ func LastEntry(t *testing.T, n *node.Node) (l raft.Log) {
 	return raft.Log{Index: l.Index, Term: l.Term}
 }
 
-// Participant returns a Participant n0 whose Raft is not running, and the transport that Raft would get.
+// Participant returns a Participant n0 whose Raft is not running, and the transport that Raft would
+// get.
 func Participant(t *testing.T) (*consensus.Participant, raft.Transport) {
 	t.Helper()
 	store, err := raftstore.Open(nil, nil, nil)
@@ -167,8 +170,8 @@ func Participant(t *testing.T) (*consensus.Participant, raft.Transport) {
 	return c, transport
 }
 
-// NewPeerAuthFor returns the peer authenticator of a node with this ID that has not connected to any other node
-// yet.
+// NewPeerAuthFor returns the peer authenticator of a node with this ID that has not connected to
+// any other node yet.
 func NewPeerAuthFor(t *testing.T, id string) *transport.PeerAuth {
 	t.Helper()
 	self := datadir.NewIdentityFile(datadir.Identity{Node: id, Directory: uuid.NewString()})

@@ -72,8 +72,8 @@ func RestoreInto(t *testing.T, n *node.Node, backup []byte) node.Restored {
 
 var ErrBroken = errors.New("connection reset")
 
-// RestoreAlone makes a leader without a quorum restore its own state at a much higher revision, and waits until
-// it has lost leadership. That takes one lease, unless another node deposes it.
+// RestoreAlone makes a leader without a quorum restore its own state at a much higher revision, and
+// waits until it has lost leadership. That takes one lease, unless another node deposes it.
 func RestoreAlone(t *testing.T, leader *node.Node, others ...Impersonator) {
 	t.Helper()
 	RestoreBackupAlone(t, leader, Inside(leader).Machine.Backup(), others...)
@@ -97,7 +97,8 @@ func RestoreBackupAlone(t *testing.T, leader *node.Node, b *fsm.Backup, others .
 	errstest.OneLine(t, err, node.ErrUnknownOutcome, "restore it again")
 }
 
-// LoadedRevision returns the revision of the state that Raft has loaded, which the node may not serve yet.
+// LoadedRevision returns the revision of the state that Raft has loaded, which the node may not
+// serve yet.
 func LoadedRevision(n *node.Node) uint64 {
 	if revision, ok := Inside(n).Consensus.Staged(); ok {
 		return revision
@@ -113,8 +114,8 @@ const (
 // Image is the content of a data directory, by file name.
 type Image map[string][]byte
 
-// readSegment returns a file's content without trailing zeros. A log segment is 64 MiB of mostly zeros, which
-// are not worth keeping in memory.
+// readSegment returns a file's content without trailing zeros. A log segment is 64 MiB of mostly
+// zeros, which are not worth keeping in memory.
 func readSegment(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -187,8 +188,8 @@ func (files Image) Clone() Image {
 	return c
 }
 
-// WantUnchanged compares a directory with the image, except for the lock and one other file. The saved events may be
-// gone, because every start deletes that cache.
+// WantUnchanged compares a directory with the image, except for the lock and one other file. The
+// saved events may be gone, because every start deletes that cache.
 func (files Image) WantUnchanged(t *testing.T, dir, except string) {
 	t.Helper()
 	now := ReadImage(t, dir)
@@ -213,8 +214,8 @@ func (files Image) WantUnchanged(t *testing.T, dir, except string) {
 	}
 }
 
-// DirState returns the size, modification time and content of each file in a directory, without zeros at
-// the end.
+// DirState returns the size, modification time and content of each file in a directory, without
+// zeros at the end.
 func DirState(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	state := make(map[string]string)

@@ -184,8 +184,8 @@ func (s *Subscriber) NoResets() {
 	}
 }
 
-// SilentUntilBeacon waits for the leader's first beacon, and fails the test if an event was published
-// before it.
+// SilentUntilBeacon waits for the leader's first beacon, and fails the test if an event was
+// published before it.
 func (s *Subscriber) SilentUntilBeacon() {
 	s.t.Helper()
 	s.Until("a beacon", func(s *Subscriber) bool { return len(s.Beacons) > 0 })

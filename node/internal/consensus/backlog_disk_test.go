@@ -8,7 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestBacklogGrowsForASlowDisk: a slow request doubles only if heartbeats have overtaken it, and none of them was delayed.
+// TestBacklogGrowsForASlowDisk: a slow request doubles only if heartbeats have overtaken it, and
+// none of them was delayed.
 func TestBacklogGrowsForASlowDisk(t *testing.T) {
 	const request, late = 120 * time.Millisecond, 60 * time.Millisecond
 	growing, steady := []int{256, 512, 1024}, []int{256, 256, 256}

@@ -38,7 +38,8 @@ func (l pipeLayer) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
 	return near, nil
 }
 
-// replication is a real Raft leader without a commit timer, and a follower whose responses the test decides.
+// replication is a real Raft leader without a commit timer, and a follower whose responses the test
+// decides.
 type replication struct {
 	Transport
 	t        *testing.T
@@ -146,8 +147,9 @@ func lengths(requests []*raft.AppendEntriesRequest) (all []int) {
 	return all
 }
 
-// TestBacklogDrainsWithoutTimer: after the last write, a follower gets each entry once and in order, in bounded requests. That
-// also shows that Raft continues after the last entry left in its request, and ignores the others.
+// TestBacklogDrainsWithoutTimer: after the last write, a follower gets each entry once and in
+// order, in bounded requests. That also shows that Raft continues after the last entry left in its
+// request, and ignores the others.
 func TestBacklogDrainsWithoutTimer(t *testing.T) {
 	for name, c := range map[string]struct {
 		count, size       int
@@ -186,8 +188,8 @@ func TestBacklogDrainsWithoutTimer(t *testing.T) {
 	}
 }
 
-// TestBacklogEndsAtAFailure: a rejected request is no longer than Raft's. After a later failure, Raft counts only what the
-// follower has stored, or learns of a newer term.
+// TestBacklogEndsAtAFailure: a rejected request is no longer than Raft's. After a later failure,
+// Raft counts only what the follower has stored, or learns of a newer term.
 func TestBacklogEndsAtAFailure(t *testing.T) {
 	for name, c := range map[string]struct {
 		fail         func(raft.RPC)
@@ -224,8 +226,9 @@ func TestBacklogEndsAtAFailure(t *testing.T) {
 	}
 }
 
-// TestBacklogEndsAtASnapshot: if a restore or compaction removes the next entry, the follower needs the snapshot. It must get
-// neither the entry that the log synthesizes at the snapshot's index, nor those after a gap.
+// TestBacklogEndsAtASnapshot: if a restore or compaction removes the next entry, the follower needs
+// the snapshot. It must get neither the entry that the log synthesizes at the snapshot's index, nor
+// those after a gap.
 func TestBacklogEndsAtASnapshot(t *testing.T) {
 	for _, index := range []uint64{raftstore.MaxAppendEntries + 1, 300} {
 		t.Run(fmt.Sprint("at entry ", index), func(t *testing.T) {
@@ -246,7 +249,8 @@ func TestBacklogEndsAtASnapshot(t *testing.T) {
 	}
 }
 
-// TestCompactedEntryIsNotSentEmpty: a large entry that Raft has read may become the last of a snapshot before its content is read.
+// TestCompactedEntryIsNotSentEmpty: a large entry that Raft has read may become the last of a
+// snapshot before its content is read.
 func TestCompactedEntryIsNotSentEmpty(t *testing.T) {
 	withReplication(t, func(t *testing.T, r *replication) {
 		r.write(1, 1<<20)
@@ -287,7 +291,8 @@ func TestBacklogHasNothingOfTheNextLeader(t *testing.T) {
 	})
 }
 
-// TestBacklogReturnsToRaft: steady writes do not keep Raft from noticing that the follower was removed, or from counting its entries.
+// TestBacklogReturnsToRaft: steady writes do not keep Raft from noticing that the follower was
+// removed, or from counting its entries.
 func TestBacklogReturnsToRaft(t *testing.T) {
 	withReplication(t, func(t *testing.T, r *replication) {
 		r.write(300, 1)
@@ -304,7 +309,8 @@ func TestBacklogReturnsToRaft(t *testing.T) {
 	})
 }
 
-// TestBacklogLeavesRoomForHeartbeats: on a narrow link, all heartbeats wait behind a request, so it grows only while it is quick.
+// TestBacklogLeavesRoomForHeartbeats: on a narrow link, all heartbeats wait behind a request, so it
+// grows only while it is quick.
 func TestBacklogLeavesRoomForHeartbeats(t *testing.T) {
 	for perEntry, longest := range map[time.Duration]int{500 * time.Microsecond: 256, 300 * time.Microsecond: 512, 0: 2048} {
 		withReplication(t, func(t *testing.T, r *replication) {
@@ -329,7 +335,8 @@ func TestBacklogLeavesRoomForHeartbeats(t *testing.T) {
 	}
 }
 
-// TestBacklogEndsAtARemoval: a follower that is behind when it is removed gets no entry that was written after that.
+// TestBacklogEndsAtARemoval: a follower that is behind when it is removed gets no entry that was
+// written after that.
 func TestBacklogEndsAtARemoval(t *testing.T) {
 	withReplication(t, func(t *testing.T, r *replication) {
 		r.write(3000, 1)
@@ -352,7 +359,8 @@ func TestBacklogEndsAtARemoval(t *testing.T) {
 	})
 }
 
-// TestSearchSendsNoEntries: until a follower has accepted a request, a full one is preceded by an empty one.
+// TestSearchSendsNoEntries: until a follower has accepted a request, a full one is preceded by an
+// empty one.
 func TestSearchSendsNoEntries(t *testing.T) {
 	withReplication(t, func(t *testing.T, r *replication) {
 		r.write(300, 1)

@@ -12,7 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// compact runs the leader's compaction with a limit for the log's size. The result stops it, and returns what it has logged.
+// compact runs the leader's compaction with a limit for the log's size. The result stops it, and
+// returns what it has logged.
 func (r *replication) compact(limit int64) (stop func() string) {
 	r.machine.mu.Lock()
 	r.machine.minLimit, r.machine.dueAt = limit, limit
@@ -28,7 +29,8 @@ func (r *replication) compact(limit int64) (stop func() string) {
 	return func() string { cancel(); running.Wait(); return log.String() }
 }
 
-// join adds a follower with an empty log, and returns how many snapshots it needs. during runs while the first is in transit.
+// join adds a follower with an empty log, and returns how many snapshots it needs. during runs
+// while the first is in transit.
 func (r *replication) join(during func()) (snapshots int) {
 	r.behind.Store(true)
 	r.must(r.leader.AddNonvoter("follower", "follower", 0, 0).Error())
@@ -57,15 +59,16 @@ func (r *replication) join(during func()) (snapshots int) {
 	return snapshots
 }
 
-// compactsInTime reports whether the leader takes a snapshot of its whole log within the longest period.
+// compactsInTime reports whether the leader takes a snapshot of its whole log within the longest
+// period.
 func (r *replication) compactsInTime() bool {
 	time.Sleep(2*compactionPeriod + time.Second)
 	snapshot, _ := lastOf(r.leader, "last_snapshot")
 	return snapshot == r.leader.LastIndex()
 }
 
-// TestSlowSnapshotIsSentOnce: no timer removes the entries that a follower needs after its snapshot. Compaction resumes once it has
-// caught up.
+// TestSlowSnapshotIsSentOnce: no timer removes the entries that a follower needs after its
+// snapshot. Compaction resumes once it has caught up.
 func TestSlowSnapshotIsSentOnce(t *testing.T) {
 	withReplication(t, func(t *testing.T, r *replication) {
 		stop := r.compact(1 << 30)
@@ -80,7 +83,8 @@ func TestSlowSnapshotIsSentOnce(t *testing.T) {
 	})
 }
 
-// TestStuckFollowerDoesNotLiftTheLimit: the log's size is limited whatever a follower does, and the leader names the flag.
+// TestStuckFollowerDoesNotLiftTheLimit: the log's size is limited whatever a follower does, and the
+// leader names the flag.
 func TestStuckFollowerDoesNotLiftTheLimit(t *testing.T) {
 	withReplication(t, func(t *testing.T, r *replication) {
 		stop := r.compact(MinLogBytes)

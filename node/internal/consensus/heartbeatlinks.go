@@ -10,11 +10,13 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// heartbeatLinks gives the heartbeats to a follower a connection of their own while other requests to it fail.
+// heartbeatLinks gives the heartbeats to a follower a connection of their own while other requests
+// to it fail.
 //
-// A follower with a hung disk still responds to heartbeats. But every other request times out, which costs the connection that it
-// took from the shared pool, and beyond [transport.MaxPending] the follower refuses new ones. A permanent second connection would
-// slow the recovery from silently dropped connections, because each takes a timeout to notice.
+// A follower with a hung disk still responds to heartbeats. But every other request times out,
+// which costs the connection that it took from the shared pool, and beyond [transport.MaxPending]
+// the follower refuses new ones. A permanent second connection would slow the recovery from
+// silently dropped connections, because each takes a timeout to notice.
 //
 // A nil heartbeatLinks has no connections.
 type heartbeatLinks struct {
@@ -72,7 +74,8 @@ func closeLink(link *raft.NetworkTransport) {
 	link.CloseStreams()
 }
 
-// dialOnly is a stream layer for an additional transport. It accepts no connections, and leaves the underlying layer open.
+// dialOnly is a stream layer for an additional transport. It accepts no connections, and leaves the
+// underlying layer open.
 type dialOnly struct {
 	raft.StreamLayer
 	closed chan struct{}

@@ -27,8 +27,9 @@ func (l refusingLayer) Dial(address raft.ServerAddress, timeout time.Duration) (
 	return l.pipeLayer.Dial(address, timeout)
 }
 
-// TestHeartbeatsOutlastAHungDisk: requests that need the disk use up the connections that the follower accepts, but not that of the
-// heartbeats. Once the disk works again, they return to the shared pool.
+// TestHeartbeatsOutlastAHungDisk: requests that need the disk use up the connections that the
+// follower accepts, but not that of the heartbeats. Once the disk works again, they return to the
+// shared pool.
 func TestHeartbeatsOutlastAHungDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		peer, logger, refuses := startPeer(t), hclog.NewNullLogger(), new(atomic.Bool)

@@ -12,7 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// delayedResponses is a leader's transport whose responses can be held back, as in a full run queue.
+// delayedResponses is a leader's transport whose responses can be held back, as in a full run
+// queue.
 type delayedResponses struct {
 	*raft.InmemTransport
 	acks *Heartbeats
@@ -46,7 +47,8 @@ func (*delayedResponses) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// TestOverloadedLeaderKeepsItsLease also fails if a new version of Raft logs a late voter differently.
+// TestOverloadedLeaderKeepsItsLease also fails if a new version of Raft logs a late voter
+// differently.
 func TestOverloadedLeaderKeepsItsLease(t *testing.T) {
 	const timeout = 250 * time.Millisecond
 	for _, c := range []struct {

@@ -7,7 +7,8 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
-// Gate holds back writes while it is closed: during a restore, a leadership transfer or Raft's shutdown.
+// Gate holds back writes while it is closed: during a restore, a leadership transfer or Raft's
+// shutdown.
 type Gate struct {
 	mu     sync.Mutex
 	closed bool
@@ -26,7 +27,8 @@ func (g *Gate) Enter() bool {
 	return true
 }
 
-// Leave must be called once after each successful Enter, when Close no longer needs to wait for the write.
+// Leave must be called once after each successful Enter, when Close no longer needs to wait for the
+// write.
 func (g *Gate) Leave() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -36,8 +38,8 @@ func (g *Gate) Leave() {
 	}
 }
 
-// Close closes the gate and waits until all writes have left it. If ctx ends first, it reopens the gate and returns the
-// cause of ctx. Concurrent calls are allowed only if their contexts never end.
+// Close closes the gate and waits until all writes have left it. If ctx ends first, it reopens the
+// gate and returns the cause of ctx. Concurrent calls are allowed only if their contexts never end.
 func (g *Gate) Close(ctx context.Context) error {
 	g.mu.Lock()
 	if !g.closed {
@@ -84,8 +86,8 @@ type Turn chan struct{}
 // NewTurn returns a Turn that is free.
 func NewTurn() Turn { return make(Turn, 1) }
 
-// Take waits for the turn until ctx ends, and reports whether it was acquired. If the turn is free, Take succeeds even
-// if ctx has ended.
+// Take waits for the turn until ctx ends, and reports whether it was acquired. If the turn is free,
+// Take succeeds even if ctx has ended.
 func (t Turn) Take(ctx context.Context) bool {
 	select {
 	case t <- struct{}{}:

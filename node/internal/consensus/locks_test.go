@@ -46,8 +46,8 @@ func TestGate(t *testing.T) {
 	g.Leave()
 }
 
-// TestGateAllowsConcurrentClose: a node that fails while leaving its cluster shuts Raft down for both reasons. Neither
-// call hangs.
+// TestGateAllowsConcurrentClose: a node that fails while leaving its cluster shuts Raft down for
+// both reasons. Neither call hangs.
 func TestGateAllowsConcurrentClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var g Gate

@@ -17,21 +17,22 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// Messages that Raft logs as warnings or errors, although they are routine or the node logs the same event in more
-// detail.
+// Messages that Raft logs as warnings or errors, although they are routine or the node logs the
+// same event in more detail.
 const (
-	// Raft logs this at every start of a node that becomes leader. For other elections, the log shows the new leader.
+	// Raft logs this at every start of a node that becomes leader. For other elections, the log
+	// shows the new leader.
 	ordinaryElection = "heartbeat timeout reached, starting election"
 
 	// Raft logs this when it learns from another node that there is a newer leader.
 	ordinaryFollower = "peer has newer term, stopping replication"
 
-	// Raft logs this until the node has bootstrapped or joined its cluster. The node itself logs which peers it is
-	// waiting for.
+	// Raft logs this until the node has bootstrapped or joined its cluster. The node itself logs
+	// which peers it is waiting for.
 	ordinaryWait = "no known peers, aborting election"
 
-	// OrdinaryEnd and unsentResponse are logged when a connection breaks. That is routine if this node closed the
-	// connection, as it does on every clean shutdown.
+	// OrdinaryEnd and unsentResponse are logged when a connection breaks. That is routine if this
+	// node closed the connection, as it does on every clean shutdown.
 	OrdinaryEnd    = "failed to decode incoming command"
 	unsentResponse = "failed to flush response"
 
@@ -54,7 +55,8 @@ func RaftLogger(log *slog.Logger) hclog.Logger {
 	return l
 }
 
-// raftSink implements [hclog.SinkAdapter]. The attribute "part" of a line is the name of its go-hclog logger, or else "raft".
+// raftSink implements [hclog.SinkAdapter]. The attribute "part" of a line is the name of its
+// go-hclog logger, or else "raft".
 type raftSink struct{ log *slog.Logger }
 
 func (s *raftSink) Accept(name string, level hclog.Level, msg string, args ...any) {
@@ -78,8 +80,8 @@ func slogLevel(level hclog.Level) slog.Level {
 	return slog.LevelDebug - 4
 }
 
-// editRaftLine lowers routine lines to debug level and strips data directory IDs from addresses. Problems with a peer
-// become warnings rather than errors, because the peer may just be restarting.
+// editRaftLine lowers routine lines to debug level and strips data directory IDs from addresses.
+// Problems with a peer become warnings rather than errors, because the peer may just be restarting.
 func editRaftLine(level slog.Level, msg string, args []any) (slog.Level, []any) {
 	request, connection := slices.Contains(notSent, msg), msg == OrdinaryEnd || msg == unsentResponse
 	switch {
@@ -111,8 +113,9 @@ func notConnected(arg any) bool {
 	return ok && e.Op == "dial"
 }
 
-// loggedByNode reports whether a log argument is an error that the node reports itself: an interrupted startup, a
-// resignation, or a corrupt snapshot, which Raft keeps trying to read (see [Participant.replaceCorrupt]).
+// loggedByNode reports whether a log argument is an error that the node reports itself: an
+// interrupted startup, a resignation, or a corrupt snapshot, which Raft keeps trying to read (see
+// [Participant.replaceCorrupt]).
 func loggedByNode(arg any) bool {
 	err, ok := arg.(error)
 	return ok && (errors.Is(err, raftstore.ErrCorruptSnapshot) || errors.Is(err, raftstore.ErrStartStopped) || errors.Is(err, errResigned))

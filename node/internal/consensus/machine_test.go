@@ -19,7 +19,8 @@ func (m *member) apply(index uint64, command []byte) error {
 	return m.machine.ApplyBatch([]*raft.Log{{Index: index, Term: m.CurrentTerm(), Data: command}})[0].(fsm.Result).Err
 }
 
-// TestUnsyncedEntryIsNeverApplied: Raft has counted the leader's copy toward the quorum, but the write failed.
+// TestUnsyncedEntryIsNeverApplied: Raft has counted the leader's copy toward the quorum, but the
+// write failed.
 func TestUnsyncedEntryIsNeverApplied(t *testing.T) {
 	withMemberOnDisk(t, func(t *testing.T, m *member) {
 		m.lead()
@@ -31,8 +32,9 @@ func TestUnsyncedEntryIsNeverApplied(t *testing.T) {
 	})
 }
 
-// TestSyncedEntryDoesNotWaitForItsBatch: the followers apply an entry once the leader has synced it. If the leader's next sync hangs,
-// its watchers and reads would otherwise wait for that entry, without notice.
+// TestSyncedEntryDoesNotWaitForItsBatch: the followers apply an entry once the leader has synced
+// it. If the leader's next sync hangs, its watchers and reads would otherwise wait for that entry,
+// without notice.
 func TestSyncedEntryDoesNotWaitForItsBatch(t *testing.T) {
 	withMemberOnDisk(t, func(t *testing.T, m *member) {
 		const sync = memberTimeout / 10
@@ -55,7 +57,8 @@ func TestSyncedEntryDoesNotWaitForItsBatch(t *testing.T) {
 	})
 }
 
-// TestNothingFollowsAnUnreadableEntry: a state that skipped an entry must neither advance nor replace the log.
+// TestNothingFollowsAnUnreadableEntry: a state that skipped an entry must neither advance nor
+// replace the log.
 func TestNothingFollowsAnUnreadableEntry(t *testing.T) {
 	withMember(t, func(t *testing.T, m *member) {
 		m.host.over = errs.ErrCorrupt
@@ -70,7 +73,8 @@ func TestNothingFollowsAnUnreadableEntry(t *testing.T) {
 	})
 }
 
-// TestNewerCommandStaysInTheLog: the node stops without a snapshot, so that it applies the command after an upgrade.
+// TestNewerCommandStaysInTheLog: the node stops without a snapshot, so that it applies the command
+// after an upgrade.
 func TestNewerCommandStaysInTheLog(t *testing.T) {
 	withMember(t, func(t *testing.T, m *member) {
 		newer := fsm.Command{Op: fsm.CommandUpgrade, Format: fsm.LatestFormat + 1}.Append(nil)
@@ -91,7 +95,8 @@ func TestLargeEntryIsAppliedWithItsContent(t *testing.T) {
 	})
 }
 
-// TestFailedRestoreIsReported: Raft would otherwise continue after a snapshot whose state the node lacks.
+// TestFailedRestoreIsReported: Raft would otherwise continue after a snapshot whose state the node
+// lacks.
 func TestFailedRestoreIsReported(t *testing.T) {
 	withMember(t, func(t *testing.T, m *member) {
 		if err := m.machine.Restore(io.NopCloser(strings.NewReader("not a snapshot"))); err == nil {
@@ -100,7 +105,8 @@ func TestFailedRestoreIsReported(t *testing.T) {
 	})
 }
 
-// TestOwnSnapshotReplacesThePreviousOne: it does not count as received, and a stopping node abandons it.
+// TestOwnSnapshotReplacesThePreviousOne: it does not count as received, and a stopping node
+// abandons it.
 func TestOwnSnapshotReplacesThePreviousOne(t *testing.T) {
 	withMember(t, func(t *testing.T, m *member) {
 		m.follow()

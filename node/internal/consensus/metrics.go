@@ -58,12 +58,14 @@ func (m Metrics) noteApplied(logs []*raft.Log, began time.Time) {
 	}
 }
 
-// appendedHere reports whether this process appended the entry as the leader. Only then does AppendedAt carry a
-// monotonic clock reading, which Round strips. Entries from another node or from disk have none.
+// appendedHere reports whether this process appended the entry as the leader. Only then does
+// AppendedAt carry a monotonic clock reading, which Round strips. Entries from another node or from
+// disk have none.
 func appendedHere(l *raft.Log) bool { return l.AppendedAt != l.AppendedAt.Round(0) }
 
-// Lag returns how many log entries each other member has yet to store, as far as this node knows. It returns nil unless
-// this node is the leader. A member that has not responded in this term counts as having no entries.
+// Lag returns how many log entries each other member has yet to store, as far as this node knows.
+// It returns nil unless this node is the leader. A member that has not responded in this term
+// counts as having no entries.
 func (p *Participant) Lag() map[string]uint64 {
 	if p.Raft.State() != raft.Leader {
 		return nil
@@ -74,7 +76,8 @@ func (p *Participant) Lag() map[string]uint64 {
 		if string(s.ID) == p.options.ID {
 			continue
 		}
-		// A heartbeat response includes the end of the member's log, but responses to entries arrive sooner.
+		// A heartbeat response includes the end of the member's log, but responses to entries
+		// arrive sooner.
 		stored := p.Heartbeats.storedBy(s.ID, term)
 		if heard, ok := p.Heartbeats.Of(s.ID, term); ok {
 			stored = max(stored, heard.LastIndex)

@@ -6,8 +6,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// noticesTo returns the commitNotices of a leader in term 3 whose follower has accepted entries up to 10, and a channel
-// that receives each notice sent.
+// noticesTo returns the commitNotices of a leader in term 3 whose follower has accepted entries up
+// to 10, and a channel that receives each notice sent.
 func noticesTo(t *testing.T, leads func(term uint64) bool) (*commitNotices, <-chan raft.AppendEntriesRequest) {
 	t.Helper()
 	sent := make(chan raft.AppendEntriesRequest, 10)
@@ -47,7 +47,8 @@ func TestCommitNotice(t *testing.T) {
 	}
 }
 
-// TestLateNoticeDelaysNoCommit: a notice that is sent after later entries does not suppress the notice for those.
+// TestLateNoticeDelaysNoCommit: a notice that is sent after later entries does not suppress the
+// notice for those.
 func TestLateNoticeDelaysNoCommit(t *testing.T) {
 	c, sent := noticesTo(t, func(uint64) bool { return true })
 	accept(c, 11)
@@ -83,7 +84,8 @@ func TestDeposedLeaderCommitsNothing(t *testing.T) {
 	}
 }
 
-// TestNoticeContinuesTheCurrentTerm: heartbeats and late requests of an earlier term do not change what a notice follows.
+// TestNoticeContinuesTheCurrentTerm: heartbeats and late requests of an earlier term do not change
+// what a notice follows.
 func TestNoticeContinuesTheCurrentTerm(t *testing.T) {
 	c, sent := noticesTo(t, func(uint64) bool { return true })
 	request := &raft.AppendEntriesRequest{Term: 5, PrevLogEntry: 8, PrevLogTerm: 4}

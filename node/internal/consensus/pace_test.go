@@ -12,8 +12,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/walfiles"
 )
 
-// TestElectionTimeoutFollowsTheDisk: with a fast disk, neither a split vote nor a single pause changes the timeout. A
-// slow disk or repeated failures stretch it, up to a limit and only until there is a leader.
+// TestElectionTimeoutFollowsTheDisk: with a fast disk, neither a split vote nor a single pause
+// changes the timeout. A slow disk or repeated failures stretch it, up to a limit and only until
+// there is a leader.
 func TestElectionTimeoutFollowsTheDisk(t *testing.T) {
 	const timeout, fast = 250 * time.Millisecond, 5 * time.Millisecond
 	for _, c := range []struct {
@@ -58,8 +59,8 @@ func TestElectionTimeoutFollowsTheDisk(t *testing.T) {
 	}
 }
 
-// TestStretchEndsWithItsRound: an election on a slow disk finds no quorum. When the quorum returns much later, the node
-// must not wait for seconds between its attempts, nor still blame its disk.
+// TestStretchEndsWithItsRound: an election on a slow disk finds no quorum. When the quorum returns
+// much later, the node must not wait for seconds between its attempts, nor still blame its disk.
 func TestStretchEndsWithItsRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout = 250 * time.Millisecond
@@ -90,8 +91,8 @@ type slowVotes struct {
 func (s slowVotes) Set([]byte, []byte) error       { s.during(); return nil }
 func (s slowVotes) SetUint64([]byte, uint64) error { s.during(); return nil }
 
-// TestRoundOutlastsASlowWrite: a disk that was fast until now needs longer than the election timeout for each write of a vote.
-// The round stays open during them, and ends afterward as usual.
+// TestRoundOutlastsASlowWrite: a disk that was fast until now needs longer than the election
+// timeout for each write of a vote. The round stays open during them, and ends afterward as usual.
 func TestRoundOutlastsASlowWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout, write = 250 * time.Millisecond, 600 * time.Millisecond
@@ -114,7 +115,8 @@ func TestRoundOutlastsASlowWrite(t *testing.T) {
 	})
 }
 
-// TestOnlyARepeatedTermIsNotStored: a vote has the number of the current term too. If it were skipped, the node could vote twice.
+// TestOnlyARepeatedTermIsNotStored: a vote has the number of the current term too. If it were
+// skipped, the node could vote twice.
 func TestOnlyARepeatedTermIsNotStored(t *testing.T) {
 	withMember(t, func(t *testing.T, m *member) {
 		for _, c := range []struct {

@@ -10,7 +10,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// pipelineBuffer is how many responses Raft's pipeline can buffer. Far fewer requests are in flight; see [pipeline].
+// pipelineBuffer is how many responses Raft's pipeline can buffer. Far fewer requests are in
+// flight; see [pipeline].
 const pipelineBuffer = 130
 
 // AppendEntriesPipeline implements [raft.Transport].
@@ -31,13 +32,15 @@ func (t Transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAdd
 	return p, nil
 }
 
-// pipeline sends entries to a follower in chunks and records what it accepts. At most two requests are in flight, which
-// is also Raft's default, and at most one commit notice for each. The deadlines in package transport rely on that.
+// pipeline sends entries to a follower in chunks and records what it accepts. At most two requests
+// are in flight, which is also Raft's default, and at most one commit notice for each. The
+// deadlines in package transport rely on that.
 //
-// WORKAROUND(hashicorp/raft#612): remove the response buffer when Raft's pipeline no longer blocks without a reader.
-// Raft stops reading responses when a follower rejects an entry or has a later term, but may send a few more requests
-// before it notices. In v1.7.3 its pipeline has no room for their responses, so the sender blocks forever, the follower
-// never gets another entry, and shutdown hangs.
+// WORKAROUND(hashicorp/raft#612): remove the response buffer when Raft's pipeline no longer blocks
+// without a reader. Raft stops reading responses when a follower rejects an entry or has a later
+// term, but may send a few more requests before it notices. In v1.7.3 its pipeline has no room for
+// their responses, so the sender blocks forever, the follower never gets another entry, and
+// shutdown hangs.
 type pipeline struct {
 	raft.AppendPipeline
 	transport Transport
@@ -53,8 +56,9 @@ type pipeline struct {
 	notice  raft.AppendEntriesRequest // continues the last request
 }
 
-// AppendEntries implements [raft.AppendPipeline]. After sending each chunk, it waits for the previous chunk's response,
-// which arrives or fails within the transport's timeout. Only one goroutine calls it.
+// AppendEntries implements [raft.AppendPipeline]. After sending each chunk, it waits for the
+// previous chunk's response, which arrives or fails within the transport's timeout. Only one
+// goroutine calls it.
 //
 // Raft handles each chunk's response separately, and continues after the last entry left in args.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (f raft.AppendFuture, err error) {
@@ -96,8 +100,8 @@ func (p *pipeline) send(r *raft.AppendEntriesRequest, resp *raft.AppendEntriesRe
 	return p.AppendPipeline.AppendEntries(r, resp)
 }
 
-// announce sends a commit index behind the requests in flight, as Raft itself would after its CommitTimeout. Raft also handles
-// the response.
+// announce sends a commit index behind the requests in flight, as Raft itself would after its
+// CommitTimeout. Raft also handles the response.
 func (p *pipeline) announce(committed uint64) {
 	p.sending.Lock()
 	defer p.sending.Unlock()
@@ -109,9 +113,9 @@ func (p *pipeline) announce(committed uint64) {
 
 // forwardResponses passes responses to Raft and records what the follower accepted.
 //
-// It drops requests that timed out. Raft would count them as contact with the follower, so a leader without a quorum
-// would step down one timeout too late. A connection that breaks earlier is reported, because Raft then retries
-// immediately.
+// It drops requests that timed out. Raft would count them as contact with the follower, so a leader
+// without a quorum would step down one timeout too late. A connection that breaks earlier is
+// reported, because Raft then retries immediately.
 func (p *pipeline) forwardResponses() {
 	from := p.AppendPipeline.Consumer()
 	for {

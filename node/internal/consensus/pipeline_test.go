@@ -13,7 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// silentPipeline stands in for the network transport's pipeline. The test sends finished requests to ended.
+// silentPipeline stands in for the network transport's pipeline. The test sends finished requests
+// to ended.
 type silentPipeline struct {
 	raft.AppendPipeline
 	ended chan raft.AppendFuture
@@ -33,8 +34,9 @@ func (u unanswered) Start() time.Time { return u.start }
 
 func (unanswered) Response() *raft.AppendEntriesResponse { return new(raft.AppendEntriesResponse) }
 
-// TestTimeoutDoesNotCountAsContact: a request that timed out is hidden from Raft, which would count it as contact with
-// the follower. Raft's next request fails, so it closes the pipeline. A broken connection is reported immediately.
+// TestTimeoutDoesNotCountAsContact: a request that timed out is hidden from Raft, which would count
+// it as contact with the follower. Raft's next request fails, so it closes the pipeline. A broken
+// connection is reported immediately.
 func TestTimeoutDoesNotCountAsContact(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ended := make(chan raft.AppendFuture)
@@ -70,8 +72,8 @@ func (p *recordingPipeline) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.
 	return unanswered{}, nil
 }
 
-// TestNoticeFollowsEntriesInFlight: a distant follower learns that entries 11 and 12 are committed before it has responded to
-// them. That takes one notice, which only the leader sends.
+// TestNoticeFollowsEntriesInFlight: a distant follower learns that entries 11 and 12 are committed
+// before it has responded to them. That takes one notice, which only the leader sends.
 func TestNoticeFollowsEntriesInFlight(t *testing.T) {
 	notice := raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 12, PrevLogTerm: 3, LeaderCommitIndex: 12}
 	for name, c := range map[string]struct {
@@ -110,7 +112,8 @@ func TestNoticeFollowsEntriesInFlight(t *testing.T) {
 	}
 }
 
-// TestPipelineStopsAtARejection: each chunk has its own response, and only one chunk follows a rejected one.
+// TestPipelineStopsAtARejection: each chunk has its own response, and only one chunk follows a
+// rejected one.
 func TestPipelineStopsAtARejection(t *testing.T) {
 	withMember(t, func(t *testing.T, m *member) {
 		m.leadWithLog(8 * raftstore.MaxAppendEntries)

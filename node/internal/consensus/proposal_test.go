@@ -10,8 +10,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// TestInflightTimeoutAndShutdown: the first FreeWrites calls have no timeout, and further calls have one until some
-// complete. Before a shutdown, end rejects new calls and waits for those in flight.
+// TestInflightTimeoutAndShutdown: the first FreeWrites calls have no timeout, and further calls
+// have one until some complete. Before a shutdown, end rejects new calls and waits for those in
+// flight.
 func TestInflightTimeoutAndShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls inflight

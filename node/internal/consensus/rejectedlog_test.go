@@ -8,7 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestRejectedLogIsReplacedByASnapshot: only a follower that rejects even the first entry makes the leader drop that entry.
+// TestRejectedLogIsReplacedByASnapshot: only a follower that rejects even the first entry makes the
+// leader drop that entry.
 func TestRejectedLogIsReplacedByASnapshot(t *testing.T) {
 	withMember(t, func(t *testing.T, m *member) {
 		m.leadWithLog(10)
@@ -29,7 +30,8 @@ func TestRejectedLogIsReplacedByASnapshot(t *testing.T) {
 	})
 }
 
-// TestEmptyStateIsSentOnlyIfCommitted: the follower rejects the log from its first entry, and accepts it after a snapshot.
+// TestEmptyStateIsSentOnlyIfCommitted: the follower rejects the log from its first entry, and
+// accepts it after a snapshot.
 func TestEmptyStateIsSentOnlyIfCommitted(t *testing.T) {
 	for name, c := range map[string]struct {
 		failedAt *uint64 // the member has committed nothing

@@ -13,22 +13,25 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
-// staging wraps the state machine, so that readers and watchers see only committed states. See ADR 11.
+// staging wraps the state machine, so that readers and watchers see only committed states. See
+// ADR 11.
 //
-// Raft loads a restored backup on the leader, and then on each follower, before a quorum has it. If the leader loses its term in
-// the meantime, the next one can give the same revisions to other changes. Such a snapshot therefore goes into a second state
-// machine, and the node keeps serving its previous state until one of two things happens:
+// Raft loads a restored backup on the leader, and then on each follower, before a quorum has it. If
+// the leader loses its term in the meantime, the next one can give the same revisions to other
+// changes. Such a snapshot therefore goes into a second state machine, and the node keeps serving
+// its previous state until one of two things happens:
 //
 //   - The snapshot is committed. It replaces the state, and watchers get a Reset.
-//   - The next leader sends its own snapshot. If that is older than the served state, it is also staged, and the log is applied to it
-//     until it has caught up. Reads never go back in time, and watchers notice nothing.
+//   - The next leader sends its own snapshot. If that is older than the served state, it is also
+//     staged, and the log is applied to it until it has caught up. Reads never go back in time, and
+//     watchers notice nothing.
 type staging struct {
 	served *fsm.FSM
 	newest func() uint64 // returns the last index of the snapshot that Raft is loading
 	began  chan struct{} // one slot; signaled when a state awaits its commit
 
-	// mu is held to change staged or its state. While something is staged, it also decides who writes to the ring. At all other
-	// times, only Raft's apply goroutine does.
+	// mu is held to change staged or its state. While something is staged, it also decides who
+	// writes to the ring. At all other times, only Raft's apply goroutine does.
 	mu     sync.Mutex
 	staged atomic.Pointer[stage]
 }
@@ -65,7 +68,8 @@ func (s *staging) Restore(snapshot io.ReadCloser) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// The empty state of [Transport.sendAfterEmptyState] must never replace keys. Stage takes that state for a backup, which is harmless.
+	// The empty state of [Transport.sendAfterEmptyState] must never replace keys. Stage takes that
+	// state for a backup, which is harmless.
 	if s.staged.Load() != nil || state.Revision() == 0 {
 		next.minRevision = s.served.Revision()
 	}
@@ -75,7 +79,8 @@ func (s *staging) Restore(snapshot io.ReadCloser) error {
 	return nil
 }
 
-// serveIfReady makes next the served state, unless it is uncommitted or behind. The caller holds s.mu.
+// serveIfReady makes next the served state, unless it is uncommitted or behind. The caller holds
+// s.mu.
 func (s *staging) serveIfReady(next *stage) (served bool) {
 	if next.uncommitted != 0 || next.Revision() < next.minRevision {
 		return false
@@ -132,8 +137,8 @@ func (s *staging) Snapshot() (raft.FSMSnapshot, error) {
 	return s.latest().Snapshot()
 }
 
-// Staged returns the revision of a state that Raft has loaded, but that the node does not serve yet. Raft's applied index includes
-// that state, and the state machine's revision does not.
+// Staged returns the revision of a state that Raft has loaded, but that the node does not serve
+// yet. Raft's applied index includes that state, and the state machine's revision does not.
 func (p *Participant) Staged() (revision uint64, ok bool) {
 	if p.staging.staged.Load() == nil {
 		return 0, false
@@ -146,8 +151,8 @@ func (p *Participant) Staged() (revision uint64, ok bool) {
 	return 0, false
 }
 
-// ServeCommittedRestores serves each restored backup once it is committed, until ctx ends. It polls, because the entry that commits a
-// backup never reaches the state machine.
+// ServeCommittedRestores serves each restored backup once it is committed, until ctx ends. It
+// polls, because the entry that commits a backup never reaches the state machine.
 func (p *Participant) ServeCommittedRestores(ctx context.Context) {
 	for {
 		select {
@@ -177,8 +182,9 @@ func (p *Participant) serveCommitted() error {
 	return nil
 }
 
-// serveIfWrittenSince is for a start from a restored backup. A leader accepts commands only once that is committed, so one in the log
-// proves the commit. A command of an earlier term is a leftover of a crash before Raft deleted the log.
+// serveIfWrittenSince is for a start from a restored backup. A leader accepts commands only once
+// that is committed, so one in the log proves the commit. A command of an earlier term is a
+// leftover of a crash before Raft deleted the log.
 func (p *Participant) serveIfWrittenSince() {
 	next := p.staging.staged.Load()
 	if next == nil {

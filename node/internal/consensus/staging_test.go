@@ -20,7 +20,8 @@ import (
 
 var stagedCluster = fsm.Cluster{ID: "c", MaxValueBytes: 100}
 
-// stagingLog returns the entries from one index through another. The first of the log initializes the cluster.
+// stagingLog returns the entries from one index through another. The first of the log initializes
+// the cluster.
 func stagingLog(from, through uint64) (logs []*raft.Log) {
 	for index := from; index <= through; index++ {
 		data := putCommand(1)
@@ -32,7 +33,8 @@ func stagingLog(from, through uint64) (logs []*raft.Log) {
 	return logs
 }
 
-// stateAt returns the state at a revision of that log. If restoredAt is not 0, it is prepared for a restore.
+// stateAt returns the state at a revision of that log. If restoredAt is not 0, it is prepared for a
+// restore.
 func stateAt(t *testing.T, revision, restoredAt uint64) *fsm.Backup {
 	state := fsm.New(fsm.Options{})
 	state.ApplyBatch(stagingLog(1, revision))
@@ -70,7 +72,8 @@ func (s *stagingTest) load(b *fsm.Backup) {
 	must(s.t, s.Restore(io.NopCloser(&data)))
 }
 
-// want checks the served revision, and the events since the previous call. The last of those must have that revision.
+// want checks the served revision, and the events since the previous call. The last of those must
+// have that revision.
 func (s *stagingTest) want(revision uint64, ops ...fanout.Op) {
 	s.t.Helper()
 	events := s.events.Poll(make([]*fanout.Event, 0, 8))
@@ -98,7 +101,8 @@ func TestAppliedEntryCommitsTheBackup(t *testing.T) {
 	s.want(103, fanout.Reset, fanout.Put)
 }
 
-// TestCommitOfAnotherLogConfirmsNothing: the commit index was read after the next leader's snapshot had replaced the backup.
+// TestCommitOfAnotherLogConfirmsNothing: the commit index was read after the next leader's snapshot
+// had replaced the backup.
 func TestCommitOfAnotherLogConfirmsNothing(t *testing.T) {
 	s := newStagingTest(t)
 	discarded := s.staged.Load()
@@ -107,7 +111,8 @@ func TestCommitOfAnotherLogConfirmsNothing(t *testing.T) {
 	s.want(200, fanout.Reset)
 }
 
-// TestOlderSnapshotCatchesUpUnseen: reads do not go back in time, and watchers get neither duplicates nor a reset.
+// TestOlderSnapshotCatchesUpUnseen: reads do not go back in time, and watchers get neither
+// duplicates nor a reset.
 func TestOlderSnapshotCatchesUpUnseen(t *testing.T) {
 	s := newStagingTest(t)
 	s.load(stateAt(t, 2, 0))
@@ -145,8 +150,9 @@ func TestSnapshotHasTheStagedState(t *testing.T) {
 	}
 }
 
-// TestOnlyALaterCommandConfirmsABackupAtAStart: the backup ends at entry 3 of term 2, and the log has a command after that index. If
-// its term is earlier, the node crashed before Raft deleted the log that the backup replaces.
+// TestOnlyALaterCommandConfirmsABackupAtAStart: the backup ends at entry 3 of term 2, and the log
+// has a command after that index. If its term is earlier, the node crashed before Raft deleted the
+// log that the backup replaces.
 func TestOnlyALaterCommandConfirmsABackupAtAStart(t *testing.T) {
 	t.Parallel()
 	for term, wantStaged := range map[uint64]bool{1: true, 2: false} {
@@ -189,7 +195,8 @@ func (unreadableSnapshots) Open(string) (*raft.SnapshotMeta, io.ReadCloser, erro
 	return nil, nil, syscall.EIO
 }
 
-// TestUnreadableRestoreDoesNotPanic: the leader loads the backup from memory. No follower can get it, so it is never served.
+// TestUnreadableRestoreDoesNotPanic: the leader loads the backup from memory. No follower can get
+// it, so it is never served.
 func TestUnreadableRestoreDoesNotPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := startMember(t, nil, func(s raft.SnapshotStore) raft.SnapshotStore { return unreadableSnapshots{s} })

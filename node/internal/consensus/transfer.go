@@ -24,14 +24,14 @@ type transfers struct {
 	gate Gate // closed during a transfer; each write stays inside until it completes
 }
 
-// TransferLeadership transfers leadership to the voter to, or to any other voter if to is empty, and returns once this
-// node is no longer the leader. All transfers go through it, one at a time. Writes continue until the successor has
-// nearly the whole log. The error is [errs.ErrNotLeader], or [errs.ErrNoTransfer] if no voter catches up within
-// [TransferTimeout].
+// TransferLeadership transfers leadership to the voter to, or to any other voter if to is empty,
+// and returns once this node is no longer the leader. All transfers go through it, one at a time.
+// Writes continue until the successor has nearly the whole log. The error is [errs.ErrNotLeader],
+// or [errs.ErrNoTransfer] if no voter catches up within [TransferTimeout].
 //
-// WORKAROUND(hashicorp/raft#696): remove when Raft's own transfer ends with the term in which it started. Today a
-// transfer that follows another one may never finish if a follower stalls, and the node then rejects all writes
-// whenever it is the leader again.
+// WORKAROUND(hashicorp/raft#696): remove when Raft's own transfer ends with the term in which it
+// started. Today a transfer that follows another one may never finish if a follower stalls, and the
+// node then rejects all writes whenever it is the leader again.
 func (p *Participant) TransferLeadership(ctx context.Context, to string) error {
 	if !p.transfers.turn.Take(ctx) {
 		return fmt.Errorf("%w: another transfer is in progress: %w", errs.ErrNoTransfer, context.Cause(ctx))
@@ -44,7 +44,8 @@ func (p *Participant) TransferLeadership(ctx context.Context, to string) error {
 	if _, err := p.successor(finding, to, term, r.LastIndex()); err != nil {
 		return err
 	}
-	// The successor stores its term and vote before this node hears of the election, and its disk is probably like this one.
+	// The successor stores its term and vote before this node hears of the election, and its disk
+	// is probably like this one.
 	forDisk := min(electionWrites*p.Store.Activity().LastWrite, maxElection/2)
 	ctx, cancel = context.WithTimeout(ctx, 2*p.options.ElectionTimeout+forDisk)
 	defer cancel()
@@ -59,8 +60,8 @@ func (p *Participant) TransferLeadership(ctx context.Context, to string) error {
 	return p.handOver(ctx, term, next)
 }
 
-// successor waits until all entries up to last are committed and a responsive voter has stored them, and returns that
-// voter. If to is set, only that voter qualifies.
+// successor waits until all entries up to last are committed and a responsive voter has stored
+// them, and returns that voter. If to is set, only that voter qualifies.
 func (p *Participant) successor(ctx context.Context, to string, term, last uint64) (raft.Server, error) {
 	for {
 		if !p.LeadsIn(term) {
@@ -88,7 +89,8 @@ func (p *Participant) successor(ctx context.Context, to string, term, last uint6
 	}
 }
 
-// Unfit returns why this node's clients would get no replies if node id were the leader, or ""; see Options.Unfit.
+// Unfit returns why this node's clients would get no replies if node id were the leader, or ""; see
+// Options.Unfit.
 func (p *Participant) Unfit(id string) string {
 	if p.options.Unfit == nil {
 		return ""
@@ -96,7 +98,8 @@ func (p *Participant) Unfit(id string) string {
 	return p.options.Unfit(id)
 }
 
-// handOver makes next start an election immediately, and waits until this node is no longer the leader in term.
+// handOver makes next start an election immediately, and waits until this node is no longer the
+// leader in term.
 func (p *Participant) handOver(ctx context.Context, term uint64, next raft.Server) error {
 	asked := make(chan error, 1)
 	go func() { // bounded by the transport's timeouts

@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// TestLimitsAreNotCorruption: a node that lacks space, permissions or file descriptors must not be replaced.
+// TestLimitsAreNotCorruption: a node that lacks space, permissions or file descriptors must not be
+// replaced.
 func TestLimitsAreNotCorruption(t *testing.T) {
 	for _, cause := range []error{errno.DiskFull, errno.ReadOnly, syscall.EMFILE, syscall.ENFILE} {
 		if err := (&Dir{Path: "data"}).Unreadable("the Raft log", cause); errors.Is(err, errs.ErrCorrupt) || !errors.Is(err, errs.ErrDataDir) {
@@ -20,7 +21,8 @@ func TestLimitsAreNotCorruption(t *testing.T) {
 	}
 }
 
-// TestUnsuitableFileSystemIsNamed: a mount that cannot sync a directory is neither a failing disk nor corrupt data.
+// TestUnsuitableFileSystemIsNamed: a mount that cannot sync a directory is neither a failing disk
+// nor corrupt data.
 func TestUnsuitableFileSystemIsNamed(t *testing.T) {
 	d := &Dir{Path: "data"}
 	for _, code := range []error{syscall.EINVAL, syscall.ENOTSUP} {

@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// IdentityFile records which node, directory and cluster the data belongs to. It is persisted unless the node is
-// in-memory.
+// IdentityFile records which node, directory and cluster the data belongs to. It is persisted
+// unless the node is in-memory.
 type IdentityFile struct {
 	path   string // empty for a node in memory
 	unused bool   // created by this process and not yet sent to any peer; see [IdentityFile.Use]
@@ -26,7 +26,8 @@ type IdentityFile struct {
 	now      identityContent
 }
 
-// Identity identifies a node, its data directory and its cluster. Nodes exchange it in the handshake.
+// Identity identifies a node, its data directory and its cluster. Nodes exchange it in the
+// handshake.
 type Identity struct {
 	Node      string `json:"node"`
 	Directory string `json:"directory"` // random ID, chosen when the directory is created
@@ -36,8 +37,8 @@ type Identity struct {
 // identityContent is the file's JSON content.
 type identityContent struct {
 	Identity
-	// InitialMembers maps each initial member's ID to its data directory ID, if this node is one of them. It is written
-	// before Raft's configuration.
+	// InitialMembers maps each initial member's ID to its data directory ID, if this node is one of
+	// them. It is written before Raft's configuration.
 	InitialMembers map[string]string `json:"founders,omitempty"`
 	// Begun is set before this directory votes or acknowledges entries for the first time. From
 	// then on it cannot be used without its Raft log.
@@ -90,8 +91,8 @@ func readIdentity(path, node string) (f identityContent, err error) {
 // Use must be called before the identity is sent to other nodes.
 func (i *IdentityFile) Use() { i.unused = false }
 
-// DropUnused removes a new record that was never used because the node failed to start, so that the directory can still
-// be used with a different ID.
+// DropUnused removes a new record that was never used because the node failed to start, so that the
+// directory can still be used with a different ID.
 func (i *IdentityFile) DropUnused() error {
 	if !i.unused {
 		return nil
@@ -106,8 +107,8 @@ func (i *IdentityFile) Get() Identity {
 	return i.now.Identity
 }
 
-// InitialMembers returns the IDs of the data directories that bootstrapped the cluster, by node ID. It returns nil
-// unless this node is an initial member.
+// InitialMembers returns the IDs of the data directories that bootstrapped the cluster, by node ID.
+// It returns nil unless this node is an initial member.
 func (i *IdentityFile) InitialMembers() map[string]string {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -120,8 +121,8 @@ func (i *IdentityFile) begun() bool {
 	return i.now.Begun
 }
 
-// Learn records the cluster ID, unless one is already set. Like RecordBootstrap, Begin and Recover, it returns once the
-// record is on disk.
+// Learn records the cluster ID, unless one is already set. Like RecordBootstrap, Begin and Recover,
+// it returns once the record is on disk.
 func (i *IdentityFile) Learn(cluster string) error {
 	if i.Get().Cluster != "" {
 		return nil
@@ -144,8 +145,8 @@ func (i *IdentityFile) Begin() error {
 	return i.change(func(f *identityContent) { f.Begun = true })
 }
 
-// Recover restores the directory ID from the Raft log if the identity file was lost. A recreated file is recognized by
-// Begun being unset.
+// Recover restores the directory ID from the Raft log if the identity file was lost. A recreated
+// file is recognized by Begun being unset.
 func (i *IdentityFile) Recover(directory string) error {
 	if i.begun() || directory == "" || directory == i.Get().Directory {
 		return nil
@@ -173,8 +174,8 @@ func (i *IdentityFile) change(change func(*identityContent)) error {
 	return nil
 }
 
-// DeriveClusterID returns the ID of the cluster that these data directories bootstrap. Every initial member derives the
-// same ID.
+// DeriveClusterID returns the ID of the cluster that these data directories bootstrap. Every
+// initial member derives the same ID.
 func DeriveClusterID(initial map[string]string) string {
 	var text strings.Builder
 	for _, id := range slices.Sorted(maps.Keys(initial)) {

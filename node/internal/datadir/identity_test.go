@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestIdentitySurvivesRestart: the record is persistent. An unreadable record, or another node's, is rejected and not
-// overwritten.
+// TestIdentitySurvivesRestart: the record is persistent. An unreadable record, or another node's,
+// is rejected and not overwritten.
 func TestIdentitySurvivesRestart(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "identity")

@@ -2,11 +2,11 @@ package datadir
 
 import "os"
 
-// LogMark records what Raft's files held at some point. A truncated log looks like a short one, so only a record
-// outside the log can reveal the loss. It is stored with the position of [Published].
+// LogMark records what Raft's files held at some point. A truncated log looks like a short one, so
+// only a record outside the log can reveal the loss. It is stored with the position of [Published].
 //
-// An outdated mark is still true, so it needs no sync: transaction IDs only grow, and a segment's file keeps its entries
-// even if a new leader replaces them.
+// An outdated mark is still true, so it needs no sync: transaction IDs only grow, and a segment's
+// file keeps its entries even if a new leader replaces them.
 type LogMark struct {
 	Directory   string `json:"directory"`   // as in [Identity]
 	Transaction uint64 `json:"transaction"` // ID of a synced transaction in the log's metadata
@@ -20,8 +20,8 @@ type LogMark struct {
 	Orphaned bool `json:"-"` // the identity is new, so it does not show whether the mark belongs to this log
 }
 
-// LogMark returns the stored mark. It is zero if the record is missing or corrupt, or if it was written by an older
-// release or in another directory.
+// LogMark returns the stored mark. It is zero if the record is missing or corrupt, or if it was
+// written by an older release or in another directory.
 func (d *Dir) LogMark() LogMark {
 	var record Published
 	if record.Load(d.Published()) != nil || record.written.Log == (LogMark{}) {

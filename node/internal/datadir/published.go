@@ -10,11 +10,12 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonerr"
 )
 
-// Published tracks the position up to which events have reached all nodes. The leader derives it from acknowledgements,
-// and other nodes from the leader's beacons. A new leader resumes publishing after it.
+// Published tracks the position up to which events have reached all nodes. The leader derives it
+// from acknowledgements, and other nodes from the leader's beacons. A new leader resumes publishing
+// after it.
 //
-// The position is never derived from the Raft log, whose end may hold uncommitted entries that will be replaced, and
-// which does not record what was published.
+// The position is never derived from the Raft log, whose end may hold uncommitted entries that will
+// be replaced, and which does not record what was published.
 type Published struct {
 	mu  sync.Mutex
 	now Position
@@ -30,14 +31,16 @@ type publishedContent struct {
 	Log LogMark `json:"log,omitzero"`
 }
 
-// Position is a revision up to which events have reached all nodes, according to the leader of a term.
+// Position is a revision up to which events have reached all nodes, according to the leader of a
+// term.
 type Position struct {
 	Cluster  string `json:"cluster"`
 	Term     uint64 `json:"term"`
 	Revision uint64 `json:"revision"`
 }
 
-// Note advances the position. It ignores older terms, whose leader has not yet noticed that it was replaced.
+// Note advances the position. It ignores older terms, whose leader has not yet noticed that it was
+// replaced.
 func (p *Published) Note(n Position) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -71,8 +74,8 @@ func (p *Published) TrackLog(mark func() LogMark) {
 	p.mark = mark
 }
 
-// Load reads the record at path. Callers treat an unreadable record like a missing one: the file is not synced after
-// each write, so it may contain anything after a power failure.
+// Load reads the record at path. Callers treat an unreadable record like a missing one: the file is
+// not synced after each write, so it may contain anything after a power failure.
 func (p *Published) Load(path string) error {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -119,7 +122,8 @@ func (p *Published) write(path string, sync bool) error {
 		if !sync || p.written == (publishedContent{}) {
 			return nil
 		}
-		// Unlike a rewrite, a sync needs no free space. However, an operator may have removed the file.
+		// Unlike a rewrite, a sync needs no free space. However, an operator may have removed the
+		// file.
 		if err := syncFile(path); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestSaveRecreatesDeletedRecord: if the record was deleted, a clean shutdown writes it again, even if nothing has
-// changed.
+// TestSaveRecreatesDeletedRecord: if the record was deleted, a clean shutdown writes it again, even
+// if nothing has changed.
 func TestSaveRecreatesDeletedRecord(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "announced")

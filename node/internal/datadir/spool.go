@@ -10,14 +10,15 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// Spool holds a backup while it is received and checked: in a file of the data directory, or in memory
-// for a node without one.
+// Spool holds a backup while it is received and checked: in a file of the data directory, or in
+// memory for a node without one.
 type Spool struct {
 	io.Reader
 	file *os.File // nil for a node in memory
 }
 
-// Receive spools a backup from in until EOF. It fails if the backup exceeds limit bytes. d may be nil.
+// Receive spools a backup from in until EOF. It fails if the backup exceeds limit bytes. d may be
+// nil.
 func (d *Dir) Receive(in io.Reader, limit int64) (_ *Spool, err error) {
 	in = &boundedReader{in: in, left: limit, limit: limit}
 	if d == nil {
@@ -54,8 +55,8 @@ func (s *Spool) Close() error {
 	return errors.Join(s.file.Close(), os.Remove(s.file.Name()))
 }
 
-// SpoolPrefix and SpoolSuffix frame the names of spool files. Startup removes only files that have both, because an
-// operator may keep backups with similar names here.
+// SpoolPrefix and SpoolSuffix frame the names of spool files. Startup removes only files that have
+// both, because an operator may keep backups with similar names here.
 const (
 	SpoolPrefix = "restore-"
 	SpoolSuffix = ".part"

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// TestRenewalIsNoProblem: a certificate and its key do not match for a few seconds during every renewal. Only a rejection that
-// lasts is a problem, and only until it is fixed.
+// TestRenewalIsNoProblem: a certificate and its key do not match for a few seconds during every
+// renewal. Only a rejection that lasts is a problem, and only until it is fixed.
 func TestRenewalIsNoProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -39,7 +39,8 @@ func TestRenewalIsNoProblem(t *testing.T) {
 	})
 }
 
-// TestHungFileDoesNotBlockClose: certificates and tokens may be on a network file system, where a read can block forever.
+// TestHungFileDoesNotBlockClose: certificates and tokens may be on a network file system, where a
+// read can block forever.
 func TestHungFileDoesNotBlockClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)

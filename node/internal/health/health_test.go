@@ -60,8 +60,9 @@ func actions(v Verdict) string {
 	return strings.Join(all, ", ")
 }
 
-// TestVerdicts: a node does nothing about a brief fault, and steps aside for a lasting one only if a peer can do better.
-// It decides early enough to leave half of the five seconds for an election and for clients to move.
+// TestVerdicts: a node does nothing about a brief fault, and steps aside for a lasting one only if
+// a peer can do better. It decides early enough to leave half of the five seconds for an election
+// and for clients to move.
 func TestVerdicts(t *testing.T) {
 	t.Parallel()
 	hang := func(s *scene) { s.Writing += tick; s.stored = map[string]bool{"n2": true, "n3": true} }
@@ -125,8 +126,9 @@ func TestVerdicts(t *testing.T) {
 	}
 }
 
-// TestSlowDiskStaysStale: a follower with a slow disk catches up after each write. It must not count as fresh in
-// between, and becomes fresh only after a check that started once the fault was over.
+// TestSlowDiskStaysStale: a follower with a slow disk catches up after each write. It must not
+// count as fresh in between, and becomes fresh only after a check that started once the fault was
+// over.
 func TestSlowDiskStaysStale(t *testing.T) {
 	t.Parallel()
 	s := newScene("n2")
@@ -152,8 +154,8 @@ func TestSlowDiskStaysStale(t *testing.T) {
 	}
 }
 
-// TestOldSlowWriteDoesNotDisqualify: an idle node whose last write was slow can still become the leader. Its clients may
-// be unable to write until it does.
+// TestOldSlowWriteDoesNotDisqualify: an idle node whose last write was slow can still become the
+// leader. Its clients may be unable to write until it does.
 func TestOldSlowWriteDoesNotDisqualify(t *testing.T) {
 	t.Parallel()
 	s := newScene("n2")
@@ -163,8 +165,8 @@ func TestOldSlowWriteDoesNotDisqualify(t *testing.T) {
 	}
 }
 
-// TestWithdrawnRevisionIsNotAwaited: a leader announces a restore, and is deposed before it is committed. The follower must
-// not wait for that revision.
+// TestWithdrawnRevisionIsNotAwaited: a leader announces a restore, and is deposed before it is
+// committed. The follower must not wait for that revision.
 func TestWithdrawnRevisionIsNotAwaited(t *testing.T) {
 	t.Parallel()
 	s := newScene("n2")
@@ -178,7 +180,8 @@ func TestWithdrawnRevisionIsNotAwaited(t *testing.T) {
 	}
 }
 
-// TestNATSRestartCausesNoTransfer: a peer that reconnects to external NATS just before the leader does is no better.
+// TestNATSRestartCausesNoTransfer: a peer that reconnects to external NATS just before the leader
+// does is no better.
 func TestNATSRestartCausesNoTransfer(t *testing.T) {
 	t.Parallel()
 	s := newScene("n1")
@@ -192,8 +195,9 @@ func TestNATSRestartCausesNoTransfer(t *testing.T) {
 	}
 }
 
-// TestHungLeaderWithALostLink: the leader reaches only n2, so it resigns if n2 reports that it has a quorum without the
-// leader. If n3 is down instead, nobody could take over, and the leader keeps serving reads.
+// TestHungLeaderWithALostLink: the leader reaches only n2, so it resigns if n2 reports that it has
+// a quorum without the leader. If n3 is down instead, nobody could take over, and the leader keeps
+// serving reads.
 func TestHungLeaderWithALostLink(t *testing.T) {
 	t.Parallel()
 	for _, reachesN3 := range []bool{true, false} {
@@ -209,7 +213,8 @@ func TestHungLeaderWithALostLink(t *testing.T) {
 	}
 }
 
-// TestFastQuorumExcludesTheLeader: a follower vouches only for a quorum that could elect another leader.
+// TestFastQuorumExcludesTheLeader: a follower vouches only for a quorum that could elect another
+// leader.
 func TestFastQuorumExcludesTheLeader(t *testing.T) {
 	t.Parallel()
 	s := newScene("n2")
@@ -234,7 +239,8 @@ func TestWithdrawsForItsDiskOnlyIfAnotherNodeServes(t *testing.T) {
 	}
 }
 
-// TestUnfitNodePassesLeadershipOn: its fault has already lasted, so the tolerance does not start again.
+// TestUnfitNodePassesLeadershipOn: its fault has already lasted, so the tolerance does not start
+// again.
 func TestUnfitNodePassesLeadershipOn(t *testing.T) {
 	t.Parallel()
 	s := newScene("n2")
@@ -248,7 +254,8 @@ func TestUnfitNodePassesLeadershipOn(t *testing.T) {
 	}
 }
 
-// TestStrandedWithoutReports: a node that reaches no Raft port sends its NATS clients away only if they may be missing a leader.
+// TestStrandedWithoutReports: a node that reaches no Raft port sends its NATS clients away only if
+// they may be missing a leader.
 func TestStrandedWithoutReports(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*scene)

@@ -28,13 +28,15 @@ const (
 type Peer struct {
 	ID    string
 	Voter bool
-	// Report is zero unless the peer has responded to the last request. Releases up to 0.5 send none.
+	// Report is zero unless the peer has responded to the last request. Releases up to 0.5 send
+	// none.
 	Report
 	Unanswered time.Duration // since the first request that is still without a response; 0 if there is none
 	Distant    bool          // its round trip is too long for the election timeout
 }
 
-// Survey polls the other members for their reports. It never blocks, so a silent peer delays nothing.
+// Survey polls the other members for their reports. It never blocks, so a silent peer delays
+// nothing.
 type Survey struct {
 	client          *transport.Client
 	relay           *transport.Client // learns from the responses how many connections it may open
@@ -57,13 +59,14 @@ type polled struct {
 	distant    bool
 }
 
-// NewSurvey returns a Survey that owns client. A shared client's connections could all be busy under load. relay is the
-// client for relayed requests. warn logs a warning, and must not block.
+// NewSurvey returns a Survey that owns client. A shared client's connections could all be busy
+// under load. relay is the client for relayed requests. warn logs a warning, and must not block.
 func NewSurvey(client, relay *transport.Client, electionTimeout time.Duration, warn func(msg string, args ...any)) *Survey {
 	return &Survey{client: client, relay: relay, electionTimeout: electionTimeout, warn: warn, peers: make(map[string]*polled)}
 }
 
-// Poll starts the requests that are due, which with urgent is all that are not in flight. It forgets all other nodes.
+// Poll starts the requests that are due, which with urgent is all that are not in flight. It
+// forgets all other nodes.
 func (s *Survey) Poll(ctx context.Context, cluster string, members []raft.Server, urgent bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -125,8 +128,9 @@ func (s *Survey) fetch(ctx context.Context, address string) (Report, error) {
 	return report, nil
 }
 
-// noteRoundTrip warns once if a peer is too far away. A leader keeps its lease for 0.9 election timeouts after a
-// response, and waits up to 0.4 before it sends the next heartbeat, which leaves half a timeout for the round trip.
+// noteRoundTrip warns once if a peer is too far away. A leader keeps its lease for 0.9 election
+// timeouts after a response, and waits up to 0.4 before it sends the next heartbeat, which leaves
+// half a timeout for the round trip.
 func (s *Survey) noteRoundTrip(id string, p *polled, took time.Duration) {
 	p.roundTrips = append(p.roundTrips, took)
 	if len(p.roundTrips) < roundTripSamples {
@@ -162,7 +166,8 @@ func (s *Survey) Peers() []Peer {
 	return peers
 }
 
-// Close waits for the requests in flight, whose context must have ended, and closes the connections.
+// Close waits for the requests in flight, whose context must have ended, and closes the
+// connections.
 func (s *Survey) Close() {
 	s.requests.Wait()
 	s.client.Close()

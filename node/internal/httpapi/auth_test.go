@@ -41,8 +41,8 @@ func TestTokensAsSaved(t *testing.T) {
 	}
 }
 
-// TestOnlyWrongCredentialsAreThrottled: a client that sends its credentials only after a 401 gets that 401 immediately,
-// even while others are throttled.
+// TestOnlyWrongCredentialsAreThrottled: a client that sends its credentials only after a 401 gets
+// that 401 immediately, even while others are throttled.
 func TestOnlyWrongCredentialsAreThrottled(t *testing.T) {
 	file := tokenFile(t, tokenOne)
 	synctest.Test(t, func(t *testing.T) {

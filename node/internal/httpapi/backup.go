@@ -14,15 +14,15 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// /v1/backup is the state of the cluster as one document: GET reads it, PUT replaces it. It is PUT and
-// not POST because a web page cannot have a browser send a PUT to another site.
+// /v1/backup is the state of the cluster as one document: GET reads it, PUT replaces it. It is PUT
+// and not POST because a web page cannot have a browser send a PUT to another site.
 const (
 	backupStart = 10 * time.Second // limit for finding the leader and confirming its leadership
 	backupStall = 30 * time.Second // limit for each read from, or write to, the client
 )
 
-// errBackupStart is the cause when a backup does not start within backupStart: there is no leader, or the node has not
-// reached the requested revision.
+// errBackupStart is the cause when a backup does not start within backupStart: there is no leader,
+// or the node has not reached the requested revision.
 var errBackupStart = fmt.Errorf("the backup did not start within %v; retry, or try another node; if quorum is permanently lost, --stale saves a node's local state: %w", backupStart, context.DeadlineExceeded)
 
 // Headers of a backup over HTTP.
@@ -42,7 +42,8 @@ type Restored struct {
 	BackupRevision uint64 `json:"backup_revision"`
 }
 
-// backup streams the state. If it is interrupted, the connection closes and the backup lacks its checksum.
+// backup streams the state. If it is interrupted, the connection closes and the backup lacks its
+// checksum.
 func (s *Server) backup(w http.ResponseWriter, r *http.Request) {
 	stale, minRevision, err := backupOptions(r)
 	if err != nil {
@@ -76,8 +77,8 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// backupOptions parses ?stale and ?min_revision. It rejects unknown parameters, because ignoring a misspelled
-// min_revision could return a backup that is too old.
+// backupOptions parses ?stale and ?min_revision. It rejects unknown parameters, because ignoring a
+// misspelled min_revision could return a backup that is too old.
 func backupOptions(r *http.Request) (stale bool, minRevision uint64, err error) {
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
@@ -114,7 +115,8 @@ func backupOptions(r *http.Request) (stale bool, minRevision uint64, err error) 
 
 // restore replaces the state of the cluster with the backup in the body.
 func (s *Server) restore(w http.ResponseWriter, r *http.Request) {
-	// Check before reading the body, so that a client with "Expect: 100-continue" need not send it in vain.
+	// Check before reading the body, so that a client with "Expect: 100-continue" need not send it
+	// in vain.
 	ctx, cancel := context.WithTimeoutCause(r.Context(), backupStart, errBackupStart)
 	err := s.backend.Lead(ctx)
 	cancel()
@@ -140,8 +142,8 @@ func (s *Server) fail(w http.ResponseWriter, err error) {
 	http.Error(w, errs.Text(err), s.options.Code(err))
 }
 
-// deadlineReader fails if the client sends no data for backupStall. Unlike [stall.NewReader], it leaves a deadline
-// behind, which limits the server's own read of a body that was rejected halfway.
+// deadlineReader fails if the client sends no data for backupStall. Unlike [stall.NewReader], it
+// leaves a deadline behind, which limits the server's own read of a body that was rejected halfway.
 type deadlineReader struct {
 	r       io.Reader
 	control *http.ResponseController
@@ -152,8 +154,8 @@ func (m *deadlineReader) Read(b []byte) (int, error) {
 		return 0, err
 	}
 	n, err := m.r.Read(b)
-	// From here on, the server reads only to detect a disconnect. After any other error it reads the rest of the body
-	// before it responds, so the deadline must stay.
+	// From here on, the server reads only to detect a disconnect. After any other error it reads
+	// the rest of the body before it responds, so the deadline must stay.
 	if err == io.EOF {
 		m.control.SetReadDeadline(time.Time{}) // an error means that the connection is gone
 	}

@@ -6,9 +6,9 @@ import (
 	"net/http"
 )
 
-// forEventSource lets a browser's EventSource reconnect after a 503, which a node sends while it starts or has too
-// many watches. An EventSource gives up permanently after an error, but reconnects when a stream ends, so it gets an
-// empty stream with the reason as a comment.
+// forEventSource lets a browser's EventSource reconnect after a 503, which a node sends while it
+// starts or has too many watches. An EventSource gives up permanently after an error, but
+// reconnects when a stream ends, so it gets an empty stream with the reason as a comment.
 func forEventSource(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Accept") == "text/event-stream" {

@@ -10,8 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestLimitSendBuffer: the system buffers the given number of bytes, and at most one more packet, for a client
-// that does not read. The send buffer keeps its size, which limits the bytes per round trip.
+// TestLimitSendBuffer: the system buffers the given number of bytes, and at most one more packet,
+// for a client that does not read. The send buffer keeps its size, which limits the bytes per round
+// trip.
 func TestLimitSendBuffer(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -17,8 +17,8 @@ const (
 	maxSenders = 20_000 // per sample; the traffic of further ones is counted by address and user only
 )
 
-// meter attributes traffic to clients. It counts by request, because a proxy sends many clients' requests over one
-// connection. Outside a sample, requests take no lock.
+// meter attributes traffic to clients. It counts by request, because a proxy sends many clients'
+// requests over one connection. Outside a sample, requests take no lock.
 type meter struct {
 	conns   sync.Map // the open *limitedConn, as keys
 	watches sync.Map // *sender by *fanout.Watcher

@@ -7,7 +7,8 @@ import (
 	"github.com/watchcast/watchcast/internal/census"
 )
 
-// TestSampleIsBounded: a client that puts a request ID into its name is still counted, by its address.
+// TestSampleIsBounded: a client that puts a request ID into its name is still counted, by its
+// address.
 func TestSampleIsBounded(t *testing.T) {
 	t.Parallel()
 	s, tally := &Server{}, census.Tally{}

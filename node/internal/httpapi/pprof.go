@@ -46,14 +46,16 @@ func (s *Server) routeProfiles(mux *http.ServeMux) {
 	}
 }
 
-// checkProfile returns 200 if a request for a profile may proceed, and otherwise the status and reason of its rejection.
+// checkProfile returns 200 if a request for a profile may proceed, and otherwise the status and
+// reason of its rejection.
 func (s *Server) checkProfile(r *http.Request) (status int, reason string) {
 	switch {
 	case !s.options.Pprof:
 		return http.StatusNotFound, "profiling is off; start the node with --http-pprof"
 	case r.URL.Path == pprofPath+"cmdline":
 		return http.StatusNotFound, "the command line is not served, because it may contain secrets"
-	// A page could not read the response, but it could put load on the node with an administrator's login.
+	// A page could not read the response, but it could put load on the node with an administrator's
+	// login.
 	case r.Header.Get("Origin") != "" || strings.HasSuffix(r.Header.Get("Sec-Fetch-Site"), "-site"):
 		return http.StatusForbidden, "cross-origin requests for profiles are not allowed; use go tool pprof or curl"
 	}

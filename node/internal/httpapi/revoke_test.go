@@ -14,8 +14,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestRevocationAbortsTransfers: a download or an upload ends with its credentials, even if the handler is blocked,
-// ignores its context and extends its deadlines. The client cannot mistake the response for a complete one.
+// TestRevocationAbortsTransfers: a download or an upload ends with its credentials, even if the
+// handler is blocked, ignores its context and extends its deadlines. The client cannot mistake the
+// response for a complete one.
 func TestRevocationAbortsTransfers(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ http2, upload bool }{

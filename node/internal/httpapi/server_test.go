@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 )
 
-// TestIdleConnection: an idle connection stays open for longer than common proxies and Go's client keep theirs. If the
-// node closed it at the same moment, the request could fail.
+// TestIdleConnection: an idle connection stays open for longer than common proxies and Go's client
+// keep theirs. If the node closed it at the same moment, the request could fail.
 func TestIdleConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Server{options: Options{Logger: slog.New(slog.DiscardHandler), ForKeys: func(*http.Request) bool { return false }}}

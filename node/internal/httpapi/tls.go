@@ -41,7 +41,8 @@ func (f TLS) read() (*tls.Config, error) {
 	return config, nil
 }
 
-// reread is read for a running node, where a certificate that clients would reject must not replace the previous one.
+// reread is read for a running node, where a certificate that clients would reject must not replace
+// the previous one.
 func (f TLS) reread() (*tls.Config, error) {
 	config, err := f.read()
 	if err != nil {
@@ -67,7 +68,8 @@ func (f TLS) Check() error {
 	return nil
 }
 
-// CertificateExpiry returns when the certificate in use expires, or zero if there is none. s may be nil.
+// CertificateExpiry returns when the certificate in use expires, or zero if there is none. s may be
+// nil.
 func (s *Server) CertificateExpiry() time.Time {
 	if s == nil || s.tls == nil {
 		return time.Time{}
@@ -75,7 +77,8 @@ func (s *Server) CertificateExpiry() time.Time {
 	return certs.CAs(nil).Expiry(s.tls.Get().Certificates...)
 }
 
-// RejectsCertificate reports whether the TLS files have changed, and cannot be used. It may read them. s may be nil.
+// RejectsCertificate reports whether the TLS files have changed, and cannot be used. It may read
+// them. s may be nil.
 func (s *Server) RejectsCertificate() bool { return s != nil && s.tls.Rejected() }
 
 // withTLS wraps l in TLS. On error it returns l, for the caller to close.

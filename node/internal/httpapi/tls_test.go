@@ -9,8 +9,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// TestCertificateIsGone: files that existed when the configuration was validated may be missing when the server starts,
-// for example while they are being replaced. That is an ordinary configuration error.
+// TestCertificateIsGone: files that existed when the configuration was validated may be missing
+// when the server starts, for example while they are being replaced. That is an ordinary
+// configuration error.
 func TestCertificateIsGone(t *testing.T) {
 	t.Parallel()
 	gone := filepath.Join(t.TempDir(), "gone.pem")

@@ -14,26 +14,27 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// condition holds If-Match and If-None-Match, which refer to the revision of a key. A field is nil if
-// its header is missing.
+// condition holds If-Match and If-None-Match, which refer to the revision of a key. A field is nil
+// if its header is missing.
 type condition struct{ match, none *tags }
 
-// tags are the entity tags of a header. Only tags that are revisions are kept, because no other tag can
-// match.
+// tags are the entity tags of a header. Only tags that are revisions are kept, because no other tag
+// can match.
 type tags struct {
 	any       bool // the header is *
 	revisions []uint64
 	weak      string // a weak tag that was ignored because the comparison is strong; empty if there is none
 }
 
-// has reports whether a key at this revision matches one of the tags. Revision 0 stands for a key that
-// does not exist.
+// has reports whether a key at this revision matches one of the tags. Revision 0 stands for a key
+// that does not exist.
 func (t *tags) has(revision uint64) bool {
 	return revision != 0 && (t.any || slices.Contains(t.revisions, revision))
 }
 
-// conditionErr returns the error for a request whose condition is false. If-Match never matches a weak tag, so the client
-// would retry forever if it were told only of a conflict. t is that header, and may be nil.
+// conditionErr returns the error for a request whose condition is false. If-Match never matches a
+// weak tag, so the client would retry forever if it were told only of a conflict. t is that header,
+// and may be nil.
 func (t *tags) conditionErr(conflict string) error {
 	if t != nil && t.weak != "" {
 		conflict = fmt.Sprintf("If-Match contains the weak ETag W/%s, which never matches; a proxy that compresses responses may have added the W/, so send If-Match: %[1]s instead (%s)", t.weak, conflict)
@@ -48,8 +49,8 @@ func (c condition) holds(revision uint64) bool {
 // never is a revision that no key has.
 const never = ^uint64(0)
 
-// revision converts the condition to the revision that the key must have: 0 if it must not exist, and nil if there is
-// no condition. one is false if the condition can hold at several revisions.
+// revision converts the condition to the revision that the key must have: 0 if it must not exist,
+// and nil if there is no condition. one is false if the condition can hold at several revisions.
 func (c condition) revision() (only *uint64, one bool) {
 	switch {
 	case c.match == nil && c.none == nil:
@@ -69,15 +70,15 @@ func conditionOf(r *http.Request) (c condition, err error) {
 	return c, err
 }
 
-// tagsOf parses a list of entity tags. weakly lets weak tags match, which RFC 9110 specifies for If-None-Match but not
-// for If-Match.
+// tagsOf parses a list of entity tags. weakly lets weak tags match, which RFC 9110 specifies for
+// If-None-Match but not for If-Match.
 func tagsOf(r *http.Request, header string, weakly bool) (*tags, error) {
 	values := r.Header.Values(header)
 	if len(values) == 0 {
 		return nil, nil
 	}
-	// A header without a tag is a condition that no revision matches. Otherwise a script with an empty ETag variable
-	// would overwrite the writes of others.
+	// A header without a tag is a condition that no revision matches. Otherwise a script with an
+	// empty ETag variable would overwrite the writes of others.
 	text := strings.Join(values, ",")
 	t := &tags{}
 	for rest := strings.TrimLeft(text, " \t,"); rest != ""; rest = strings.TrimLeft(rest, " \t,") {
@@ -110,16 +111,17 @@ func tagsOf(r *http.Request, header string, weakly bool) (*tags, error) {
 // ErrReused is returned by [Store.Write] if an earlier, different write had the same request ID.
 var ErrReused = errors.New("kvapi: the request ID was used for another write")
 
-// errEarlier is the outcome of a write whose earlier attempt read another revision of the key. That attempt may have
-// reached a leader that failed before it could respond.
+// errEarlier is the outcome of a write whose earlier attempt read another revision of the key. That
+// attempt may have reached a leader that failed before it could respond.
 var errEarlier error = &protocol.Error{Code: protocol.CodeUnknown, Description: "an earlier attempt of this request may have changed the key, or may still do so; use a single ETag in If-Match for writes that you retry"}
 
-// writeIf returns a function that writes under a condition that can hold at several revisions. It reads the key's
-// revision, and writes on condition that the key still has it.
+// writeIf returns a function that writes under a condition that can hold at several revisions. It
+// reads the key's revision, and writes on condition that the key still has it.
 //
-// If the outcome of an attempt is unknown, the caller retries with the same ID. If an attempt was rejected because the
-// key changed in between, the next one reads again. It needs a new ID, because the rejection is stored as the outcome
-// of the first one. For the same reason, a retry by the client has no further effect.
+// If the outcome of an attempt is unknown, the caller retries with the same ID. If an attempt was
+// rejected because the key changed in between, the next one reads again. It needs a new ID, because
+// the rejection is stored as the outcome of the first one. For the same reason, a retry by the
+// client has no further effect.
 func (h *Handler) writeIf(o protocol.Operation, c condition, id string) func(context.Context) (uint64, error) {
 	o.IfRevision = nil
 	return func(ctx context.Context) (uint64, error) {
@@ -131,8 +133,8 @@ func (h *Handler) writeIf(o protocol.Operation, c condition, id string) func(con
 				}
 				at := e.Revision
 				if !c.holds(at) {
-					// Let the state machine reject the write, because only it knows whether this is a retry of one
-					// that succeeded.
+					// Let the state machine reject the write, because only it knows whether this is
+					// a retry of one that succeeded.
 					at = never
 				}
 				o.IfRevision = &at

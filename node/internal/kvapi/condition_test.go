@@ -64,8 +64,8 @@ func (k *oneKey) Write(_ context.Context, o protocol.Operation, id string) (uint
 	return result.revision, result.err
 }
 
-// TestConditionBesideOthers: a condition that several revisions satisfy still holds when the write takes effect. A
-// request takes effect once, even if its response was lost.
+// TestConditionBesideOthers: a condition that several revisions satisfy still holds when the write
+// takes effect. A request takes effect once, even if its response was lost.
 func TestConditionBesideOthers(t *testing.T) {
 	exists := condition{match: &tags{any: true}}
 	for _, c := range []struct {
@@ -99,8 +99,8 @@ func TestConditionBesideOthers(t *testing.T) {
 			if revision != c.revision || !errors.Is(err, c.err) {
 				t.Errorf("got %d, %v; want %d, %v", revision, err, c.revision, c.err)
 			}
-			// The client or another node retries the request. That must not change the key again, and a
-			// write that took effect must not be reported as rejected.
+			// The client or another node retries the request. That must not change the key again,
+			// and a write that took effect must not be reported as rejected.
 			now, want := store.revision, errEarlier
 			if store.known["id"].at == never {
 				want = conflict
@@ -112,8 +112,8 @@ func TestConditionBesideOthers(t *testing.T) {
 	}
 }
 
-// TestWeakIfMatchNamesTheCause checks that a request with a weak ETag in If-Match fails, changes nothing, and explains
-// why. An ordinary conflict does not mention weak tags.
+// TestWeakIfMatchNamesTheCause checks that a request with a weak ETag in If-Match fails, changes
+// nothing, and explains why. An ordinary conflict does not mention weak tags.
 func TestWeakIfMatchNamesTheCause(t *testing.T) {
 	for _, c := range []struct {
 		method, match string

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
-// Forward sends a request to the leader and returns its response. It fails if there is no leader, or
-// the leader cannot be reached.
+// Forward sends a request to the leader and returns its response. It fails if there is no leader,
+// or the leader cannot be reached.
 type Forward func(*http.Request) (*http.Response, error)
 
 // requestIDHeader holds a request's ID. Retries with the same ID take effect only once.
@@ -24,13 +24,15 @@ const requestIDHeader = "Idempotency-Key"
 // unappliedHeader marks a 421 whose request has had no effect. A release up to 0.13 never sends it.
 const unappliedHeader = "Watchcast-Unapplied"
 
-// The outcomes of a write that the leader may have applied. With [errors.Is], each matches any unknown outcome.
+// The outcomes of a write that the leader may have applied. With [errors.Is], each matches any
+// unknown outcome.
 var (
 	errNoResponse error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader did not respond and may have applied the change; " + kverr.UnknownAdvice}
 	errDeposed    error = &protocol.Error{Code: protocol.CodeUnknown, Description: "the leader stepped down and may have applied the change; " + kverr.UnknownAdvice}
 )
 
-// rejectMisdirected tells a follower to find the new leader. earlier is the result of this node's attempts so far.
+// rejectMisdirected tells a follower to find the new leader. earlier is the result of this node's
+// attempts so far.
 func (h *Handler) rejectMisdirected(w http.ResponseWriter, earlier error) {
 	if !errors.Is(earlier, errNoResponse) {
 		w.Header().Set(unappliedHeader, "true")
@@ -38,18 +40,19 @@ func (h *Handler) rejectMisdirected(w http.ResponseWriter, earlier error) {
 	h.reject(w, &protocol.Error{Code: http.StatusMisdirectedRequest, Description: "this node is no longer the leader"})
 }
 
-// hidesOutcome reports whether err would tell a client that nothing was changed, although an earlier attempt may have taken effect.
+// hidesOutcome reports whether err would tell a client that nothing was changed, although an
+// earlier attempt may have taken effect.
 func hidesOutcome(err, earlier error) bool {
 	e, ok := errors.AsType[*protocol.Error](err)
 	reportsNoChange := ok && (e.Code == protocol.CodeBusy || e.Code == protocol.CodeUnavailable || e.Code == protocol.CodeInternal)
 	return reportsNoChange && errors.Is(earlier, errNoResponse)
 }
 
-// forwardToLeader forwards the request and copies the response. ctx limits the time until the response starts. A large
-// one may take longer, as long as it makes progress.
+// forwardToLeader forwards the request and copies the response. ctx limits the time until the
+// response starts. A large one may take longer, as long as it makes progress.
 //
-// The error is [ErrElsewhere] if no leader served the request, or an unknown outcome if one may have applied the change. earlier is
-// the result of the attempts so far.
+// The error is [ErrElsewhere] if no leader served the request, or an unknown outcome if one may
+// have applied the change. earlier is the result of the attempts so far.
 func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte, requestID string, earlier error) error {
 	if r.Context().Value(forwardedKey{}) == nil {
 		return fmt.Errorf("%s needs the leader, but its route is not forwarded", r.URL.Path)

@@ -39,7 +39,8 @@ func (follower) Outline(context.Context, bool) (fsm.Outline, error) {
 	return fsm.Outline{}, ErrElsewhere
 }
 
-// through returns a client of a node that forwards its requests to a leader, or to nobody if that is nil.
+// through returns a client of a node that forwards its requests to a leader, or to nobody if that
+// is nil.
 func through(t *testing.T, leader http.Handler) *http.Client {
 	t.Helper()
 	clientOf := func(handler http.Handler) *http.Client {
@@ -83,8 +84,8 @@ func ask(t *testing.T, client *http.Client, method, path string) (status int, bo
 	return resp.StatusCode, string(data)
 }
 
-// TestSlowResponseThroughFollower: the timeout covers only the start of a response. A large response arrives in full,
-// however long it takes.
+// TestSlowResponseThroughFollower: the timeout covers only the start of a response. A large
+// response arrives in full, however long it takes.
 func TestSlowResponseThroughFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const lines = 60
@@ -101,8 +102,8 @@ func TestSlowResponseThroughFollower(t *testing.T) {
 	})
 }
 
-// TestNoResponseThroughFollower: a write that the leader may have applied gets 504. Any other request that was not
-// served gets 503.
+// TestNoResponseThroughFollower: a write that the leader may have applied gets 504. Any other
+// request that was not served gets 503.
 func TestNoResponseThroughFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mute := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
@@ -122,7 +123,8 @@ func TestNoResponseThroughFollower(t *testing.T) {
 	})
 }
 
-// TestForwardingIsOptIn: a route that is not marked as forwarded never reaches the leader, even if the store asks for it.
+// TestForwardingIsOptIn: a route that is not marked as forwarded never reaches the leader, even if
+// the store asks for it.
 func TestForwardingIsOptIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := through(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the request was forwarded") }))
@@ -146,8 +148,8 @@ func (s *successor) Write(context.Context, protocol.Operation, string) (uint64, 
 	return 0, &protocol.Error{Code: protocol.CodeUnavailable, Description: "not yet"}
 }
 
-// TestUnknownOutcomeStaysUnknown: a write that the old leader may have applied gets 504, even if later attempts were
-// rejected.
+// TestUnknownOutcomeStaysUnknown: a write that the old leader may have applied gets 504, even if
+// later attempts were rejected.
 func TestUnknownOutcomeStaysUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost := func(r *http.Request) (*http.Response, error) {
@@ -177,8 +179,9 @@ func (s *scripted) Write(context.Context, protocol.Operation, string) (uint64, e
 	return 1, err
 }
 
-// TestUnknownOutcomeAtTheLeader: once an attempt may have taken effect, no rejection of a later one hides that from the client.
-// The follower still retries, and a write that was never proposed still gets 503.
+// TestUnknownOutcomeAtTheLeader: once an attempt may have taken effect, no rejection of a later one
+// hides that from the client. The follower still retries, and a write that was never proposed still
+// gets 503.
 func TestUnknownOutcomeAtTheLeader(t *testing.T) {
 	unknown, busy := &protocol.Error{Code: protocol.CodeUnknown}, &protocol.Error{Code: protocol.CodeBusy}
 	leader := func(results ...error) http.Handler {
@@ -222,7 +225,8 @@ func TestUnknownOutcomeAtTheLeader(t *testing.T) {
 	}
 }
 
-// TestUnknownOutcomeOfAResentWrite: net/http itself resends a request without a body if a reused connection breaks.
+// TestUnknownOutcomeOfAResentWrite: net/http itself resends a request without a body if a reused
+// connection breaks.
 func TestUnknownOutcomeOfAResentWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		deposed, requests := New(follower{}, service.NewPace(), nil, 1, t.Context(), slog.New(slog.DiscardHandler)), 0
@@ -240,8 +244,9 @@ func TestUnknownOutcomeOfAResentWrite(t *testing.T) {
 	})
 }
 
-// TestEmptyValueThroughFollower: an empty value is forwarded with a length of 0. For a body of unknown length, the
-// leader would reserve memory for the largest value, and reject it if many are in flight.
+// TestEmptyValueThroughFollower: an empty value is forwarded with a length of 0. For a body of
+// unknown length, the leader would reserve memory for the largest value, and reject it if many are
+// in flight.
 func TestEmptyValueThroughFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, method := range []string{"PUT", "DELETE"} {
@@ -255,7 +260,8 @@ func TestEmptyValueThroughFollower(t *testing.T) {
 	})
 }
 
-// interrupted is a Store whose node loses the leader during each call. It codes its errors like a node.
+// interrupted is a Store whose node loses the leader during each call. It codes its errors like a
+// node.
 type interrupted struct {
 	follower
 	lose func()
@@ -279,7 +285,8 @@ func (s interrupted) Write(ctx context.Context, _ protocol.Operation, _ string) 
 	return 0, s.wait(ctx, errs.ErrUnknownOutcome)
 }
 
-// TestLeaderIsLostDuringRequest: a read gets 503, which clients retry, and a write that had started gets 504.
+// TestLeaderIsLostDuringRequest: a read gets 503, which clients retry, and a write that had started
+// gets 504.
 func TestLeaderIsLostDuringRequest(t *testing.T) {
 	unavailable := &protocol.Error{Code: protocol.CodeUnavailable, Description: "use another node"}
 	for _, gone := range []error{nil, unavailable} {
@@ -298,7 +305,8 @@ func TestLeaderIsLostDuringRequest(t *testing.T) {
 	}
 }
 
-// TestClientDoesNotCloseTheLeadersConnection: urllib and many proxies send Connection: close with each request.
+// TestClientDoesNotCloseTheLeadersConnection: urllib and many proxies send Connection: close with
+// each request.
 func TestClientDoesNotCloseTheLeadersConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		closes := true

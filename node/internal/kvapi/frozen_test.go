@@ -29,7 +29,8 @@ func (c *freezable) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// TestStalledHTTP2WatchIsLogged: the client stops reading either the stream, or its whole connection.
+// TestStalledHTTP2WatchIsLogged: the client stops reading either the stream, or its whole
+// connection.
 func TestStalledHTTP2WatchIsLogged(t *testing.T) {
 	for _, frozen := range []bool{false, true} {
 		for _, size := range []int{100, 100_000} {
@@ -39,7 +40,8 @@ func TestStalledHTTP2WatchIsLogged(t *testing.T) {
 				h.log = slog.New(slog.NewTextHandler(&log, nil))
 				protocols := new(http.Protocols)
 				protocols.SetUnencryptedHTTP2(true)
-				// The connection's timeout comes first, as it does if a keepalive has blocked. In a tie, either could win.
+				// The connection's timeout comes first, as it does if a keepalive has blocked. In a
+				// tie, either could win.
 				server := &http.Server{Handler: h, Protocols: protocols, HTTP2: &http.HTTP2Config{WriteByteTimeout: stallTimeout - keepAlive}}
 				pipe, l := faultnet.Pipe()
 				go server.Serve(l)

@@ -23,8 +23,8 @@ type Retention struct {
 	Bytes    int64 `json:"bytes"`     // ignored in a request
 }
 
-// verifiedHeader tells the leader that the forwarding node authenticated the author. It is ignored in
-// requests from clients.
+// verifiedHeader tells the leader that the forwarding node authenticated the author. It is ignored
+// in requests from clients.
 const verifiedHeader = "Watch-Author-Verified"
 
 // authorOf returns the author of a write: the authenticated user if there is one, and otherwise the
@@ -124,8 +124,9 @@ func (h *Handler) retention(w http.ResponseWriter, r *http.Request) {
 	}, func() { h.respond(w, http.StatusOK, now) })
 }
 
-// setRetention needs the permission to restore a backup, which can already discard the history and raise the
-// format. A new permission would be granted unnoticed by rules that allow kv.> with exceptions.
+// setRetention needs the permission to restore a backup, which can already discard the history and
+// raise the format. A new permission would be granted unnoticed by rules that allow kv.> with
+// exceptions.
 func (h *Handler) setRetention(w http.ResponseWriter, r *http.Request) {
 	_, err := parseQuery(r)
 	if err == nil {

@@ -14,7 +14,8 @@ type lineCache struct {
 	// These hold the pieces of changes. Large values have a smaller cache.
 	recent [1024]atomic.Pointer[encoded]
 	long   [128]atomic.Pointer[encoded]
-	// The newest large batches each have a cache. In recent, their changes would evict each other before the next stream's turn.
+	// The newest large batches each have a cache. In recent, their changes would evict each other
+	// before the next stream's turn.
 	batches [2]atomic.Pointer[encodedBatch]
 
 	mu    sync.Mutex
@@ -26,7 +27,8 @@ type encodedBatch struct {
 	changes  []atomic.Pointer[encoded]
 }
 
-// encoded is a piece of a change. It does not refer to the event, which would keep the whole value in memory.
+// encoded is a piece of a change. It does not refer to the event, which would keep the whole value
+// in memory.
 type encoded struct {
 	id     pieceID
 	binary bool // as in pieces
@@ -60,8 +62,8 @@ func (c *lineCache) nextPiece(e *fanout.Event, p *pieces) []byte {
 	return text
 }
 
-// cacheOfBatch returns the cache for the large batch that e belongs to. A batch that is older than those with their own cache
-// uses the shared one.
+// cacheOfBatch returns the cache for the large batch that e belongs to. A batch that is older than
+// those with their own cache uses the shared one.
 func (c *lineCache) cacheOfBatch(e *fanout.Event) []atomic.Pointer[encoded] {
 	oldest, revision := -1, e.Revision
 	for i := range c.batches {
@@ -82,8 +84,8 @@ func (c *lineCache) cacheOfBatch(e *fanout.Event) []atomic.Pointer[encoded] {
 	return b.changes
 }
 
-// wholeLine is the "data:" line of a large change, which streams send with one write. In pieces, the system calls would double the
-// time that it takes to reach a fleet.
+// wholeLine is the "data:" line of a large change, which streams send with one write. In pieces,
+// the system calls would double the time that it takes to reach a fleet.
 type wholeLine struct {
 	id    pieceID
 	users atomic.Int32
@@ -91,10 +93,12 @@ type wholeLine struct {
 	text  []byte // nil if the line exceeds both 1 MiB and twice the size of the value
 }
 
-// maxWholeLines bounds what slow clients keep in memory, because a line that is in use is never replaced.
+// maxWholeLines bounds what slow clients keep in memory, because a line that is in use is never
+// replaced.
 const maxWholeLines = 4
 
-// borrow returns the whole line of a change, which the caller must release. It returns nil if the change must be sent in pieces.
+// borrow returns the whole line of a change, which the caller must release. It returns nil if the
+// change must be sent in pieces.
 func (c *lineCache) borrow(e *fanout.Event) *wholeLine {
 	l := c.reserve(pieceID{revision: e.Revision, key: e.Key})
 	if l == nil {
@@ -121,7 +125,8 @@ func (c *lineCache) borrow(e *fanout.Event) *wholeLine {
 
 func (l *wholeLine) release() { l.users.Add(-1) }
 
-// reserve finds or adds a line, and counts the caller as its user. It returns nil if there is no room.
+// reserve finds or adds a line, and counts the caller as its user. It returns nil if there is no
+// room.
 func (c *lineCache) reserve(id pieceID) *wholeLine {
 	c.mu.Lock()
 	defer c.mu.Unlock()

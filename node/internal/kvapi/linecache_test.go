@@ -34,8 +34,8 @@ func TestLargeBatchesAreEncodedOnce(t *testing.T) {
 	}
 }
 
-// TestSlowStreamsHoldFewWholeLines: streams share a large change and send it with one write. While slow clients hold all whole
-// lines, other changes still arrive, in pieces.
+// TestSlowStreamsHoldFewWholeLines: streams share a large change and send it with one write. While
+// slow clients hold all whole lines, other changes still arrive, in pieces.
 func TestSlowStreamsHoldFewWholeLines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const keys, perKey = maxWholeLines + 2, 2
@@ -86,7 +86,8 @@ func TestSlowStreamsHoldFewWholeLines(t *testing.T) {
 	})
 }
 
-// TestSharedLinesOfOneBatch: each key gets its own line, also where the length of the value or of the line decides how it is sent.
+// TestSharedLinesOfOneBatch: each key gets its own line, also where the length of the value or of
+// the line decides how it is sent.
 func TestSharedLinesOfOneBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, h, l := serve(t, 1)
@@ -125,7 +126,8 @@ func TestSharedLinesOfOneBatch(t *testing.T) {
 	})
 }
 
-// readEvent returns the text on a pipe through the next ID, and the size of the server's largest write.
+// readEvent returns the text on a pipe through the next ID, and the size of the server's largest
+// write.
 func readEvent(t *testing.T, conn net.Conn) (event string, largest int) {
 	t.Helper()
 	var chunks []byte
@@ -143,7 +145,8 @@ func readEvent(t *testing.T, conn net.Conn) (event string, largest int) {
 	return string(text), largest
 }
 
-// TestHeavilyEscapedLinesAreNotKept: control characters take six bytes each in JSON, whereas base64 adds only a third.
+// TestHeavilyEscapedLinesAreNotKept: control characters take six bytes each in JSON, whereas base64
+// adds only a third.
 func TestHeavilyEscapedLinesAreNotKept(t *testing.T) {
 	const size = 1 << 20
 	var c lineCache

@@ -29,9 +29,9 @@ func (e *endless) List(context.Context, fanout.Filter, bool) (service.Listing, e
 	return service.Listing{Revision: 1, Next: func() (protocol.Change, bool) { return entry, true }, Held: e.held.Load}, nil
 }
 
-// TestSlowListIsDisconnected: a client that reads a list slowly is disconnected when the list's state takes
-// too much memory. A client that does not read is disconnected after a while. Both can tell that their
-// list is incomplete.
+// TestSlowListIsDisconnected: a client that reads a list slowly is disconnected when the list's
+// state takes too much memory. A client that does not read is disconnected after a while. Both can
+// tell that their list is incomplete.
 func TestSlowListIsDisconnected(t *testing.T) {
 	for _, c := range []struct {
 		name  string

@@ -95,7 +95,8 @@ func (p *pipes) get(t *testing.T, request string) net.Conn {
 	return conn
 }
 
-// findNeedle reads in the background, and returns a channel that is closed when the needle has arrived.
+// findNeedle reads in the background, and returns a channel that is closed when the needle has
+// arrived.
 func findNeedle(r io.Reader) <-chan struct{} {
 	found := make(chan struct{})
 	go func() {
@@ -141,7 +142,8 @@ func occupy(t *testing.T, pace *service.Pace) (release func()) {
 	}
 }
 
-// TestBulkReadsShareOneLimit: while other readers hold every turn, no bulk read makes progress, but live events do.
+// TestBulkReadsShareOneLimit: while other readers hold every turn, no bulk read makes progress, but
+// live events do.
 func TestBulkReadsShareOneLimit(t *testing.T) {
 	for name, request := range bulkReads {
 		t.Run(name, func(t *testing.T) {
@@ -211,7 +213,8 @@ func TestStuckReaderHoldsNoTurn(t *testing.T) {
 	}
 }
 
-// TestAbandonedReadsLeaveTheQueue: a read whose client disconnects stops waiting, so it costs later ones nothing.
+// TestAbandonedReadsLeaveTheQueue: a read whose client disconnects stops waiting, so it costs later
+// ones nothing.
 func TestAbandonedReadsLeaveTheQueue(t *testing.T) {
 	for name, request := range bulkReads {
 		t.Run(name, func(t *testing.T) {
@@ -241,7 +244,8 @@ func (h *heldTurns) Take(context.Context) (func(), error) {
 	return func() { *h-- }, nil
 }
 
-// TestPanickingListReleasesItsTurn: net/http recovers from a panic, so a leaked turn would block all later lists.
+// TestPanickingListReleasesItsTurn: net/http recovers from a panic, so a leaked turn would block
+// all later lists.
 func TestPanickingListReleasesItsTurn(t *testing.T) {
 	t.Parallel()
 	var held heldTurns

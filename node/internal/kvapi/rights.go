@@ -6,8 +6,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
-// serveRights tells a user whether it may change a key, or some of the keys that match a pattern, so that the web UI can hide
-// what would be rejected.
+// serveRights tells a user whether it may change a key, or some of the keys that match a pattern,
+// so that the web UI can hide what would be rejected.
 func (h *Handler) serveRights(w http.ResponseWriter, r *http.Request) {
 	q, err := parseQuery(r, "match")
 	var pattern string

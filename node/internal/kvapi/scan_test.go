@@ -41,7 +41,8 @@ func (s *scanStore) List(ctx context.Context, filter fanout.Filter, stale bool) 
 	}}, err
 }
 
-// TestScansTakeTurns: scans do not delay another read, stop when their clients leave, and otherwise complete.
+// TestScansTakeTurns: scans do not delay another read, stop when their clients leave, and otherwise
+// complete.
 func TestScansTakeTurns(t *testing.T) {
 	for name, request := range map[string]string{"list": "/v1/kv?match=* HTTP/1.1", "watch": "/v1/watch?match=*&initial HTTP/1.1"} {
 		t.Run(name, func(t *testing.T) {

@@ -94,8 +94,8 @@ func prefixOf(q url.Values, name string) (string, error) {
 	return filter.Prefix(), nil
 }
 
-// startOf returns the lowest key that may follow the parameter after, which is a key or, as in an entry, a
-// pattern.
+// startOf returns the lowest key that may follow the parameter after, which is a key or, as in an
+// entry, a pattern.
 func startOf(q url.Values) (string, error) {
 	after := q.Get("after")
 	if after == "" {
@@ -136,7 +136,8 @@ func (h *Handler) tree(w http.ResponseWriter, r *http.Request) {
 	}, func() { h.respondPaced(w, r, func() any { return pageOf(all, q, listed) }) })
 }
 
-// pageOf returns the page that a query asks for. If scopes is not nil, the page shows only the keys in them.
+// pageOf returns the page that a query asks for. If scopes is not nil, the page shows only the keys
+// in them.
 func pageOf(all fsm.Outline, q treeQuery, scopes []string) treePage {
 	page := treePage{Revision: all.Revision, Keys: all.Len(q.prefix), Entries: []branch{}}
 	entries := all.Entries(q.prefix, q.start)
@@ -190,11 +191,12 @@ func branchOf(e *fsm.Entry) branch {
 	return branch{Key: fanout.SubjectForm(e.Key), Revision: e.Revision, Time: e.Time, Size: &size, Preview: protocol.Preview(e.Value)}
 }
 
-// The rest of this file builds the tree for a user who may list only some scopes. A scope is a key and all keys under
-// it. The scopes are in subject form and sorted, and none contains another.
+// The rest of this file builds the tree for a user who may list only some scopes. A scope is a key
+// and all keys under it. The scopes are in subject form and sorted, and none contains another.
 
-// browseScopes adds the branches directly under the prefix that lead to the scopes, and counts only the keys in them.
-// Scopes come from a user's permissions, so they are few, and there is no next page.
+// browseScopes adds the branches directly under the prefix that lead to the scopes, and counts only
+// the keys in them. Scopes come from a user's permissions, so they are few, and there is no next
+// page.
 func (p *treePage) browseScopes(all fsm.Outline, q treeQuery, scopes []string) {
 	if q.start != "" {
 		return
@@ -233,7 +235,8 @@ func countIn(all fsm.Outline, scopes []string) (keys int) {
 
 // entriesIn yields the entries in the scopes in key order, starting at the key start.
 func entriesIn(all fsm.Outline, scopes []string, start string) iter.Seq[*fsm.Entry] {
-	// A scope is two ranges, with other keys between them: "a" sorts before "a-b", and "a.b" after it.
+	// A scope is two ranges, with other keys between them: "a" sorts before "a-b", and "a.b" after
+	// it.
 	var ranges []string
 	for _, scope := range scopes {
 		key, _ := fanout.ParseSubjectForm(scope)

@@ -55,8 +55,8 @@ func (m *machine) apply(t testing.TB, c fsm.Command) {
 	}
 }
 
-// browse returns the response to a request for the tree, with names for its entries: a key, or a pattern with its
-// number of keys.
+// browse returns the response to a request for the tree, with names for its entries: a key, or a
+// pattern with its number of keys.
 func browse(t testing.TB, h http.Handler, query url.Values) (page treePage, names []string) {
 	t.Helper()
 	w := httptest.NewRecorder()
@@ -79,7 +79,8 @@ func newTree(t testing.TB) (*machine, http.Handler) {
 	return m, New(m, service.NewPace(), nil, 1, t.Context(), nil)
 }
 
-// TestTree: a page lists the direct children of a pattern, with counts. Paging at any size returns each entry once.
+// TestTree: a page lists the direct children of a pattern, with counts. Paging at any size returns
+// each entry once.
 func TestTree(t *testing.T) {
 	m, h := newTree(t)
 	m.set(t, "app.color", "app.color.dark", "app.color-x", "app.menu.a", "app.menu.b.c", "app.", "app..x", "a b.<i>", "top", "é.x")
@@ -184,8 +185,9 @@ func TestTreeRejectsBadParameters(t *testing.T) {
 
 var long = strings.Repeat("x", 1025)
 
-// TestTreeOfAMillionKeys checks that a page does not visit every key under its prefix, and that a search stops early
-// and reaches the end when it is continued. The short test uses a fifth of the keys.
+// TestTreeOfAMillionKeys checks that a page does not visit every key under its prefix, and that a
+// search stops early and reaches the end when it is continued. The short test uses a fifth of the
+// keys.
 func TestTreeOfAMillionKeys(t *testing.T) {
 	tree := func(all int) (*machine, http.Handler) {
 		m, h := newTree(t)

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// TestClose: components stop once, in reverse order. Every call to Close waits for that and returns the same
-// error.
+// TestClose: components stop once, in reverse order. Every call to Close waits for that and returns
+// the same error.
 func TestClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := New()

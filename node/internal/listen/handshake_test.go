@@ -5,7 +5,8 @@ import (
 	"testing/synctest"
 )
 
-// TestHandshakesTakeTurns checks that a handshake waits while all turns are taken, and keeps none while it continues.
+// TestHandshakesTakeTurns checks that a handshake waits while all turns are taken, and keeps none
+// while it continues.
 func TestHandshakesTakeTurns(t *testing.T) {
 	defer func(shared chan struct{}) { handshakeTurns = shared }(handshakeTurns)
 	synctest.Test(t, func(t *testing.T) {

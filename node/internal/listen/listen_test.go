@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/internal/errno"
 )
 
-// TestAddressHeldByChild: a closed listener's descriptor stays open for a moment, as in a child process between
-// fork and exec.
+// TestAddressHeldByChild: a closed listener's descriptor stays open for a moment, as in a child
+// process between fork and exec.
 func TestAddressHeldByChild(t *testing.T) {
 	t.Parallel()
 	l, err := TCP("127.0.0.1:0")

@@ -30,7 +30,8 @@ func (r routed) NewestRoute() time.Time {
 	return time.Time{}
 }
 
-// TestListenFirstWaitsForLateRoute: an initial member also detects a leader whose NATS server connects late.
+// TestListenFirstWaitsForLateRoute: an initial member also detects a leader whose NATS server
+// connects late.
 func TestListenFirstWaitsForLateRoute(t *testing.T) {
 	const first, never = 2500 * time.Millisecond, time.Hour
 	for _, c := range []struct{ route, want time.Duration }{
@@ -55,8 +56,8 @@ type silent struct{ consensus.Host }
 
 func (silent) Over() error { return nil }
 
-// TestShutdownDuringBootstrapIsNotADiskFailure: if Raft shuts down while a node bootstraps, the node does not blame its
-// disk.
+// TestShutdownDuringBootstrapIsNotADiskFailure: if Raft shuts down while a node bootstraps, the
+// node does not blame its disk.
 func TestShutdownDuringBootstrapIsNotADiskFailure(t *testing.T) {
 	log, life := wait.Logger(t), lifecycle.New()
 	identity := datadir.NewIdentityFile(datadir.Identity{Node: "n1", Directory: "d"})
@@ -84,7 +85,8 @@ func TestShutdownDuringBootstrapIsNotADiskFailure(t *testing.T) {
 	}
 }
 
-// TestBootstrapListsPendingNodes: the reason for waiting reads correctly for one node and for several.
+// TestBootstrapListsPendingNodes: the reason for waiting reads correctly for one node and for
+// several.
 func TestBootstrapListsPendingNodes(t *testing.T) {
 	peers := []string{"n1", "n2", "n3"}
 	n2 := Introduction{ID: "n2", Directory: "d2", Bootstrap: &Bootstrap{Peers: peers}}
@@ -102,8 +104,8 @@ func TestBootstrapListsPendingNodes(t *testing.T) {
 	}
 }
 
-// TestSlowInitialMemberDoesNotJoin: a cluster that was bootstrapped with this data directory would reject its join, so
-// the node must finish bootstrapping instead.
+// TestSlowInitialMemberDoesNotJoin: a cluster that was bootstrapped with this data directory would
+// reject its join, so the node must finish bootstrapping instead.
 func TestSlowInitialMemberDoesNotJoin(t *testing.T) {
 	self := datadir.Identity{Node: "n1", Directory: "d1"}
 	own, lost := map[string]string{"n1": "d1"}, map[string]string{"n1": "lost"}

@@ -13,7 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/httpapi"
 )
 
-// TestSlowJoinKeepsConnectionUsable: no read deadline cancels a slow join request, or the retry on the same connection.
+// TestSlowJoinKeepsConnectionUsable: no read deadline cancels a slow join request, or the retry on
+// the same connection.
 func TestSlowJoinKeepsConnectionUsable(t *testing.T) {
 	for name, encoding := range map[string][]string{"with a length": nil, "chunked": {"chunked"}} {
 		t.Run(name, func(t *testing.T) {

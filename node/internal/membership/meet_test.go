@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// TestPauseDoesNotCountAsListening: a node that is paused for longer than it listens still listens afterward.
+// TestPauseDoesNotCountAsListening: a node that is paused for longer than it listens still listens
+// afterward.
 func TestPauseDoesNotCountAsListening(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

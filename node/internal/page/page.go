@@ -1,5 +1,5 @@
-// Package page serves the web UI, which browses and changes keys and shows the state of a node. It uses only the
-// public HTTP API.
+// Package page serves the web UI, which browses and changes keys and shows the state of a node. It
+// uses only the public HTTP API.
 package page
 
 import (

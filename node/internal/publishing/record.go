@@ -11,8 +11,8 @@ import (
 
 const recordPeriod = time.Second // how often a changed record is written
 
-// Record persists the position up to which events have reached all nodes. After a crash, the next leader
-// republishes the events after it.
+// Record persists the position up to which events have reached all nodes. After a crash, the next
+// leader republishes the events after it.
 type Record struct {
 	datadir.Published
 	path string // empty for an in-memory node
@@ -36,8 +36,8 @@ func (r *Record) Sync() error {
 	return r.Save(r.path, true)
 }
 
-// Write writes the record if it has changed, without syncing. After a host crash, the file may hold an older
-// position.
+// Write writes the record if it has changed, without syncing. After a host crash, the file may hold
+// an older position.
 func (r *Record) Write() {
 	if r.path == "" {
 		return

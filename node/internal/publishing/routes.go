@@ -12,9 +12,9 @@ import (
 
 const routePoll = 10 * time.Millisecond // how often the server's routes are checked
 
-// announceRoutes sends this server's routes to the other nodes until the first beacon is accepted, which
-// requires the leader to know them. Events that this node's clients miss until then must be announced as lost,
-// so the exchange has to be quick.
+// announceRoutes sends this server's routes to the other nodes until the first beacon is accepted,
+// which requires the leader to know them. Events that this node's clients miss until then must be
+// announced as lost, so the exchange has to be quick.
 func (p *Publishing) announceRoutes(ctx context.Context) {
 	tick := time.NewTicker(routePoll)
 	defer tick.Stop()
@@ -28,8 +28,8 @@ func (p *Publishing) announceRoutes(ctx context.Context) {
 			announced, due = routes, now
 			backoff.Reset()
 		}
-		// Resend with backoff: the other nodes may not be listening yet, and there may be no leader for a long
-		// time.
+		// Resend with backoff: the other nodes may not be listening yet, and there may be no leader
+		// for a long time.
 		if cluster, ok := p.cluster.Cluster(); ok && len(routes) > 0 && !now.Before(due) {
 			p.send(protocol.Ack{Cluster: cluster.ID, Node: p.options.Node, Routes: routes})
 			due = now.Add(backoff.Next(routePoll, protocol.BeaconPeriod))
@@ -57,8 +57,8 @@ func (p *Publishing) Routes() map[string]uint64 {
 	return routes
 }
 
-// SeesRoute reports whether the server had a route to another node's server at the last check. The checks end
-// with the first accepted beacon. It is for tests.
+// SeesRoute reports whether the server had a route to another node's server at the last check. The
+// checks end with the first accepted beacon. It is for tests.
 func (p *Publishing) SeesRoute(node string) bool {
 	p.since.mu.Lock()
 	defer p.since.mu.Unlock()

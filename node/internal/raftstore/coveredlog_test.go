@@ -10,9 +10,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/walfiles"
 )
 
-// TestCoveredLogSynthesizesEntries: a snapshot has replaced the whole log. Raft still finds the last entry of the
-// snapshot, and placeholders up to the old end of the log. After the next entry is stored, it finds only the last entry
-// of the snapshot.
+// TestCoveredLogSynthesizesEntries: a snapshot has replaced the whole log. Raft still finds the
+// last entry of the snapshot, and placeholders up to the old end of the log. After the next entry
+// is stored, it finds only the last entry of the snapshot.
 func TestCoveredLogSynthesizesEntries(t *testing.T) {
 	snapshots := inMemory()
 	log := &CoveredLog{LogStore: raft.NewInmemStore(), snapshots: snapshots}
@@ -66,8 +66,8 @@ func abstains(t *testing.T, s *Store) (refused bool) {
 	return refused
 }
 
-// TestNoVoteWithAStaleEnd: a snapshot replaces a log that ends at entry 6 of term 1. If Raft would still compare candidates
-// with that entry, the node abstains until it has stored another one.
+// TestNoVoteWithAStaleEnd: a snapshot replaces a log that ends at entry 6 of term 1. If Raft would
+// still compare candidates with that entry, the node abstains until it has stored another one.
 func TestNoVoteWithAStaleEnd(t *testing.T) {
 	for _, c := range []struct {
 		index, term uint64
@@ -95,7 +95,8 @@ func TestNoVoteWithAStaleEnd(t *testing.T) {
 	}
 }
 
-// TestNoVoteBehindASupersededSnapshot: the node abstains until it has all the entries that it once acknowledged.
+// TestNoVoteBehindASupersededSnapshot: the node abstains until it has all the entries that it once
+// acknowledged.
 func TestNoVoteBehindASupersededSnapshot(t *testing.T) {
 	s := memoryStore(t, 0)
 	installSnapshot(t, s, 6, 1)
@@ -111,8 +112,8 @@ func TestNoVoteBehindASupersededSnapshot(t *testing.T) {
 	}
 }
 
-// TestAdjustPrevTerm: a snapshot of term 2 has replaced a log that ended at entry 6 of term 1. Raft accepts a request that
-// follows entry 6 only if it names term 1.
+// TestAdjustPrevTerm: a snapshot of term 2 has replaced a log that ended at entry 6 of term 1. Raft
+// accepts a request that follows entry 6 only if it names term 1.
 func TestAdjustPrevTerm(t *testing.T) {
 	for name, c := range map[string]struct{ snapshot, previous, term, want uint64 }{
 		"the snapshot's last entry":   {6, 6, 2, 1},
@@ -161,7 +162,8 @@ func TestNoPlaceholdersWithoutASnapshot(t *testing.T) {
 	}
 }
 
-// TestDeletingPlaceholdersKeepsTheStaleEnd: Raft deletes them before it stores the leader's entries, which can still fail.
+// TestDeletingPlaceholdersKeepsTheStaleEnd: Raft deletes them before it stores the leader's
+// entries, which can still fail.
 func TestDeletingPlaceholdersKeepsTheStaleEnd(t *testing.T) {
 	t.Parallel()
 	s := newDiskStore(t)

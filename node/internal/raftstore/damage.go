@@ -32,7 +32,8 @@ type facts struct {
 	onlyCopy        bool // this node is the only voter, and has applied the entry
 }
 
-// judge decides what the loss of the entry at index means, both at startup and later. ADR 1 gives the reasons.
+// judge decides what the loss of the entry at index means, both at startup and later. ADR 1 gives
+// the reasons.
 func judge(index uint64, f facts) verdict {
 	switch {
 	case index <= f.snapshot && !f.snapshotCorrupt:

@@ -12,8 +12,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 )
 
-// TestNoRoomForNextSegment: a segment is full and the disk has no room for the next one. The log reports the cause once
-// and rejects all further entries. Once space is freed, it contains every stored entry and accepts more.
+// TestNoRoomForNextSegment: a segment is full and the disk has no room for the next one. The log
+// reports the cause once and rejects all further entries. Once space is freed, it contains every
+// stored entry and accepts more.
 func TestNoRoomForNextSegment(t *testing.T) {
 	t.Parallel()
 	const segment, size = 64 << 10, 1000

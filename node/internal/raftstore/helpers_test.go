@@ -123,7 +123,8 @@ func addSnapshot(t *testing.T, s *Store, index, term uint64) string {
 	return sink.ID()
 }
 
-// installSnapshot stores and restores a snapshot, and then deletes the log, as Raft does on a follower.
+// installSnapshot stores and restores a snapshot, and then deletes the log, as Raft does on a
+// follower.
 func installSnapshot(t *testing.T, s *Store, index, term uint64) {
 	t.Helper()
 	addSnapshot(t, s, index, term)

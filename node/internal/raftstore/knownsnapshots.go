@@ -19,12 +19,13 @@ import (
 
 // knownSnapshots tracks which snapshots exist and which of them are corrupt.
 //
-// It lists a snapshot until it is removed, even if its files are corrupt or missing. It opens a corrupt snapshot only
-// once, and reports it.
+// It lists a snapshot until it is removed, even if its files are corrupt or missing. It opens a
+// corrupt snapshot only once, and reports it.
 //
-// WORKAROUND(hashicorp/raft): remove the list when Raft's own store reports corrupt snapshots. Version 1.7.3 omits
-// those with unreadable metadata. Raft sends followers the first listed snapshot, so it would keep resending the
-// previous one, which the log no longer reaches back to. It rereads other corrupt snapshots every few milliseconds.
+// WORKAROUND(hashicorp/raft): remove the list when Raft's own store reports corrupt snapshots.
+// Version 1.7.3 omits those with unreadable metadata. Raft sends followers the first listed
+// snapshot, so it would keep resending the previous one, which the log no longer reaches back to.
+// It rereads other corrupt snapshots every few milliseconds.
 type knownSnapshots struct {
 	contents snapshotContents
 	found    chan struct{} // one slot; signaled when a corrupt snapshot is found
@@ -48,9 +49,9 @@ type snapshotContents interface {
 	remove(id string) error // returns once the removal is durable
 }
 
-// newKnownSnapshots indexes the snapshots in a store. list holds those with readable metadata, and names holds the
-// names of all. A snapshot with corrupt metadata is either missing from list or has values that contradict its name. It
-// is listed by name with version 0, and never opened.
+// newKnownSnapshots indexes the snapshots in a store. list holds those with readable metadata, and
+// names holds the names of all. A snapshot with corrupt metadata is either missing from list or has
+// values that contradict its name. It is listed by name with version 0, and never opened.
 func newKnownSnapshots(store snapshotContents, list []*raft.SnapshotMeta, names []string) *knownSnapshots {
 	list = slices.DeleteFunc(list, func(m *raft.SnapshotMeta) bool { return !matchesName(m.ID, m) || !slices.Contains(names, m.ID) })
 	k := &knownSnapshots{contents: store, found: make(chan struct{}, 1), list: list, corrupt: make(map[string]error)}
@@ -77,8 +78,8 @@ func (k *knownSnapshots) all() []*raft.SnapshotMeta {
 	return slices.Clone(k.list)
 }
 
-// add lists a snapshot unless it is already listed. Two snapshots with the same term and index hold the same state, and
-// the one started later counts as newer.
+// add lists a snapshot unless it is already listed. Two snapshots with the same term and index hold
+// the same state, and the one started later counts as newer.
 func (k *knownSnapshots) add(m *raft.SnapshotMeta) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -101,8 +102,8 @@ func (k *knownSnapshots) at(id string) int {
 	return slices.IndexFunc(k.list, func(m *raft.SnapshotMeta) bool { return m.ID == id })
 }
 
-// Open implements [raft.SnapshotStore]. The error wraps [ErrCorruptSnapshot], unless too many files are
-// open or the snapshot was just removed.
+// Open implements [raft.SnapshotStore]. The error wraps [ErrCorruptSnapshot], unless too many files
+// are open or the snapshot was just removed.
 func (k *knownSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if err := k.corruption(id); err != nil {
 		return nil, nil, err
@@ -114,8 +115,8 @@ func (k *knownSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, err
 	return meta, in, err
 }
 
-// open opens a snapshot. Its metadata has no checksum, so open compares it with the name and with the metadata that was
-// first read or written.
+// open opens a snapshot. Its metadata has no checksum, so open compares it with the name and with
+// the metadata that was first read or written.
 func (k *knownSnapshots) open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	k.mu.Lock()
 	var was raft.SnapshotMeta
@@ -138,8 +139,8 @@ func (k *knownSnapshots) open(id string) (*raft.SnapshotMeta, io.ReadCloser, err
 	return m, in, nil
 }
 
-// noteCorruption remembers what is wrong with a snapshot, unless it was removed. It returns the error
-// to report.
+// noteCorruption remembers what is wrong with a snapshot, unless it was removed. It returns the
+// error to report.
 func (k *knownSnapshots) noteCorruption(id string, err error) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -164,8 +165,8 @@ func (k *knownSnapshots) corruption(id string) error {
 // corruptCount returns how many corrupt snapshots were found.
 func (k *knownSnapshots) corruptCount() uint64 { return k.count.Load() }
 
-// remove removes a snapshot, even if its files are missing. It unlists the snapshot first, so that a concurrent Open
-// does not report it as corrupt.
+// remove removes a snapshot, even if its files are missing. It unlists the snapshot first, so that
+// a concurrent Open does not report it as corrupt.
 func (k *knownSnapshots) remove(id string) error {
 	k.mu.Lock()
 	before := k.list

@@ -22,8 +22,8 @@ func (c *countedStore) GetLog(index uint64, l *raft.Log) error {
 	return err
 }
 
-// TestLargeEntriesAreReadOnlyWhenSent: if a follower is behind by many large values, the leader reads only those that
-// it sends next, not all of them for each request.
+// TestLargeEntriesAreReadOnlyWhenSent: if a follower is behind by many large values, the leader
+// reads only those that it sends next, not all of them for each request.
 func TestLargeEntriesAreReadOnlyWhenSent(t *testing.T) {
 	t.Parallel()
 	const many, size = 64, 1 << 20
@@ -100,8 +100,8 @@ func largeEntries(from, n, size int) (entries []*raft.Log) {
 	return entries
 }
 
-// TestLargeRequestIsSentInChunks: each chunk continues where the previous one ended. An entry larger than a chunk is
-// sent alone.
+// TestLargeRequestIsSentInChunks: each chunk continues where the previous one ended. An entry
+// larger than a chunk is sent alone.
 func TestLargeRequestIsSentInChunks(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) { // the fake clock keeps ChunksTimeLimit from cutting a request short
@@ -138,8 +138,9 @@ func TestLargeRequestIsSentInChunks(t *testing.T) {
 	})
 }
 
-// TestReplayQueuesFewBytes: Raft queues 32,768 entries for the state machine, so with little memory, even entries of a few
-// kilobytes are read only when they are applied. Entries that arrive after the start are read once.
+// TestReplayQueuesFewBytes: Raft queues 32,768 entries for the state machine, so with little
+// memory, even entries of a few kilobytes are read only when they are applied. Entries that arrive
+// after the start are read once.
 func TestReplayQueuesFewBytes(t *testing.T) {
 	t.Parallel()
 	const size = 10_000
@@ -193,7 +194,8 @@ func (l *interleavedLog) DeleteRange(from, to uint64) error {
 	return l.monotonicLog.DeleteRange(from, to)
 }
 
-// TestDeletedLargeEntryIsForgotten: its remembered term would make Raft accept entries that do not follow the log.
+// TestDeletedLargeEntryIsForgotten: its remembered term would make Raft accept entries that do not
+// follow the log.
 func TestDeletedLargeEntryIsForgotten(t *testing.T) {
 	below := &interleavedLog{monotonicLog: memoryStore(t, 1).Log}
 	log := newLeanLog(below)
@@ -230,7 +232,8 @@ func TestDeletedLargeEntryIsForgotten(t *testing.T) {
 	wantGone("after its content was not found")
 }
 
-// TestOnlyStoredEntriesAreSent: a follower that stored the synthesized entry would skip the snapshot.
+// TestOnlyStoredEntriesAreSent: a follower that stored the synthesized entry would skip the
+// snapshot.
 func TestOnlyStoredEntriesAreSent(t *testing.T) {
 	s := memoryStore(t, 0)
 	installSnapshot(t, s, 4, 1)

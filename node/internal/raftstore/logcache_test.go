@@ -21,8 +21,8 @@ func (c *countedLog) GetLog(index uint64, l *raft.Log) error {
 	return c.InmemStore.GetLog(index, l)
 }
 
-// TestLogCacheSkipsLargeEntries: a new entry is read from memory. A large entry and the rest of its batch are read from
-// the file.
+// TestLogCacheSkipsLargeEntries: a new entry is read from memory. A large entry and the rest of its
+// batch are read from the file.
 func TestLogCacheSkipsLargeEntries(t *testing.T) {
 	store := &countedLog{raft.NewInmemStore(), make(map[uint64]int)}
 	log := newLogCache(store)

@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// wantDirSync fails unless do opens dir and closes it again with no access in between. Only a sync does that, and
-// nothing else about a sync is visible without a power cut.
+// wantDirSync fails unless do opens dir and closes it again with no access in between. Only a sync
+// does that, and nothing else about a sync is visible without a power cut.
 func wantDirSync(t *testing.T, what, dir string, do func()) {
 	t.Helper()
 	fd, err := syscall.InotifyInit1(syscall.IN_NONBLOCK | syscall.IN_CLOEXEC)
@@ -33,8 +33,8 @@ func wantDirSync(t *testing.T, what, dir string, do func()) {
 	t.Errorf("%s synced no directory at or directly under %s", what, dir)
 }
 
-// TestSnapshotDirectoriesAreSynced: otherwise a power failure could remove a snapshot that has replaced the log, or bring
-// back a superseded one.
+// TestSnapshotDirectoriesAreSynced: otherwise a power failure could remove a snapshot that has
+// replaced the log, or bring back a superseded one.
 func TestSnapshotDirectoriesAreSynced(t *testing.T) {
 	s := newDiskStore(t)
 	for _, dir := range []string{s.dir.Snapshots(), s.dir.Path} {

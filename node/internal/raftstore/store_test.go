@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestLastEntryOfEmptyLog: LastEntry returns no error if a snapshot has replaced the whole log. A node without a leader
-// relies on that to export its state.
+// TestLastEntryOfEmptyLog: LastEntry returns no error if a snapshot has replaced the whole log. A
+// node without a leader relies on that to export its state.
 func TestLastEntryOfEmptyLog(t *testing.T) {
 	t.Parallel()
 	s, err := Open(nil, nil, nil)

@@ -17,7 +17,8 @@ type crashingStore struct{ raft.StableStore }
 
 func (crashingStore) Set([]byte, []byte) error { return errors.New("crashed") }
 
-// requestVote starts Raft in dir as one of three voters, sends it a request from a candidate, and stops it.
+// requestVote starts Raft in dir as one of three voters, sends it a request from a candidate, and
+// stops it.
 func requestVote(t *testing.T, dir *datadir.Dir, candidate string, request raft.RequestVoteRequest, crash bool) (granted bool) {
 	t.Helper()
 	s, err := Open(dir, hclog.NewNullLogger(), func(err error) { t.Error(err) })
@@ -50,8 +51,8 @@ func requestVote(t *testing.T, dir *datadir.Dir, candidate string, request raft.
 	return response.Granted
 }
 
-// TestTornVoteIsNotGranted: after a crash between the two writes of a vote, the candidate of the previous vote does not inherit it.
-// A complete vote still survives a restart.
+// TestTornVoteIsNotGranted: after a crash between the two writes of a vote, the candidate of the
+// previous vote does not inherit it. A complete vote still survives a restart.
 func TestTornVoteIsNotGranted(t *testing.T) {
 	t.Parallel()
 	dir, err := datadir.Open(t.TempDir(), false)

@@ -88,8 +88,8 @@ func wantBlocked(t *testing.T, what string, pass func(), do func() error) {
 	}
 }
 
-// TestDeferredEntriesAreReadableButNotStored: a leader's new commands are readable from its log immediately, but are
-// not reported as stored until they are on disk.
+// TestDeferredEntriesAreReadableButNotStored: a leader's new commands are readable from its log
+// immediately, but are not reported as stored until they are on disk.
 func TestDeferredEntriesAreReadableButNotStored(t *testing.T) {
 	withSlowDisk(t, func(t *testing.T, w *writeBehind, _ *steadyLeader, gate chan error) {
 		for i := uint64(3); i <= 5; i++ {
@@ -137,8 +137,8 @@ func TestStoredBeforeRaftActs(t *testing.T) {
 	}
 }
 
-// TestLeaderStepsDownOnDeferredWriteError: a leader steps down if it fails to store an entry that Raft assumes is
-// stored. The entry is not reported as stored.
+// TestLeaderStepsDownOnDeferredWriteError: a leader steps down if it fails to store an entry that
+// Raft assumes is stored. The entry is not reported as stored.
 func TestLeaderStepsDownOnDeferredWriteError(t *testing.T) {
 	withSlowDisk(t, func(t *testing.T, w *writeBehind, leader *steadyLeader, gate chan error) {
 		if err := w.StoreLog(entry(3, 10)); err != nil {

@@ -41,8 +41,8 @@ type Digest struct {
 	Hash string `json:"hash,omitempty"`
 }
 
-// digest returns the Digest of the state at a recent or imminent revision. Members of different releases must agree on
-// it, so any change to the hash needs a new [DigestPath].
+// digest returns the Digest of the state at a recent or imminent revision. Members of different
+// releases must agree on it, so any change to the hash needs a new [DigestPath].
 func (r Replica) digest(ctx context.Context, revision uint64) (Digest, error) {
 	entries, err := r.at(ctx, revision)
 	if err != nil {
@@ -103,9 +103,11 @@ func (r Replica) at(ctx context.Context, revision uint64) (iter.Seq[fsm.Entry], 
 	}, nil
 }
 
-// firstChanges returns each key's first event after revision. It covers every change that was applied before the call.
+// firstChanges returns each key's first event after revision. It covers every change that was
+// applied before the call.
 func (r Replica) firstChanges(ctx context.Context, all fanout.Filter, revision uint64) (map[string]*fanout.Event, error) {
-	// A change is visible in the store shortly before it is in the ring, so wait for the latest one.
+	// A change is visible in the store shortly before it is in the ring, so wait for the latest
+	// one.
 	changes, err := r.Machine.Since(all, revision)
 	if err != nil {
 		return nil, errOvertaken
@@ -137,7 +139,8 @@ func await(ctx context.Context, position func() uint64, revision uint64) bool {
 	return true
 }
 
-// setHash is the XOR of the hashes of entries, so their order does not matter. Keys are unique, so no two cancel out.
+// setHash is the XOR of the hashes of entries, so their order does not matter. Keys are unique, so
+// no two cancel out.
 type setHash struct {
 	sum     [sha256.Size]byte
 	count   int

@@ -14,18 +14,19 @@ import (
 // allKeys is the prefix that covers every key.
 const allKeys = ">"
 
-// Keys are a user's rights in terms of key prefixes, in subject form. A prefix covers the key itself and every key
-// under it. Write implies read.
+// Keys are a user's rights in terms of key prefixes, in subject form. A prefix covers the key
+// itself and every key under it. Write implies read.
 type Keys struct{ Read, Write []string }
 
-// The requests that each right allows. The history of a key is read with get and since, so it needs no entry.
+// The requests that each right allows. The history of a key is read with get and since, so it needs
+// no entry.
 var (
 	readRequests  = []string{"get", "list", "since", "stale.get", "stale.list", "stale.since"}
 	writeRequests = []string{"put", "delete", "renew", "batch"}
 )
 
-// Permissions expands k into the NATS permissions of a user, from which those for bundles and HTTP follow. The allow
-// and deny lists of extra, which may be nil, are added.
+// Permissions expands k into the NATS permissions of a user, from which those for bundles and HTTP
+// follow. The allow and deny lists of extra, which may be nil, are added.
 func (k Keys) Permissions(user string, s protocol.Subjects, extra *server.Permissions) (*server.Permissions, error) {
 	_ = s.Check() // fills in the defaults; invalid roots are reported elsewhere
 	readable := slices.Concat(k.Read, k.Write)
@@ -87,8 +88,8 @@ func checkPrefix(prefix string) error {
 	return nil
 }
 
-// covering returns the subjects under root for all keys with one of the prefixes. Clients may send non-ASCII white
-// space as it is or percent-encoded.
+// covering returns the subjects under root for all keys with one of the prefixes. Clients may send
+// non-ASCII white space as it is or percent-encoded.
 func covering(root string, prefixes []string) (subjects []string) {
 	for _, prefix := range prefixes {
 		if prefix == allKeys {

@@ -28,8 +28,8 @@ const (
 	maxRemembered = 4096 // wrong passwords, for each user
 )
 
-// bcryptSlots keeps logins from occupying more than half of the cores. A user waits for one slot at a time, so users
-// take turns.
+// bcryptSlots keeps logins from occupying more than half of the cores. A user waits for one slot at
+// a time, so users take turns.
 var bcryptSlots = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
 
 var hash = regexp.MustCompile(`^\$2[abxy]\$\d{2}\$`)
@@ -41,8 +41,8 @@ type digest = [sha256.Size]byte
 
 // Password checks the logins of one user, over both NATS and HTTP.
 //
-// bcrypt takes about 0.1 s, so it runs once for each distinct password, in the order of arrival, and never again once it
-// has accepted one.
+// bcrypt takes about 0.1 s, so it runs once for each distinct password, in the order of arrival,
+// and never again once it has accepted one.
 type Password struct {
 	stored string // the password itself, or its bcrypt hash
 	hashed bool
@@ -68,8 +68,8 @@ func NewPassword(stored string) *Password {
 // Same reports whether p and other check against the same password or hash.
 func (p *Password) Same(other *Password) bool { return other != nil && p.stored == other.stored }
 
-// Check returns nil if a client has presented the correct password. Otherwise it returns [ErrWrongPassword] or
-// [ErrUnchecked]. It may wait for several runs of bcrypt.
+// Check returns nil if a client has presented the correct password. Otherwise it returns
+// [ErrWrongPassword] or [ErrUnchecked]. It may wait for several runs of bcrypt.
 func (p *Password) Check(ctx context.Context, password string) error {
 	key := []byte(password)
 	if p.hashed {
@@ -81,7 +81,8 @@ func (p *Password) Check(ctx context.Context, password string) error {
 		return err
 	}
 	defer func() { <-p.turn }()
-	// Without a limit, the queue could grow forever, because nats-server does not report that a waiting client has left.
+	// Without a limit, the queue could grow forever, because nats-server does not report that a
+	// waiting client has left.
 	failures, err := p.recall(shown)
 	if !errors.Is(err, ErrUnchecked) || failures-before >= maxAhead || !timing.Acquire(ctx, bcryptSlots) {
 		return err
@@ -116,8 +117,8 @@ func (p *Password) recall(shown digest) (failures int, verdict error) {
 	return p.failures, verdict
 }
 
-// bcryptKey returns the 72 bytes that bcrypt uses of a password: it appends a zero byte, and repeats or truncates the
-// result. A hash accepts every password with the right key, and no other.
+// bcryptKey returns the 72 bytes that bcrypt uses of a password: it appends a zero byte, and
+// repeats or truncates the result. A hash accepts every password with the right key, and no other.
 func bcryptKey(password string) []byte {
 	password += "\x00"
 	key := make([]byte, 72)
@@ -127,15 +128,15 @@ func bcryptKey(password string) []byte {
 	return key
 }
 
-// Throttle slows down clients that keep retrying with wrong credentials, whose connections and TLS handshakes would
-// otherwise take CPU time from the others.
+// Throttle slows down clients that keep retrying with wrong credentials, whose connections and TLS
+// handshakes would otherwise take CPU time from the others.
 type Throttle struct{ prompt *rate.Limiter }
 
 // NewThrottle returns a Throttle for one listener.
 func NewThrottle() Throttle { return Throttle{rate.NewLimiter(10, 100)} }
 
-// Wait precedes a rejection. It takes a second if rejections are frequent, which is less than the 2 s after which
-// nats.go would report a timeout instead.
+// Wait precedes a rejection. It takes a second if rejections are frequent, which is less than the 2
+// s after which nats.go would report a timeout instead.
 func (t Throttle) Wait(ctx context.Context) {
 	if t.prompt.Allow() {
 		return

@@ -25,7 +25,8 @@ func hashedPassword(t *testing.T, password string) *Password {
 	return NewPassword(string(hash))
 }
 
-// blockBcrypt takes every slot, so that bcrypt cannot run until resume is called. Tests that use it cannot be parallel.
+// blockBcrypt takes every slot, so that bcrypt cannot run until resume is called. Tests that use it
+// cannot be parallel.
 func blockBcrypt(t *testing.T) (resume func()) {
 	for range cap(bcryptSlots) {
 		bcryptSlots <- struct{}{}
@@ -55,7 +56,8 @@ func wantCheck(t *testing.T, p *Password, password string, want error) {
 	}
 }
 
-// TestBcryptRunsOncePerPassword: neither an old password nor, once the right one is known, any other needs bcrypt again.
+// TestBcryptRunsOncePerPassword: neither an old password nor, once the right one is known, any
+// other needs bcrypt again.
 func TestBcryptRunsOncePerPassword(t *testing.T) {
 	p := hashedPassword(t, "secret")
 	resume := blockBcrypt(t)
@@ -79,7 +81,8 @@ func TestBcryptRunsOncePerPassword(t *testing.T) {
 	wantCheck(t, p, "never tried", ErrWrongPassword)
 }
 
-// TestGuessesDoNotQueueUp: logins behind many wrong passwords give up without a verdict, so that no backlog outlives its clients.
+// TestGuessesDoNotQueueUp: logins behind many wrong passwords give up without a verdict, so that no
+// backlog outlives its clients.
 func TestGuessesDoNotQueueUp(t *testing.T) {
 	p := hashedPassword(t, "secret")
 	resume := blockBcrypt(t)
@@ -123,7 +126,8 @@ func TestCanceledLoginLeavesNoVerdict(t *testing.T) {
 	wantCheck(t, p, "secret", nil)
 }
 
-// TestCacheAgreesWithBcrypt: a hash accepts several passwords, and whichever is cached must not lock out the others.
+// TestCacheAgreesWithBcrypt: a hash accepts several passwords, and whichever is cached must not
+// lock out the others.
 func TestCacheAgreesWithBcrypt(t *testing.T) {
 	long := strings.Repeat("x", 72)
 	candidates := []string{"", "\x00", "pw", "pw\x00", "pw\x00pw", "pwpw", long[1:], long, long + "a", long + "b"}

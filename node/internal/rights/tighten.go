@@ -14,8 +14,8 @@ import (
 // maxSpellings bounds the subjects that one denied subject expands to.
 const maxSpellings = 256
 
-// Tighten returns a copy of p that nats-server enforces the way p reads. NATS and HTTP both use the result.
-// [Audit] reports the gaps that cannot be closed.
+// Tighten returns a copy of p that nats-server enforces the way p reads. NATS and HTTP both use the
+// result. [Audit] reports the gaps that cannot be closed.
 func Tighten(p *server.Permissions, subjects protocol.Subjects) (*server.Permissions, error) {
 	if p == nil {
 		return nil, nil
@@ -46,14 +46,16 @@ func Tighten(p *server.Permissions, subjects protocol.Subjects) (*server.Permiss
 	return &tight, nil
 }
 
-// grantsBatches reports whether p allows unscoped batches, or explicitly allows scoped ones. A wildcard such as kv.> with
-// kv.batch denied must not grant scoped batches, because they would bypass the deny rules for single writes.
+// grantsBatches reports whether p allows unscoped batches, or explicitly allows scoped ones. A
+// wildcard such as kv.> with kv.batch denied must not grant scoped batches, because they would
+// bypass the deny rules for single writes.
 func grantsBatches(p *server.SubjectPermission, batch string) bool {
 	return permits(p, batch) || slices.ContainsFunc(p.Allow, func(subject string) bool { return strings.HasPrefix(subject, batch+".") })
 }
 
-// spellings returns every way to write a request subject, or nil if there are more than maxSpellings. A node accepts
-// each non-ASCII white space character both as it is and percent-encoded, whereas nats-server compares bytes.
+// spellings returns every way to write a request subject, or nil if there are more than
+// maxSpellings. A node accepts each non-ASCII white space character both as it is and
+// percent-encoded, whereas nats-server compares bytes.
 func spellings(subject string) []string {
 	all, rest := []string{""}, fanout.PlainBlanks(subject)
 	for {
@@ -77,8 +79,9 @@ func spellings(subject string) []string {
 	return all
 }
 
-// eventSpelling percent-encodes non-ASCII white space in subscribe permissions, as the subjects of events do. Otherwise
-// nats-server would take the rest of the key for a queue group. One space separates a real queue group in the result.
+// eventSpelling percent-encodes non-ASCII white space in subscribe permissions, as the subjects of
+// events do. Otherwise nats-server would take the rest of the key for a queue group. One space
+// separates a real queue group in the result.
 func eventSpelling(entries []string) (spelled []string) {
 	for _, entry := range entries {
 		spelled = append(spelled, strings.Join(strings.Fields(fanout.EscapeBlanks(entry)), " "))
@@ -86,9 +89,10 @@ func eventSpelling(entries []string) (spelled []string) {
 	return spelled
 }
 
-// starGap returns the subjects that an entry of a subscribe allow list exposes by accident, or "". nats-server treats
-// the > of a subscription as an ordinary token, so "a.*" also admits a subscription to "a.>". The extra subjects are
-// deniable unless another entry allows some of them, because a deny rule would override that entry.
+// starGap returns the subjects that an entry of a subscribe allow list exposes by accident, or "".
+// nats-server treats the > of a subscription as an ordinary token, so "a.*" also admits a
+// subscription to "a.>". The extra subjects are deniable unless another entry allows some of them,
+// because a deny rule would override that entry.
 func starGap(entry string, allow []string) (deeper string, deniable bool) {
 	subject, queue, _ := strings.Cut(entry, " ")
 	if subject != "*" && !strings.HasSuffix(subject, ".*") {

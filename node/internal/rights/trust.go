@@ -5,8 +5,8 @@ import (
 	"crypto/x509"
 )
 
-// Trusted reports whether a connection has a verified client certificate from one of cas. The CAs may have been
-// replaced since the handshake.
+// Trusted reports whether a connection has a verified client certificate from one of cas. The CAs
+// may have been replaced since the handshake.
 func Trusted(state *tls.ConnectionState, cas *x509.CertPool) bool {
 	if state == nil || cas == nil {
 		return false

@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// MemberAddress returns a member's address for Raft's configuration. It includes the ID of the member's data directory
-// if that is known, because a vote belongs to a data directory.
+// MemberAddress returns a member's address for Raft's configuration. It includes the ID of the
+// member's data directory if that is known, because a vote belongs to a data directory.
 func MemberAddress(hostPort, directory string) raft.ServerAddress {
 	if directory == "" {
 		return raft.ServerAddress(hostPort)
@@ -23,7 +23,8 @@ func CutAddress(a raft.ServerAddress) (hostPort, directory string) {
 	return hostPort, directory
 }
 
-// HostPorts returns the members with the data directory stripped from each address, for display or dialing.
+// HostPorts returns the members with the data directory stripped from each address, for display or
+// dialing.
 func HostPorts(members []raft.Server) []raft.Server {
 	plain := make([]raft.Server, len(members))
 	for i, s := range members {
@@ -34,7 +35,8 @@ func HostPorts(members []raft.Server) []raft.Server {
 	return plain
 }
 
-// SplitAddress splits host:port. It rejects a host that contains whitespace, as from a space-separated list.
+// SplitAddress splits host:port. It rejects a host that contains whitespace, as from a
+// space-separated list.
 func SplitAddress(addr string) (host string, port int, err error) {
 	host, p, err := net.SplitHostPort(addr)
 	if err == nil && strings.ContainsAny(host, " \t\r\n") {

@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// TestCloseCancelsDials: net/http keeps dialing after a request has ended. After Close, that would read the files of a
-// node that is gone.
+// TestCloseCancelsDials: net/http keeps dialing after a request has ended. After Close, that would
+// read the files of a node that is gone.
 func TestCloseCancelsDials(t *testing.T) {
 	// Without the cancellation, the dial only ends after Timeout.
 	wait.Faster(t, "Close during a dial", Timeout/4, func() time.Duration {

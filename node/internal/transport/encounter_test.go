@@ -9,8 +9,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// process returns a node of a cluster with these voters. A * after them means that it has a leader, and no voters mean that the
-// standing is unknown.
+// process returns a node of a cluster with these voters. A * after them means that it has a leader,
+// and no voters mean that the standing is unknown.
 func process(id, cluster, voters string, restores int) Process {
 	p := Process{Identity: datadir.Identity{Node: id, Cluster: cluster}}
 	if ids, led := strings.CutSuffix(voters, "*"); ids != "" {
@@ -19,7 +19,8 @@ func process(id, cluster, voters string, restores int) Process {
 	return p
 }
 
-// TestWhichClusterStops is the table of decisions in ADR 12, with the cases that resemble each rule.
+// TestWhichClusterStops is the table of decisions in ADR 12, with the cases that resemble each
+// rule.
 func TestWhichClusterStops(t *testing.T) {
 	t.Parallel()
 	const three, five = "n1 n2 n3", "n1 n2 n3 n4 n5"
@@ -110,7 +111,8 @@ func TestRemedyNeedsQuorum(t *testing.T) {
 	}
 }
 
-// TestHandshakeOfManyVotersFits: released nodes reject a larger handshake, so it omits the standing instead.
+// TestHandshakeOfManyVotersFits: released nodes reject a larger handshake, so it omits the standing
+// instead.
 func TestHandshakeOfManyVotersFits(t *testing.T) {
 	t.Parallel()
 	var wire bytes.Buffer

@@ -64,8 +64,8 @@ func (e raftEnd) mustReceive(send func(to raftEnd) error) (rpc raft.RPC) {
 	return rpc
 }
 
-// TestPendingRequestsAreBounded: while Raft does not respond, a peer's retries cannot pile up. That affects no other peer, and ends
-// when Raft responds.
+// TestPendingRequestsAreBounded: while Raft does not respond, a peer's retries cannot pile up. That
+// affects no other peer, and ends when Raft responds.
 func TestPendingRequestsAreBounded(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -102,7 +102,8 @@ func TestPendingRequestsAreBounded(t *testing.T) {
 	}
 }
 
-// TestDeadConnectionsLockOutNoPeer: after a partition, connections that the peer has given up stay open until TCP notices.
+// TestDeadConnectionsLockOutNoPeer: after a partition, connections that the peer has given up stay
+// open until TCP notices.
 func TestDeadConnectionsLockOutNoPeer(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ id, run string }{
@@ -141,7 +142,8 @@ func TestDeadConnectionsLockOutNoPeer(t *testing.T) {
 	}
 }
 
-// TestDialedConnectionsLockOutNoPeer: nothing reads from the idle connections in this node's own pool, but they hold no request.
+// TestDialedConnectionsLockOutNoPeer: nothing reads from the idle connections in this node's own
+// pool, but they hold no request.
 func TestDialedConnectionsLockOutNoPeer(t *testing.T) {
 	t.Parallel()
 	self, peer := newRaftEnd(t, layerOf(t, "n1")), newRaftEnd(t, layerOf(t, "n2"))

@@ -20,8 +20,8 @@ func (c *timedConn) SetDeadline(t time.Time) error { c.read, c.write = t, t; ret
 
 func (c *timedConn) Write(b []byte) (int, error) { return len(b), nil }
 
-// TestDeadlineScalesWithSize: each byte of a request extends the deadlines for the request and its response by PerByte.
-// In a pipeline, the bytes of the previous request also count.
+// TestDeadlineScalesWithSize: each byte of a request extends the deadlines for the request and its
+// response by PerByte. In a pipeline, the bytes of the previous request also count.
 func TestDeadlineScalesWithSize(t *testing.T) {
 	t.Parallel()
 	const size = 4 << 20
@@ -59,7 +59,8 @@ func TestDeadlineScalesWithSize(t *testing.T) {
 	want("the response to a short request", in.read, end.Add(PerByte))
 }
 
-// TestNoticesKeepTheDeadline: the response to a large request keeps its extra time while commit notices and one more request follow.
+// TestNoticesKeepTheDeadline: the response to a large request keeps its extra time while commit
+// notices and one more request follow.
 func TestNoticesKeepTheDeadline(t *testing.T) {
 	const size, following = 1 << 20, 4
 	in, end := new(timedConn), time.Now().Add(Timeout)
@@ -81,8 +82,8 @@ func TestNoticesKeepTheDeadline(t *testing.T) {
 	}
 }
 
-// TestStalledSnapshotTimesOut: if a node stops reading a snapshot, the next write fails after about SnapshotStall,
-// although Raft's deadline for the whole snapshot is hours away.
+// TestStalledSnapshotTimesOut: if a node stops reading a snapshot, the next write fails after about
+// SnapshotStall, although Raft's deadline for the whole snapshot is hours away.
 func TestStalledSnapshotTimesOut(t *testing.T) {
 	t.Parallel()
 	in := &timedConn{}

@@ -25,8 +25,9 @@ func (a *PeerAuth) Describe() Process {
 	return self
 }
 
-// Meet decides what a peer means for this node, and acts on it. If the peer belongs to another cluster, it may stop this
-// node. It returns true if the decision depends on an election in that cluster.
+// Meet decides what a peer means for this node, and acts on it. If the peer belongs to another
+// cluster, it may stop this node. It returns true if the decision depends on an election in that
+// cluster.
 func (a *PeerAuth) Meet(peer Process, contact Contact) (undecided bool) {
 	e := encounter{self: a.Describe(), peer: peer, contact: contact}
 	for _, s := range a.members() {
@@ -57,12 +58,14 @@ func (a *PeerAuth) Meet(peer Process, contact Contact) (undecided bool) {
 	return v == askAgain
 }
 
-// MeetEarlierLeader is [PeerAuth.Meet] for the beacon of a leader that took office before this cluster's.
+// MeetEarlierLeader is [PeerAuth.Meet] for the beacon of a leader that took office before this
+// cluster's.
 func (a *PeerAuth) MeetEarlierLeader(cluster string) {
 	a.Meet(Process{Identity: datadir.Identity{Cluster: cluster}}, earlierLeader)
 }
 
-// rejectOtherCluster rejects a node from another cluster. One of the two nodes has the wrong data directory.
+// rejectOtherCluster rejects a node from another cluster. One of the two nodes has the wrong data
+// directory.
 func (a *PeerAuth) rejectOtherCluster(conn *streamConn, peer Process, contact Contact) error {
 	a.Logger.With("peer", peer.Node).Warn("rejected a node from another cluster; start it with its data directory for this cluster, or with a new one",
 		"address", conn.RemoteAddr().String(), "cluster", peer.Cluster, "own_cluster", a.Self.Get().Cluster)
@@ -77,8 +80,8 @@ func (a *PeerAuth) MissesMember() bool {
 	return len(a.foreign) > 0
 }
 
-// DropOtherClusters closes the connections to nodes of other clusters. It is called once this node learns its own
-// cluster ID, without which it could not reject them.
+// DropOtherClusters closes the connections to nodes of other clusters. It is called once this node
+// learns its own cluster ID, without which it could not reject them.
 func (a *PeerAuth) DropOtherClusters(layer *Layer, cluster string) {
 	layer.closeWhere(func(c *streamConn) bool { return c.peer.Cluster != "" && c.peer.Cluster != cluster })
 }

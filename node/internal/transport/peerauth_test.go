@@ -18,7 +18,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// newLayer returns the Layer of a node with this identity. failed receives the error that stops the node.
+// newLayer returns the Layer of a node with this identity. failed receives the error that stops the
+// node.
 func newLayer(t *testing.T, self datadir.Identity, failed *error) *Layer {
 	t.Helper()
 	log := wait.Logger(t)
@@ -159,8 +160,8 @@ func TestMemberReplacesSecondProcess(t *testing.T) {
 	}
 }
 
-// TestReplacedDiskCannotStopTheMember: a replaced node returns with its old disk while the member restarts, and connects first.
-// The member is still accepted, and the other process stops.
+// TestReplacedDiskCannotStopTheMember: a replaced node returns with its old disk while the member
+// restarts, and connects first. The member is still accepted, and the other process stops.
 func TestReplacedDiskCannotStopTheMember(t *testing.T) {
 	t.Parallel()
 	var none, oldStopped, memberStopped error
@@ -179,8 +180,9 @@ func TestReplacedDiskCannotStopTheMember(t *testing.T) {
 	}
 }
 
-// TestOutdatedConfigurationCannotStopTheLeader: a node that was down while n2's disk was replaced lists the old disk until it has caught
-// up. If that disk returns while the new one is the leader, nobody stops. Without a leader, the configuration decides again.
+// TestOutdatedConfigurationCannotStopTheLeader: a node that was down while n2's disk was replaced
+// lists the old disk until it has caught up. If that disk returns while the new one is the leader,
+// nobody stops. Without a leader, the configuration decides again.
 func TestOutdatedConfigurationCannotStopTheLeader(t *testing.T) {
 	t.Parallel()
 	var none, oldStopped, leaderStopped error
@@ -316,8 +318,8 @@ func TestDropOtherClusters(t *testing.T) {
 	}
 }
 
-// TestPeerExitIsDetected: a peer's process counts as exited once it has closed its last connection, but not if this end
-// closed it.
+// TestPeerExitIsDetected: a peer's process counts as exited once it has closed its last connection,
+// but not if this end closed it.
 func TestPeerExitIsDetected(t *testing.T) {
 	t.Parallel()
 	var none error
@@ -393,9 +395,10 @@ func TestPeerExitIsDetected(t *testing.T) {
 	ended(other, "n2", "n2", "n3")
 }
 
-// TestCopyIsRefused: two processes run on copies of the same data directory. If the member is found elsewhere, the
-// incoming process is refused and told the member's address. Otherwise it is the member, restarted or moved, so it is
-// accepted and any old connections that are still open are closed.
+// TestCopyIsRefused: two processes run on copies of the same data directory. If the member is found
+// elsewhere, the incoming process is refused and told the member's address. Otherwise it is the
+// member, restarted or moved, so it is accepted and any old connections that are still open are
+// closed.
 func TestCopyIsRefused(t *testing.T) {
 	t.Parallel()
 	const member = "10.0.0.2:7000"
@@ -455,8 +458,8 @@ func TestCopyIsRefused(t *testing.T) {
 	}
 }
 
-// TestCopyCheckIsCached: each process is checked only once. If a member's old host is unreachable, only the member's
-// first connection waits for the timeout.
+// TestCopyCheckIsCached: each process is checked only once. If a member's old host is unreachable,
+// only the member's first connection waits for the timeout.
 func TestCopyCheckIsCached(t *testing.T) {
 	t.Parallel()
 	a := NewPeerAuth(PeerAuthOptions{

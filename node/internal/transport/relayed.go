@@ -18,13 +18,16 @@ type Budget struct {
 // MaxStrangers returns the limit of [Port.Strangers].
 func (b Budget) MaxStrangers() int { return b.Strangers + b.Reserved }
 
-// shared returns how many of Strangers may carry relayed requests. The rest are for members that connect.
+// shared returns how many of Strangers may carry relayed requests. The rest are for members that
+// connect.
 func (b Budget) shared() int { return b.Strangers * 3 / 4 }
 
-// initial returns how many connections a follower may open at a node that has told it nothing. Four followers can do so simultaneously.
+// initial returns how many connections a follower may open at a node that has told it nothing. Four
+// followers can do so simultaneously.
 func (b Budget) initial() int { return max(1, min(b.shared()/4, (b.MaxStrangers()+b.Relayed)/24)) }
 
-// Relayed divides a leader's connections among the followers that call [Client.Relay], so that their clients never fill the port.
+// Relayed divides a leader's connections among the followers that call [Client.Relay], so that
+// their clients never fill the port.
 type Relayed struct {
 	port    *Port
 	secrets *Secrets
@@ -49,7 +52,8 @@ type relayedConn struct {
 	idle   time.Time // since when; zero during a request
 }
 
-// NewRelayed returns a Relayed for the requests that arrive at port. members returns the size of the cluster.
+// NewRelayed returns a Relayed for the requests that arrive at port. members returns the size of
+// the cluster.
 func NewRelayed(port *Port, secrets *Secrets, budget Budget, members func() int) *Relayed {
 	return &Relayed{
 		port: port, secrets: secrets, budget: budget, members: members,
@@ -57,8 +61,9 @@ func NewRelayed(port *Port, secrets *Secrets, budget Budget, members func() int)
 	}
 }
 
-// Announce adds a follower's reserve to the response to a health check, for [Client.NoteReserve]. An allowance would come too late
-// for a burst, and would not come at all while the follower's first requests wait for a disk.
+// Announce adds a follower's reserve to the response to a health check, for [Client.NoteReserve].
+// An allowance would come too late for a burst, and would not come at all while the follower's
+// first requests wait for a disk.
 func (l *Relayed) Announce(response http.Header) {
 	response.Set(reserveHeader, strconv.Itoa(l.reserve()))
 }
@@ -71,7 +76,8 @@ func (l *Relayed) reserve() int {
 	return 0 // a node that has not joined yet does not know how many will ask
 }
 
-// unclaimed returns how much of their reserves the other followers have left, including those without a pool.
+// unclaimed returns how much of their reserves the other followers have left, including those
+// without a pool.
 func (l *Relayed) unclaimed(own *relayPool) int {
 	reserve := l.reserve()
 	left := l.budget.Reserved - reserve
@@ -83,8 +89,8 @@ func (l *Relayed) unclaimed(own *relayPool) int {
 	return max(0, left)
 }
 
-// Handler adds the sender's allowance to each response, and closes its connections beyond a fair share. It must be behind
-// [Secrets.Guard], in a server with [WithConn] and [Relayed.ConnState].
+// Handler adds the sender's allowance to each response, and closes its connections beyond a fair
+// share. It must be behind [Secrets.Guard], in a server with [WithConn] and [Relayed.ConnState].
 func (l *Relayed) Handler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if pool := r.Header.Get(relayHeader); pool != "" {
@@ -102,10 +108,12 @@ func (l *Relayed) Handler(next http.Handler) http.Handler {
 	})
 }
 
-// unusedAfter is longer than a round trip, for which even a busy connection looks idle to the leader.
+// unusedAfter is longer than a round trip, for which even a busy connection looks idle to the
+// leader.
 const unusedAfter = 400 * time.Millisecond
 
-// unused returns the idle connections of other pools, if the port is crowded. A follower that was about to use one retries.
+// unused returns the idle connections of other pools, if the port is crowded. A follower that was
+// about to use one retries.
 func (l *Relayed) unused(pool string) (conns []net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -169,8 +177,9 @@ func (l *Relayed) fairShare(own *relayPool, capacity int) int {
 	return max(1, left/large)
 }
 
-// growth returns how many connections a pool may add. They are strangers at first, so it gets half of the room that no other pool
-// was granted. That room is a little larger than [Budget.shared], so that one pool can grow before another has shrunk.
+// growth returns how many connections a pool may add. They are strangers at first, so it gets half
+// of the room that no other pool was granted. That room is a little larger than [Budget.shared], so
+// that one pool can grow before another has shrunk.
 func (l *Relayed) growth(own *relayPool, reserved int) int {
 	room := l.budget.Strangers*13/16 + reserved - l.port.Strangers.Count()
 	for _, p := range l.pools {

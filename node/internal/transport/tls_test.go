@@ -21,8 +21,8 @@ import (
 
 const ourSecret = "sixteen bytes..."
 
-// authorities caches the CA of each secret, because deriving one is slow. [TestTLSRequiresSameSecret] derives one
-// twice.
+// authorities caches the CA of each secret, because deriving one is slow.
+// [TestTLSRequiresSameSecret] derives one twice.
 var authorities sync.Map
 
 func secretTLS(t *testing.T, log io.Writer, secrets ...string) *TLS {
@@ -95,8 +95,8 @@ func as(node *TLS) func(net.Conn, string) (net.Conn, error) {
 	}
 }
 
-// TestTLSRequiresSameSecret: only nodes with the same secret can connect to each other. The log contains the reason for
-// a refusal, but never the secret.
+// TestTLSRequiresSameSecret: only nodes with the same secret can connect to each other. The log
+// contains the reason for a refusal, but never the secret.
 func TestTLSRequiresSameSecret(t *testing.T) {
 	var log bytes.Buffer
 	ours, other := secretTLS(t, &log, ourSecret), secretTLS(t, &log, ourSecret+"!")
@@ -139,7 +139,8 @@ func TestTLSRequiresSameSecret(t *testing.T) {
 	}
 }
 
-// TestHandshakeTimeoutDoesNotBlameTheSecret: a peer that stalls in the handshake has shown nothing about its secret.
+// TestHandshakeTimeoutDoesNotBlameTheSecret: a peer that stalls in the handshake has shown nothing
+// about its secret.
 func TestHandshakeTimeoutDoesNotBlameTheSecret(t *testing.T) {
 	var log bytes.Buffer
 	ours := secretTLS(t, &log, ourSecret)
@@ -180,9 +181,9 @@ func TestSecretCertificates(t *testing.T) {
 	}
 }
 
-// TestOverlappingCredentials: a node with two secrets, or with a secret and certificates, can connect in both
-// directions with nodes that have either one. Nodes with nothing in common cannot connect. This holds for both Raft and
-// NATS routes.
+// TestOverlappingCredentials: a node with two secrets, or with a secret and certificates, can
+// connect in both directions with nodes that have either one. Nodes with nothing in common cannot
+// connect. This holds for both Raft and NATS routes.
 func TestOverlappingCredentials(t *testing.T) {
 	t.Parallel()
 	ca, err := certs.OpenAuthority(t.TempDir())
@@ -221,8 +222,8 @@ func TestOverlappingCredentials(t *testing.T) {
 	}
 }
 
-// TestCertificateRequiresItsKey: anyone who connects sees a node's certificates, and could append them to their own. A
-// certificate is only valid together with its key.
+// TestCertificateRequiresItsKey: anyone who connects sees a node's certificates, and could append
+// them to their own. A certificate is only valid together with its key.
 func TestCertificateRequiresItsKey(t *testing.T) {
 	t.Parallel()
 	ours, other := secretTLS(t, io.Discard, ourSecret), secretTLS(t, io.Discard, ourSecret+"!")

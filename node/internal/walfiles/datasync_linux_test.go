@@ -15,7 +15,8 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// zeroedLog is a log on real files. It counts what reaches them, and fails the test if zeros are written over a stored batch.
+// zeroedLog is a log on real files. It counts what reaches them, and fails the test if zeros are
+// written over a stored batch.
 type zeroedLog struct {
 	types.VFS
 	t      *testing.T
@@ -149,7 +150,8 @@ func TestLargeWritesAreNotWrittenTwice(t *testing.T) {
 	}
 }
 
-// TestZeroingKeepsEveryEntry mixes writes of all sizes with truncations and restarts, over several segments.
+// TestZeroingKeepsEveryEntry mixes writes of all sizes with truncations and restarts, over several
+// segments.
 func TestZeroingKeepsEveryEntry(t *testing.T) {
 	t.Parallel()
 	l, random := newZeroedLog(t), rand.New(rand.NewPCG(1, 2))
@@ -171,7 +173,8 @@ func TestZeroingKeepsEveryEntry(t *testing.T) {
 	l.reopen()
 }
 
-// TestZeroingAfterAFailedWrite: the failure is reported, and after a restart, the log continues behind its last whole batch.
+// TestZeroingAfterAFailedWrite: the failure is reported, and after a restart, the log continues
+// behind its last whole batch.
 func TestZeroingAfterAFailedWrite(t *testing.T) {
 	t.Parallel()
 	torn := func(from, to int) func(osFile, []byte, int64) error {

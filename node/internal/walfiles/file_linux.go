@@ -9,8 +9,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// dropCache makes the next reads of a file come from the disk. After a failed sync, Linux keeps serving pages from its
-// cache that it will never write.
+// dropCache makes the next reads of a file come from the disk. After a failed sync, Linux keeps
+// serving pages from its cache that it will never write.
 func dropCache(path string) error {
 	f, err := os.Open(path)
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/datadir"
 )
 
-// TestChecksumCoversAllMetadata: the database itself does not notice a flipped bit in a key or value.
+// TestChecksumCoversAllMetadata: the database itself does not notice a flipped bit in a key or
+// value.
 func TestChecksumCoversAllMetadata(t *testing.T) {
 	t.Parallel()
 	for old, flipped := range map[string]string{
@@ -27,7 +28,8 @@ func TestChecksumCoversAllMetadata(t *testing.T) {
 	}
 }
 
-// TestNewVoteForgetsThePreviousCandidate: after a crash, that candidate must not get the new term's vote.
+// TestNewVoteForgetsThePreviousCandidate: after a crash, that candidate must not get the new term's
+// vote.
 func TestNewVoteForgetsThePreviousCandidate(t *testing.T) {
 	t.Parallel()
 	log := openVerified(t, t.TempDir(), datadir.LogMark{})

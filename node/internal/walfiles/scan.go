@@ -14,9 +14,10 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// A segment is a header followed by batches, each stored with one sync. A batch is a sequence of frames: its entries,
-// an index if it seals the segment, and a commit. A frame is a type byte, three zero bytes, a four-byte length, and the
-// content, padded to eight bytes. In place of a length, a commit has the checksum of everything since the previous one.
+// A segment is a header followed by batches, each stored with one sync. A batch is a sequence of
+// frames: its entries, an index if it seals the segment, and a commit. A frame is a type byte,
+// three zero bytes, a four-byte length, and the content, padded to eight bytes. In place of a
+// length, a commit has the checksum of everything since the previous one.
 const (
 	headerBytes = 32
 	headerID    = 16 // offset of the segment's ID
@@ -27,8 +28,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // scan describes the intact batches of a segment.
 //
-// WORKAROUND(hashicorp/raft-wal): remove when raft-wal verifies what it reads. Version 0.4.1 checks only the last batch,
-// and takes any corrupt frame for the end of the log.
+// WORKAROUND(hashicorp/raft-wal): remove when raft-wal verifies what it reads. Version 0.4.1 checks
+// only the last batch, and takes any corrupt frame for the end of the log.
 type scan struct {
 	base    uint64   // index of the first entry
 	offsets []uint32 // of each entry's frame; 0 if its batch is corrupt
@@ -69,7 +70,8 @@ func scanSegment(dir string, info types.SegmentInfo) (*scan, error) {
 	return found, found.read(file, writtenSize(file, stat.Size()), info)
 }
 
-// read finds the intact batches that start within size bytes. After a corrupt one, it tries every possible offset.
+// read finds the intact batches that start within size bytes. After a corrupt one, it tries every
+// possible offset.
 func (s *scan) read(file types.ReadableFile, size int64, info types.SegmentInfo) error {
 	disk := &badSectors{ReadableFile: file}
 	r := &pieceReader{file: disk}
@@ -131,8 +133,9 @@ func (s *scan) addBatch(r *pieceReader, start int64) (intact bool, err error) {
 			if err != nil {
 				return false, err
 			}
-			// An entry starts with its index. That tells how many entries corrupt bytes have held, and it exposes what
-			// only looks like a batch: part of a value, or the remains of an overwritten write.
+			// An entry starts with its index. That tells how many entries corrupt bytes have held,
+			// and it exposes what only looks like a batch: part of a value, or the remains of an
+			// overwritten write.
 			index, _ := binary.Uvarint(content)
 			lost, skipped := index-next.last()-1, int64(0)
 			if at == start {

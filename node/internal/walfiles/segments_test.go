@@ -39,8 +39,8 @@ func openSegments(dir string, files *segmentFiles, meta types.MetaStore, size in
 	return found.open(newSegments(dir, files), meta, size)
 }
 
-// TestLogIsReadInPieces: startup reads all entries in order. That must read each byte of the files only about once, in
-// both sealed segments and the newest one.
+// TestLogIsReadInPieces: startup reads all entries in order. That must read each byte of the files
+// only about once, in both sealed segments and the newest one.
 func TestLogIsReadInPieces(t *testing.T) {
 	t.Parallel()
 	const entries, size, segmentBytes = 20_000, 50, 1 << 20
@@ -88,8 +88,9 @@ func TestLogIsReadInPieces(t *testing.T) {
 	}
 }
 
-// TestEntryBeyondTheLimit: an older release without the limit may have stored and acknowledged an entry over 64
-// MiB. It is readable, even from a sealed segment. The short test uses an entry of 4 MiB.
+// TestEntryBeyondTheLimit: an older release without the limit may have stored and acknowledged an
+// entry over 64 MiB. It is readable, even from a sealed segment. The short test uses an entry of 4
+// MiB.
 func TestEntryBeyondTheLimit(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -115,8 +116,8 @@ func TestEntryBeyondTheLimit(t *testing.T) {
 	}
 }
 
-// TestConcurrentLogReaders: the bytes of an entry stay valid until it is decoded, even if other goroutines read other
-// entries.
+// TestConcurrentLogReaders: the bytes of an entry stay valid until it is decoded, even if other
+// goroutines read other entries.
 func TestConcurrentLogReaders(t *testing.T) {
 	t.Parallel()
 	const entries, readers, reads = 1000, 8, 3000
@@ -150,8 +151,8 @@ func TestConcurrentLogReaders(t *testing.T) {
 	all.Wait()
 }
 
-// TestReadDuringPartialWrite reads an entry while the next one is half written. The cached piece then holds only part
-// of the next entry, which must not be used later.
+// TestReadDuringPartialWrite reads an entry while the next one is half written. The cached piece
+// then holds only part of the next entry, which must not be used later.
 func TestReadDuringPartialWrite(t *testing.T) {
 	t.Parallel()
 	files := &halvedFiles{VFS: walfs.New(), between: func() {}}
@@ -240,7 +241,8 @@ func (w countedWriter) ReadAt(b []byte, at int64) (int, error) {
 	return n, err
 }
 
-// TestFullSegmentDropsItsWriter: the writer keeps a buffer for its largest write. The segment stays readable without it.
+// TestFullSegmentDropsItsWriter: the writer keeps a buffer for its largest write. The segment stays
+// readable without it.
 func TestFullSegmentDropsItsWriter(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -265,7 +267,8 @@ func TestFullSegmentDropsItsWriter(t *testing.T) {
 	}
 }
 
-// TestEveryReadIsVerified: an entry goes bad while the log is open, in a sealed segment and in the newest one.
+// TestEveryReadIsVerified: an entry goes bad while the log is open, in a sealed segment and in the
+// newest one.
 func TestEveryReadIsVerified(t *testing.T) {
 	t.Parallel()
 	for offset, want := range map[uint32]string{0: "header is invalid", 7: "header is invalid", inContent: "checksum does not match"} {
@@ -297,7 +300,8 @@ func TestSegmentsServeOnlyTheirEntries(t *testing.T) {
 	}
 }
 
-// TestClosedSegment: a read during a compaction must not stop the node as a corrupt entry would, and a write must fail.
+// TestClosedSegment: a read during a compaction must not stop the node as a corrupt entry would,
+// and a write must fail.
 func TestClosedSegment(t *testing.T) {
 	t.Parallel()
 	create := func(id uint64) types.SegmentWriter {

@@ -32,7 +32,8 @@ type Verified struct {
 	scans map[uint64]*scan // by segment ID
 }
 
-// Verify reads the whole log in dir, and changes nothing. It fails if it cannot tell which entries are lost.
+// Verify reads the whole log in dir, and changes nothing. It fails if it cannot tell which entries
+// are lost.
 //
 // A corrupt batch at the end of the log is a torn write, unless the mark shows that it was synced.
 func Verify(dir string, mark datadir.LogMark) (*Verified, error) {
@@ -87,8 +88,8 @@ func Verify(dir string, mark datadir.LogMark) (*Verified, error) {
 		if endUnknown { // so no snapshot is known to cover it
 			return nil, damage
 		}
-		// After a crash, the newest segment may not exist yet. But raft-wal deletes the replaced ones only after it has
-		// created the new one, so a log that was used has at least one.
+		// After a crash, the newest segment may not exist yet. But raft-wal deletes the replaced
+		// ones only after it has created the new one, so a log that was used has at least one.
 		if len(files) == 0 && meta.hasTerm && (mark.Last == 0 || mark.Segment != info.ID) {
 			return nil, damage
 		}
@@ -101,12 +102,12 @@ func Verify(dir string, mark datadir.LogMark) (*Verified, error) {
 	return v, nil
 }
 
-// checkList checks that the list of segments is consistent, and agrees with the files, whose base indexes are given by
-// ID. After a crash there may be more files, which were about to be deleted. Older releases wrote no checksum for the
-// list.
+// checkList checks that the list of segments is consistent, and agrees with the files, whose base
+// indexes are given by ID. After a crash there may be more files, which were about to be deleted.
+// Older releases wrote no checksum for the list.
 //
-// WORKAROUND(hashicorp/raft-wal): remove when raft-wal checks this. Version 0.4.1 creates missing segments and deletes
-// those that the list lacks.
+// WORKAROUND(hashicorp/raft-wal): remove when raft-wal checks this. Version 0.4.1 creates missing
+// segments and deletes those that the list lacks.
 func checkList(list types.PersistentState, files map[uint64]uint64) error {
 	for id, base := range files {
 		if id >= list.NextSegmentID || len(list.Segments) == 0 {
@@ -129,8 +130,8 @@ func checkList(list types.PersistentState, files map[uint64]uint64) error {
 	return nil
 }
 
-// IntactEntries returns the entries after an index that can still be read from a corrupt log, in order but with gaps.
-// It includes compacted entries, which can stand in for a corrupt snapshot.
+// IntactEntries returns the entries after an index that can still be read from a corrupt log, in
+// order but with gaps. It includes compacted entries, which can stand in for a corrupt snapshot.
 func IntactEntries(dir string, after uint64) iter.Seq[*raft.Log] {
 	return func(yield func(*raft.Log) bool) {
 		for _, info := range salvageList(dir) {
@@ -155,8 +156,9 @@ func IntactEntries(dir string, after uint64) iter.Seq[*raft.Log] {
 	}
 }
 
-// salvageList returns the segments in order, each with the index up to which no later leader replaced its entries. Without
-// valid metadata the file names suffice, because replacing entries always starts a new segment.
+// salvageList returns the segments in order, each with the index up to which no later leader
+// replaced its entries. Without valid metadata the file names suffice, because replacing entries
+// always starts a new segment.
 func salvageList(dir string) []types.SegmentInfo {
 	files, _ := segment.NewFiler(dir, walfs.New()).List()
 	meta, err := readMetadata(dir)

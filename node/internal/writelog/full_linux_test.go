@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/smalldisk"
 )
 
-// TestFullDisk: a full disk may truncate a line. Later lines are complete, and report how many were lost.
+// TestFullDisk: a full disk may truncate a line. Later lines are complete, and report how many were
+// lost.
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	disk := smalldisk.New(t, 1<<20)

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// TestUnwritableFile: lines are dropped without blocking. Once the file is writable again, it records how many
-// are missing.
+// TestUnwritableFile: lines are dropped without blocking. Once the file is writable again, it
+// records how many are missing.
 func TestUnwritableFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "dir", "writes.log")

@@ -54,7 +54,8 @@ func websocketConfig(t *testing.T, addr string, f node.RaftTLS) string {
 	return clustertest.NATSConfigFile(t, fmt.Sprintf("%swebsocket { listen: %q, %s }", clustertest.OneUser, addr, clustertest.TLSBlock(f, true)))
 }
 
-// expiring returns a change for [clustertest.Authority.Issue] that also makes the certificate fit for Config.Certs.
+// expiring returns a change for [clustertest.Authority.Issue] that also makes the certificate fit
+// for Config.Certs.
 func expiring(at time.Time) func(*x509.Certificate) {
 	return func(c *x509.Certificate) { c.NotAfter, c.DNSNames = at, []string{certs.NodeName} }
 }
@@ -96,7 +97,8 @@ func wantExpiry(t *testing.T, n *node.Node, want time.Time) {
 	}
 }
 
-// TestFailedRenewalKeepsExpiry: while a node cannot use a renewed certificate, the metric reports the one in use.
+// TestFailedRenewalKeepsExpiry: while a node cannot use a renewed certificate, the metric reports
+// the one in use.
 func TestFailedRenewalKeepsExpiry(t *testing.T) {
 	t.Parallel()
 	for _, use := range certificateUses {
@@ -132,7 +134,8 @@ func rename(t *testing.T, from, to string) {
 	}
 }
 
-// TestCAExpiry: a certificate is useless once its CA has expired, and deleting the file does not hide that.
+// TestCAExpiry: a certificate is useless once its CA has expired, and deleting the file does not
+// hide that.
 func TestCAExpiry(t *testing.T) {
 	t.Parallel()
 	for _, use := range certificateUses {
@@ -155,7 +158,8 @@ func TestCAExpiry(t *testing.T) {
 	}
 }
 
-// TestWebSocketCertificateReloads: new connections get a renewed certificate. A new CA takes a restart, which is logged.
+// TestWebSocketCertificateReloads: new connections get a renewed certificate. A new CA takes a
+// restart, which is logged.
 func TestWebSocketCertificateReloads(t *testing.T) {
 	t.Parallel()
 	ca, addr, later := clustertest.NewAuthority(t), freeport.Address(t), time.Now().Add(40*time.Minute)
@@ -182,7 +186,8 @@ func TestWebSocketCertificateReloads(t *testing.T) {
 	wait.Eventually(t, "the node asks for a restart", func() bool { return len(log.Lines("settings=websocket.tls.ca_file")) > 0 })
 }
 
-// TestIdleWebSocketReadsNoFiles: only a handshake or a scrape rereads the listener's files, because that parses every user.
+// TestIdleWebSocketReadsNoFiles: only a handshake or a scrape rereads the listener's files, because
+// that parses every user.
 func TestIdleWebSocketReadsNoFiles(t *testing.T) {
 	t.Parallel()
 	var file string

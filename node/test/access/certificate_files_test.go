@@ -24,9 +24,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestBrokenTLSFilesAreIgnored breaks a running node's TLS files in several ways. New connections keep using
-// the last valid files, and the node logs the file's name once per period. Once the files are valid again, they
-// are used.
+// TestBrokenTLSFilesAreIgnored breaks a running node's TLS files in several ways. New connections
+// keep using the last valid files, and the node logs the file's name once per period. Once the
+// files are valid again, they are used.
 func TestBrokenTLSFilesAreIgnored(t *testing.T) {
 	t.Parallel()
 	write := func(t *testing.T, path, text string) {
@@ -193,8 +193,8 @@ func peerOf(addr string, config *tls.Config) (*x509.Certificate, error) {
 	return conn.ConnectionState().PeerCertificates[0], nil
 }
 
-// TestCertificateExpiry: the node reports its earliest certificate expiry, and updates it when the certificate
-// is replaced.
+// TestCertificateExpiry: the node reports its earliest certificate expiry, and updates it when the
+// certificate is replaced.
 func TestCertificateExpiry(t *testing.T) {
 	t.Parallel()
 	until := func(end time.Time) func(*x509.Certificate) {

@@ -28,8 +28,8 @@ func presenting(files node.RaftTLS) []natsgo.Option {
 	return []natsgo.Option{natsgo.RootCAs(files.CA), natsgo.ClientCert(files.Cert, files.Key), natsgo.Timeout(wait.Timeout), natsgo.NoReconnect()}
 }
 
-// TestPinnedCertificatesAreReloaded: removing a certificate from pinned_certs disconnects its clients and no others,
-// and adding one admits it.
+// TestPinnedCertificatesAreReloaded: removing a certificate from pinned_certs disconnects its
+// clients and no others, and adding one admits it.
 func TestPinnedCertificatesAreReloaded(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)
@@ -77,7 +77,8 @@ func TestPinnedCertificatesAreReloaded(t *testing.T) {
 	}
 }
 
-// TestOCSPPeerIsEnforced: with ocsp_peer, a certificate is rejected unless its responder confirms it.
+// TestOCSPPeerIsEnforced: with ocsp_peer, a certificate is rejected unless its responder confirms
+// it.
 func TestOCSPPeerIsEnforced(t *testing.T) {
 	t.Parallel()
 	var asked atomic.Bool

@@ -62,8 +62,8 @@ func TestJoinNeedsTheClusterSecret(t *testing.T) {
 	}
 }
 
-// TestMemberNeedsACommonSecret restarts a member with a new secret. It receives no data until the leader's file lists
-// that secret too, as during a rotation.
+// TestMemberNeedsACommonSecret restarts a member with a new secret. It receives no data until the
+// leader's file lists that secret too, as during a rotation.
 func TestMemberNeedsACommonSecret(t *testing.T) {
 	t.Parallel()
 	var log natstest.LogBuffer

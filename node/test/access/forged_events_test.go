@@ -15,8 +15,8 @@ func TestAnonymousClients(t *testing.T) {
 	clustertest.WantClientRules(t, n, n.NATSURL())
 }
 
-// TestReaderCannotWrite: a user without write permission cannot bypass that by using a write request's subject
-// as a reply subject.
+// TestReaderCannotWrite: a user without write permission cannot bypass that by using a write
+// request's subject as a reply subject.
 func TestReaderCannotWrite(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)

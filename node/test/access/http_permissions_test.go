@@ -37,8 +37,8 @@ func rightsFile(t *testing.T) string {
 	))
 }
 
-// TestPermissionsOverHTTP: an HTTP request is allowed if the NATS users file allows it, just as over NATS. A
-// rejection states the missing permission.
+// TestPermissionsOverHTTP: an HTTP request is allowed if the NATS users file allows it, just as
+// over NATS. A rejection states the missing permission.
 func TestPermissionsOverHTTP(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
@@ -139,8 +139,9 @@ func TestPermissionsOverHTTP(t *testing.T) {
 	}
 }
 
-// TestClientsAndUsageNeedTwoPermissions: a user who was denied each administrative permission by name must not gain a new
-// one with an upgrade, and one who may only list keys must not see the deleted ones.
+// TestClientsAndUsageNeedTwoPermissions: a user who was denied each administrative permission by
+// name must not gain a new one with an upgrade, and one who may only list keys must not see the
+// deleted ones.
 func TestClientsAndUsageNeedTwoPermissions(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
@@ -167,8 +168,9 @@ func TestClientsAndUsageNeedTwoPermissions(t *testing.T) {
 	}
 }
 
-// TestHTTPAuthentication: a user needs the right password. A request without a user is admitted as before: with
-// a token, which may be sent as the password of an unknown user name, or without one on a loopback address.
+// TestHTTPAuthentication: a user needs the right password. A request without a user is admitted as
+// before: with a token, which may be sent as the password of an unknown user name, or without one
+// on a loopback address.
 func TestHTTPAuthentication(t *testing.T) {
 	t.Parallel()
 	const (
@@ -203,8 +205,8 @@ func TestHTTPAuthentication(t *testing.T) {
 	}
 }
 
-// TestHTTPWatchFollowsUserPermissions: an HTTP watch delivers only what its user may subscribe to, and ends
-// when that user is changed or removed. Other watches continue.
+// TestHTTPWatchFollowsUserPermissions: an HTTP watch delivers only what its user may subscribe to,
+// and ends when that user is changed or removed. Other watches continue.
 func TestHTTPWatchFollowsUserPermissions(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
@@ -259,10 +261,10 @@ func TestHTTPWatchFollowsUserPermissions(t *testing.T) {
 	}
 }
 
-// TestHTTPPermissionsMatchNATS compares HTTP's decisions with the NATS server's, for permissions of every form.
-// There is one difference: nats-server treats the > in a subscription as a token, which a permission for a.*
-// covers. The test also checks that users receive bundles for exactly those patterns whose events they may all
-// receive.
+// TestHTTPPermissionsMatchNATS compares HTTP's decisions with the NATS server's, for permissions of
+// every form. There is one difference: nats-server treats the > in a subscription as a token, which
+// a permission for a.* covers. The test also checks that users receive bundles for exactly those
+// patterns whose events they may all receive.
 func TestHTTPPermissionsMatchNATS(t *testing.T) {
 	t.Parallel()
 	permissions := []string{

@@ -18,7 +18,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// withAuthorization sends a request with this Authorization header, or none, and returns the status.
+// withAuthorization sends a request with this Authorization header, or none, and returns the
+// status.
 func withAuthorization(t *testing.T, method, url, authorization string) (int, *http.Response) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(wait.Bounded(t), method, url, nil)
@@ -41,8 +42,8 @@ func basic(user, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(user+":"+password))
 }
 
-// TestTokenIsRequired: on a non-loopback address, requests without a valid token get 401 on every path except
-// health checks, and change nothing.
+// TestTokenIsRequired: on a non-loopback address, requests without a valid token get 401 on every
+// path except health checks, and change nothing.
 func TestTokenIsRequired(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
@@ -158,8 +159,8 @@ func TestBadHTTPConfig(t *testing.T) {
 	}
 }
 
-// TestJoinWithToken: a node joins through another node's HTTPS URL with a token. Without the CA or the token it
-// fails immediately, with the reason, and leaves no files.
+// TestJoinWithToken: a node joins through another node's HTTPS URL with a token. Without the CA or
+// the token it fails immediately, with the reason, and leaves no files.
 func TestJoinWithToken(t *testing.T) {
 	t.Parallel()
 	files := clustertest.NewAuthority(t).Issue()

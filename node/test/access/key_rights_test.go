@@ -44,8 +44,8 @@ func importKeys(t *testing.T, c *nats.Client, keys ...string) (int, error) {
 	}, nil)
 }
 
-// TestOneLineUser: a user with keys can use the whole client within its prefixes, without options and without
-// permission errors in the node's log.
+// TestOneLineUser: a user with keys can use the whole client within its prefixes, without options
+// and without permission errors in the node's log.
 func TestOneLineUser(t *testing.T) {
 	t.Parallel()
 	n, log := startWithUsers(t, shopUser)
@@ -153,7 +153,8 @@ func TestClientFindsPrivateInbox(t *testing.T) {
 	}
 }
 
-// TestClientSurvivesSwitchToKeys: a running client moves to the private inbox when its user is rewritten with keys.
+// TestClientSurvivesSwitchToKeys: a running client moves to the private inbox when its user is
+// rewritten with keys.
 func TestClientSurvivesSwitchToKeys(t *testing.T) {
 	t.Parallel()
 	n, log := startWithUsers(t, `{user: shop, password: p}`)
@@ -200,7 +201,8 @@ func TestTreeOfScopedUser(t *testing.T) {
 	}
 }
 
-// TestRightsAreExplainedAsPrefixes: a user with keys learns its own prefixes, and no one else's, also after a reload.
+// TestRightsAreExplainedAsPrefixes: a user with keys learns its own prefixes, and no one else's,
+// also after a reload.
 func TestRightsAreExplainedAsPrefixes(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithUsers(t, shopUser, `{user: viewer, password: p, keys: {read: flags}}`, `{user: admin, password: p}`)

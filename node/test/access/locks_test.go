@@ -16,7 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestLockNeedsTheRightToRenew: a user who may not renew gets an error, instead of a lock that it would lose later.
+// TestLockNeedsTheRightToRenew: a user who may not renew gets an error, instead of a lock that it
+// would lose later.
 func TestLockNeedsTheRightToRenew(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithUsers(t, shopUser, `{user: limited, password: p, permissions: {publish: {deny: ["kv.renew.>"]}}}`)
@@ -32,8 +33,8 @@ func TestLockNeedsTheRightToRenew(t *testing.T) {
 	}
 }
 
-// TestImpatientLockReportsTheDenial: both the put and the dry run are denied, and the caller gives up right after that. It still
-// gets a permission error, and no unknown outcome.
+// TestImpatientLockReportsTheDenial: both the put and the dry run are denied, and the caller gives
+// up right after that. It still gets a permission error, and no unknown outcome.
 func TestImpatientLockReportsTheDenial(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithUsers(t, `{user: reader, password: p, permissions: {publish: {deny: ["kv.put.>", "kv.renew.>"]}}}`)
@@ -57,8 +58,8 @@ func TestImpatientLockReportsTheDenial(t *testing.T) {
 	}
 }
 
-// TestDeniedLockCleansUpNothing: another denial hides that of the put. A retry and a delete would each wait for a reply that never
-// comes, long after the caller's deadline.
+// TestDeniedLockCleansUpNothing: another denial hides that of the put. A retry and a delete would
+// each wait for a reply that never comes, long after the caller's deadline.
 func TestDeniedLockCleansUpNothing(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithUsers(t, `{user: reader, password: p, permissions: {publish: {deny: ["kv.put.>", "kv.delete.>", "other"]}}}`)

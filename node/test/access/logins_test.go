@@ -48,8 +48,9 @@ func newNKey(t *testing.T) (public string, sign natsgo.SignatureHandler) {
 	return public, key.Sign
 }
 
-// TestFleetLogsInDespiteWrongPasswords: 600 clients with a hashed password log in over NATS and HTTP at a node that has
-// just started, while 300 others use three old ones. Running bcrypt for each would take longer than the test waits.
+// TestFleetLogsInDespiteWrongPasswords: 600 clients with a hashed password log in over NATS and
+// HTTP at a node that has just started, while 300 others use three old ones. Running bcrypt for
+// each would take longer than the test waits.
 func TestFleetLogsInDespiteWrongPasswords(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
@@ -91,8 +92,8 @@ func TestFleetLogsInDespiteWrongPasswords(t *testing.T) {
 	}
 }
 
-// TestLoginsAgreeWithNATSServer: for each kind of credentials and listener, the node admits the same clients as a
-// standalone nats-server with the same file, and as the same users.
+// TestLoginsAgreeWithNATSServer: for each kind of credentials and listener, the node admits the
+// same clients as a standalone nats-server with the same file, and as the same users.
 func TestLoginsAgreeWithNATSServer(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)
@@ -257,8 +258,8 @@ func loggedInAs(t *testing.T, s *server.Server, url string, options []natsgo.Opt
 	return z.Conns[0].AuthorizedUser
 }
 
-// TestReloadDoesNotWaitForHandshakes: a client that stalls in its TLS handshake does not hold up a revocation, and is
-// not told that its credentials are wrong.
+// TestReloadDoesNotWaitForHandshakes: a client that stalls in its TLS handshake does not hold up a
+// revocation, and is not told that its credentials are wrong.
 func TestReloadDoesNotWaitForHandshakes(t *testing.T) {
 	t.Parallel()
 	files := clustertest.NewAuthority(t).Issue()

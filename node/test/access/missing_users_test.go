@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// A member whose clients need no login warns until it gets users, but stays ready and can be the leader. One without a port for
-// clients does not warn.
+// A member whose clients need no login warns until it gets users, but stays ready and can be the
+// leader. One without a port for clients does not warn.
 func TestMemberWithoutUsersWarns(t *testing.T) {
 	t.Parallel()
 	const warning = "has no users"

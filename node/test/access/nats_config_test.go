@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestUnsupportedNATSConfigIsRejected: settings that would be ignored, or would weaken the restrictions, are
-// rejected by name. Nothing is started.
+// TestUnsupportedNATSConfigIsRejected: settings that would be ignored, or would weaken the
+// restrictions, are rejected by name. Nothing is started.
 func TestUnsupportedNATSConfigIsRejected(t *testing.T) {
 	t.Parallel()
 	const nkey = "UDXU4RCSJNZOIQHZNWXHXORDPRTGNJAHAHFRGZNEEJCPQTT2M7NLCNF4"
@@ -97,8 +97,8 @@ func TestUnsupportedNATSConfigIsRejected(t *testing.T) {
 	})
 }
 
-// TestCertificateWithByteOrderMark: nats-server reads certificates itself, and does not accept a byte order
-// mark.
+// TestCertificateWithByteOrderMark: nats-server reads certificates itself, and does not accept a
+// byte order mark.
 func TestCertificateWithByteOrderMark(t *testing.T) {
 	t.Parallel()
 	files := clustertest.NewAuthority(t).Issue()

@@ -56,8 +56,8 @@ func TestClientsCannotForge(t *testing.T) {
 	}
 }
 
-// TestClientsCannotListenToRequests: no kind of subscription lets a client receive a request, or take
-// it away from the node.
+// TestClientsCannotListenToRequests: no kind of subscription lets a client receive a request, or
+// take it away from the node.
 func TestClientsCannotListenToRequests(t *testing.T) {
 	t.Parallel()
 	const requests = 200
@@ -98,8 +98,8 @@ func TestClientsCannotListenToRequests(t *testing.T) {
 	clustertest.WantValue(t, n, "k", fmt.Sprint(requests-2), n.Revision())
 }
 
-// TestNodeCannotBeMadeToForge sends requests with reply subjects on which the node could publish for
-// the client.
+// TestNodeCannotBeMadeToForge sends requests with reply subjects on which the node could publish
+// for the client.
 func TestNodeCannotBeMadeToForge(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -179,8 +179,8 @@ func TestNodeUsers(t *testing.T) {
 	}
 }
 
-// TestUnknownUserIsRefused: a client with wrong credentials is refused, even though one without credentials is
-// accepted.
+// TestUnknownUserIsRefused: a client with wrong credentials is refused, even though one without
+// credentials is accepted.
 func TestUnknownUserIsRefused(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

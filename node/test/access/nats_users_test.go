@@ -51,8 +51,8 @@ func everyKind(t *testing.T) (file string, users map[string]natsgo.Option) {
 	}
 }
 
-// TestUsersAreRestrictedLikeAllClients: the operator's users have the same restrictions as all clients,
-// whatever the configuration permits. A client without credentials is refused.
+// TestUsersAreRestrictedLikeAllClients: the operator's users have the same restrictions as all
+// clients, whatever the configuration permits. A client without credentials is refused.
 func TestUsersAreRestrictedLikeAllClients(t *testing.T) {
 	t.Parallel()
 	file, users := everyKind(t)
@@ -89,8 +89,8 @@ func local(t *testing.T, n *node.Node) string {
 	return u.Scheme + "://" + net.JoinHostPort("127.0.0.1", u.Port())
 }
 
-// TestSampleUsers runs the configuration in docs/security.md: a user for one prefix can use only that,
-// and clients need TLS.
+// TestSampleUsers runs the configuration in docs/security.md: a user for one prefix can use only
+// that, and clients need TLS.
 func TestSampleUsers(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)
@@ -140,8 +140,8 @@ func TestSampleUsers(t *testing.T) {
 	}
 }
 
-// TestNATSCertificateReload: the NATS server picks up a replaced certificate without a restart, and ignores an
-// invalid one.
+// TestNATSCertificateReload: the NATS server picks up a replaced certificate without a restart, and
+// ignores an invalid one.
 func TestNATSCertificateReload(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)
@@ -204,8 +204,8 @@ func TestClientCertificates(t *testing.T) {
 	}
 }
 
-// TestSecureRoutes: two nodes with route certificates forward events on non-loopback addresses. A NATS server
-// without a certificate cannot connect.
+// TestSecureRoutes: two nodes with route certificates forward events on non-loopback addresses. A
+// NATS server without a certificate cannot connect.
 func TestSecureRoutes(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)

@@ -79,7 +79,8 @@ func (g *grantNode) received(subject, queue string, keys ...string) (subjects []
 	}
 	natstest.Flush(g.t, ctx, user)
 	natstest.Flush(g.t, ctx, admin)
-	// The server handles the publisher's messages in order, so a further put shows that the others were delivered.
+	// The server handles the publisher's messages in order, so a further put shows that the others
+	// were delivered.
 	for _, key := range append(keys, keys[len(keys)-1]) {
 		if _, err := g.Put(ctx, key, []byte("v")); err != nil {
 			g.t.Fatal(err)

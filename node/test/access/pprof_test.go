@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestProfilesAreOffByDefault: importing nats-server registers profiles on http.DefaultServeMux, and none of them is
-// reachable through a node.
+// TestProfilesAreOffByDefault: importing nats-server registers profiles on http.DefaultServeMux,
+// and none of them is reachable through a node.
 func TestProfilesAreOffByDefault(t *testing.T) {
 	t.Parallel()
 	url := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()
@@ -23,7 +23,8 @@ func TestProfilesAreOffByDefault(t *testing.T) {
 	}
 }
 
-// TestProfilesNeedAnAdmin: only an administrator gets profiles, not from another site's page, and never the command line.
+// TestProfilesNeedAnAdmin: only an administrator gets profiles, not from another site's page, and
+// never the command line.
 func TestProfilesNeedAnAdmin(t *testing.T) {
 	t.Parallel()
 	const site, gzip = "https://app.example.com", "\x1f\x8b"
@@ -73,7 +74,8 @@ func TestProfilesNeedAnAdmin(t *testing.T) {
 	}
 }
 
-// TestProfilesInFlightAreLimited: a fifth profile is rejected, and a client that disconnects frees its slot.
+// TestProfilesInFlightAreLimited: a fifth profile is rejected, and a client that disconnects frees
+// its slot.
 func TestProfilesInFlightAreLimited(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)

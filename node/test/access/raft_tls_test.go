@@ -49,8 +49,8 @@ func secureTransport(t *testing.T, secure *transport.TLS) *raft.NetworkTransport
 	return transport
 }
 
-// askVote requests a vote from another node, using these files. The error is for a failed request, not for a
-// denied vote.
+// askVote requests a vote from another node, using these files. The error is for a failed request,
+// not for a denied vote.
 func askVote(t *testing.T, files *node.RaftTLS, addr string) error {
 	t.Helper()
 	var secure *transport.TLS
@@ -66,8 +66,8 @@ func askVote(t *testing.T, files *node.RaftTLS, addr string) error {
 	return transport.RequestVote("", raft.ServerAddress(addr), &raft.RequestVoteRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, &reply)
 }
 
-// TestRaftTLSRefusesInvalidCertificates: a connection without a valid certificate gets no response on the Raft
-// port. The node logs the reason once per period.
+// TestRaftTLSRefusesInvalidCertificates: a connection without a valid certificate gets no response
+// on the Raft port. The node logs the reason once per period.
 func TestRaftTLSRefusesInvalidCertificates(t *testing.T) {
 	t.Parallel()
 	ours, theirs := clustertest.NewAuthority(t), clustertest.NewAuthority(t)
@@ -133,8 +133,8 @@ func TestRaftTLSRefusesInvalidCertificates(t *testing.T) {
 	})
 }
 
-// TestRaftTLSChecksDialledNode: a node is not accepted if its certificate is not for the address that
-// was dialled, or is from another CA.
+// TestRaftTLSChecksDialledNode: a node is not accepted if its certificate is not for the address
+// that was dialled, or is from another CA.
 func TestRaftTLSChecksDialledNode(t *testing.T) {
 	t.Parallel()
 	ours, theirs := clustertest.NewAuthority(t), clustertest.NewAuthority(t)
@@ -179,8 +179,8 @@ func TestRaftTLSClosesIdleConnection(t *testing.T) {
 	}
 }
 
-// TestRaftTLSCluster: three nodes elect a leader, replicate and restore over encrypted connections. No
-// connection carries a written value in plain text.
+// TestRaftTLSCluster: three nodes elect a leader, replicate and restore over encrypted connections.
+// No connection carries a written value in plain text.
 func TestRaftTLSCluster(t *testing.T) {
 	t.Parallel()
 	const secret = "a value that nobody on the way may read"
@@ -213,8 +213,8 @@ func TestRaftTLSCluster(t *testing.T) {
 	}
 }
 
-// TestRaftTLSReload: new files apply to the next connection, without a restart. Invalid files do not,
-// and are logged once.
+// TestRaftTLSReload: new files apply to the next connection, without a restart. Invalid files do
+// not, and are logged once.
 func TestRaftTLSReload(t *testing.T) {
 	t.Parallel()
 	before, after := clustertest.NewAuthority(t), clustertest.NewAuthority(t)

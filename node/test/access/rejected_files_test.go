@@ -12,8 +12,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestRejectedFileIsAProblem: each file that a node reloads shows in the status and the metrics while it cannot be used, and the
-// node stays ready. All nodes run simultaneously, because a problem takes several seconds to appear.
+// TestRejectedFileIsAProblem: each file that a node reloads shows in the status and the metrics
+// while it cannot be used, and the node stays ready. All nodes run simultaneously, because a
+// problem takes several seconds to appear.
 func TestRejectedFileIsAProblem(t *testing.T) {
 	t.Parallel()
 	type rejection struct {

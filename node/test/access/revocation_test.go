@@ -84,8 +84,8 @@ func wantNextPut(t *testing.T, n *node.Node, watch io.Reader) {
 	t.Error("a watch with valid credentials was closed")
 }
 
-// TestRevokedHTTPCredentialsEndWatches: removing a token or a user, or changing a password, ends the watches that it
-// opened and no others, even if they share an HTTP/2 connection.
+// TestRevokedHTTPCredentialsEndWatches: removing a token or a user, or changing a password, ends
+// the watches that it opened and no others, even if they share an HTTP/2 connection.
 func TestRevokedHTTPCredentialsEndWatches(t *testing.T) {
 	t.Parallel()
 	for _, http2 := range []bool{false, true} {
@@ -119,8 +119,8 @@ func TestRevokedHTTPCredentialsEndWatches(t *testing.T) {
 	}
 }
 
-// TestReplacedCAEndsHTTPAccess: once a CA is replaced, its certificates have no access on the connections that they
-// opened earlier.
+// TestReplacedCAEndsHTTPAccess: once a CA is replaced, its certificates have no access on the
+// connections that they opened earlier.
 func TestReplacedCAEndsHTTPAccess(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
@@ -143,8 +143,8 @@ func TestReplacedCAEndsHTTPAccess(t *testing.T) {
 	}
 }
 
-// TestRevokedNATSCredentialsDisconnect: removing an NKey, the user of a certificate, or a CA disconnects their clients,
-// also over WebSocket, and no others.
+// TestRevokedNATSCredentialsDisconnect: removing an NKey, the user of a certificate, or a CA
+// disconnects their clients, also over WebSocket, and no others.
 func TestRevokedNATSCredentialsDisconnect(t *testing.T) {
 	t.Parallel()
 	kept, dropped := clustertest.NewAuthority(t), clustertest.NewAuthority(t)
@@ -190,8 +190,8 @@ func TestRevokedNATSCredentialsDisconnect(t *testing.T) {
 	}
 }
 
-// TestPasswordRotation follows the steps in docs/security.md. No client that follows them is disconnected or rejected,
-// and the old password ends up useless.
+// TestPasswordRotation follows the steps in docs/security.md. No client that follows them is
+// disconnected or rejected, and the old password ends up useless.
 func TestPasswordRotation(t *testing.T) {
 	t.Parallel()
 	user := func(name, password string) string {

@@ -9,8 +9,8 @@ import (
 
 // This file generates users, and decides what they may read without the code under test.
 
-// Prefixes and keys in subject form, chosen to be easily confused. Keys that end in ~ and a letter can be recognized by
-// name in any reply.
+// Prefixes and keys in subject form, chosen to be easily confused. Keys that end in ~ and a letter
+// can be recognized by name in any reply.
 var (
 	modelPrefixes = []string{"a", "a.b", "a.b.c", "ab", "all", "n\u00a0b", "n\u00a0b.x"}
 	modelKeys     = []string{"a", "a%2E", "a-b.~A", "a.~B", "a.%2E~C", "a.b", "a.b.~D", "a.b.c.~E", "a.bc.~F", "ab", "ab.~G", "all.~H",

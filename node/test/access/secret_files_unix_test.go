@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestExposedSecretFilesWarning: at startup, a node logs each secret file that other users can change, with the
-// remedy.
+// TestExposedSecretFilesWarning: at startup, a node logs each secret file that other users can
+// change, with the remedy.
 func TestExposedSecretFilesWarning(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

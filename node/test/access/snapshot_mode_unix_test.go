@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// The operator has created the data directory with mode 0755, and an earlier release has left the snapshots world-readable.
+// The operator has created the data directory with mode 0755, and an earlier release has left the
+// snapshots world-readable.
 func TestSnapshotsAreAsPrivateAsTheLog(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)

@@ -42,8 +42,9 @@ func admits(n *node.Node, options ...natsgo.Option) bool {
 	return err == nil
 }
 
-// TestUserReload: a node applies changed users, passwords and permissions without a restart. Clients whose user
-// was removed or has a new password are disconnected, and all others stay connected.
+// TestUserReload: a node applies changed users, passwords and permissions without a restart.
+// Clients whose user was removed or has a new password are disconnected, and all others stay
+// connected.
 func TestUserReload(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
@@ -52,7 +53,8 @@ func TestUserReload(t *testing.T) {
 	config.Routes, other.Routes, other.ID = freeport.Address(t), freeport.Address(t), "n2"
 	config.ClusterSecret, other.ClusterSecret = "long enough", "long enough"
 	other.JoinRoutes, other.Subjects = []string{config.Routes}, nats.Subjects{Watch: "others", KV: "theirs"}
-	// Otherwise a client whose handshake times out would try the other node, which does not know these users.
+	// Otherwise a client whose handshake times out would try the other node, which does not know
+	// these users.
 	config.NoAdvertise, other.NoAdvertise = true, true
 	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(
 		`{user: stays, password: secret}`, `{user: goes, password: secret}`, `{user: changes, password: secret}`, `{user: shrinks, password: secret}`))
@@ -148,8 +150,8 @@ func TestUserReload(t *testing.T) {
 	wait.Eventually(t, "the log reports that the file was reverted", func() bool { return len(log.Lines("was reverted")) == 1 })
 }
 
-// TestReloadAddsFirstUsers: once users are added to a file that had none, clients without credentials are
-// refused.
+// TestReloadAddsFirstUsers: once users are added to a file that had none, clients without
+// credentials are refused.
 func TestReloadAddsFirstUsers(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -173,8 +175,8 @@ func TestReloadAddsFirstUsers(t *testing.T) {
 	}
 }
 
-// TestWatchSurvivesDeniedKey: a watch of all keys receives its events in bundles. If its user loses access to
-// one key, it keeps following the others.
+// TestWatchSurvivesDeniedKey: a watch of all keys receives its events in bundles. If its user loses
+// access to one key, it keeps following the others.
 func TestWatchSurvivesDeniedKey(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
@@ -213,9 +215,9 @@ func TestWatchSurvivesDeniedKey(t *testing.T) {
 	events(10)
 }
 
-// TestUserReloadWithBcryptIsFast: while the server reloads its users, clients with bcrypt passwords do not keep
-// new clients waiting. Checking each of them again would take a minute here, which is longer than the test
-// waits.
+// TestUserReloadWithBcryptIsFast: while the server reloads its users, clients with bcrypt passwords
+// do not keep new clients waiting. Checking each of them again would take a minute here, which is
+// longer than the test waits.
 func TestUserReloadWithBcryptIsFast(t *testing.T) {
 	t.Parallel()
 	hash := func(password string, cost int) string {
@@ -233,7 +235,8 @@ func TestUserReloadWithBcryptIsFast(t *testing.T) {
 	for i := range clients {
 		clients[i] = clustertest.Connect(t, n.NATSURL(), natsgo.UserInfo("a", "secret"), natsgo.NoReconnect())
 	}
-	// The same password, with a hash that takes at least 70 ms to check. The clients stay connected.
+	// The same password, with a hash that takes at least 70 ms to check. The clients stay
+	// connected.
 	slow := fmt.Sprintf(`{user: a, password: "%s"}`, hash("secret", 10))
 	replace(t, config.NATSConfig, usersText(slow, `{user: b, password: secret}`))
 	soon := func(user, password string) {

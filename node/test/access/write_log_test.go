@@ -17,9 +17,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestWriteLog: each change to a key is logged once in the cluster. An HTTP write is logged with its user and
-// address by the node that received it, even a follower. A NATS write is logged with its reply subject by the
-// leader.
+// TestWriteLog: each change to a key is logged once in the cluster. An HTTP write is logged with
+// its user and address by the node that received it, even a follower. A NATS write is logged with
+// its reply subject by the leader.
 func TestWriteLog(t *testing.T) {
 	t.Parallel()
 	users := rightsFile(t)

@@ -19,9 +19,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestFromBackup: a lost cluster is replaced by one bootstrapped from its backup, while clients keep writing
-// and watching. No write that the new cluster acknowledged is lost, and no watch sees the keys as deleted. A
-// later start ignores the backup, and other nodes join.
+// TestFromBackup: a lost cluster is replaced by one bootstrapped from its backup, while clients
+// keep writing and watching. No write that the new cluster acknowledged is lost, and no watch sees
+// the keys as deleted. A later start ignores the backup, and other nodes join.
 func TestFromBackup(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -100,8 +100,8 @@ func TestFromBackup(t *testing.T) {
 	wait.Eventually(t, "the new member receives the keys", func() bool { return joined.Status().Keys == keys })
 }
 
-// TestFromBackupRejected: an invalid file, or a node that is not the only initial member, is rejected before
-// anything starts.
+// TestFromBackupRejected: an invalid file, or a node that is not the only initial member, is
+// rejected before anything starts.
 func TestFromBackupRejected(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -142,8 +142,9 @@ func TestFromBackupRejected(t *testing.T) {
 	}
 }
 
-// TestFromBackupWithOversizedValue: a value in the backup exceeds the NATS server's maximum payload. The node
-// shuts down instead of leading an empty cluster. With a larger maximum, the next start restores the keys.
+// TestFromBackupWithOversizedValue: a value in the backup exceeds the NATS server's maximum
+// payload. The node shuts down instead of leading an empty cluster. With a larger maximum, the next
+// start restores the keys.
 func TestFromBackupWithOversizedValue(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -176,7 +177,8 @@ func TestFromBackupWithOversizedValue(t *testing.T) {
 	}
 }
 
-// TestFromBackupKeepsTTLs: the new cluster continues from the backup's time, so its keys expire on schedule.
+// TestFromBackupKeepsTTLs: the new cluster continues from the backup's time, so its keys expire on
+// schedule.
 func TestFromBackupKeepsTTLs(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))

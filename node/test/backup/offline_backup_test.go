@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestBackupDir: a backup of a stopped node's directory contains every acknowledged write, from the snapshot
-// and from the log after it. The directory is not changed.
+// TestBackupDir: a backup of a stopped node's directory contains every acknowledged write, from the
+// snapshot and from the log after it. The directory is not changed.
 func TestBackupDir(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -56,7 +56,8 @@ func TestBackupDir(t *testing.T) {
 	}
 }
 
-// TestBackupDirRejected: a directory without state is rejected with the reason, and no file is left behind.
+// TestBackupDirRejected: a directory without state is rejected with the reason, and no file is left
+// behind.
 func TestBackupDirRejected(t *testing.T) {
 	t.Parallel()
 	running := clustertest.StartReady(t, clustertest.Single(t))

@@ -20,9 +20,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestRestoreIntoCluster restores a backup on the leader of three nodes during writes. Writes that are
-// acknowledged afterwards are on every node, and earlier ones are not. All in-process watchers and NATS
-// subscribers are notified.
+// TestRestoreIntoCluster restores a backup on the leader of three nodes during writes. Writes that
+// are acknowledged afterwards are on every node, and earlier ones are not. All in-process watchers
+// and NATS subscribers are notified.
 func TestRestoreIntoCluster(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -136,8 +136,8 @@ func TestRestoreIntoCluster(t *testing.T) {
 	}
 }
 
-// TestRestoreKeepsTTLs: after a restore, a key has the same remaining TTL as in the backup, even if the
-// cluster's time is far ahead of or behind the backup's.
+// TestRestoreKeepsTTLs: after a restore, a key has the same remaining TTL as in the backup, even if
+// the cluster's time is far ahead of or behind the backup's.
 func TestRestoreKeepsTTLs(t *testing.T) {
 	t.Parallel()
 	const ttl = 2 * time.Second
@@ -185,8 +185,8 @@ func TestRestoreKeepsTTLs(t *testing.T) {
 	}
 }
 
-// TestRestoreGateBlocksWrites: while a restore has closed the gate, all writes and linearizable reads are
-// rejected and change nothing. Afterwards they succeed again.
+// TestRestoreGateBlocksWrites: while a restore has closed the gate, all writes and linearizable
+// reads are rejected and change nothing. Afterwards they succeed again.
 func TestRestoreGateBlocksWrites(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

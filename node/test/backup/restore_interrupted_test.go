@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestRestoreReachesLaggingNode: a node is partitioned during a restore. When it reconnects it receives the
-// restored state, and its watchers are notified.
+// TestRestoreReachesLaggingNode: a node is partitioned during a restore. When it reconnects it
+// receives the restored state, and its watchers are notified.
 func TestRestoreReachesLaggingNode(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3)
@@ -47,8 +47,8 @@ func TestRestoreReachesLaggingNode(t *testing.T) {
 	sameState(t, nodes)
 }
 
-// TestRestoreReachesNodeThatWasDown: the same for a node that was stopped. A watch that resumes from an old
-// revision receives a Reset or is rejected.
+// TestRestoreReachesNodeThatWasDown: the same for a node that was stopped. A watch that resumes
+// from an old revision receives a Reset or is rejected.
 func TestRestoreReachesNodeThatWasDown(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -97,16 +97,17 @@ func TestRestoreNeedsQuorum(t *testing.T) {
 	}
 }
 
-// dropConnections makes nodes close their Raft connections. Otherwise a node could request a vote on a
-// connection that a link has cut, and then wait a whole election timeout before it retries.
+// dropConnections makes nodes close their Raft connections. Otherwise a node could request a vote
+// on a connection that a link has cut, and then wait a whole election timeout before it retries.
 func dropConnections(nodes []*node.Node) {
 	for _, n := range nodes {
 		clustertest.Inside(n).Consensus.Transport.(consensus.Transport).CloseStreams()
 	}
 }
 
-// TestRestoreInterrupted: a leader loses all other nodes after it has loaded the backup, and reports an
-// unknown outcome. A second restore makes all nodes converge, whichever one is the leader by then.
+// TestRestoreInterrupted: a leader loses all other nodes after it has loaded the backup, and
+// reports an unknown outcome. A second restore makes all nodes converge, whichever one is the
+// leader by then.
 func TestRestoreInterrupted(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3, clustertest.KeepDeadLeader)
@@ -156,7 +157,8 @@ func TestRestoreInterrupted(t *testing.T) {
 	}
 }
 
-// TestRestoreOutlivesLossOfLeadership: the same, but a node rejoins in time, so no second restore is needed.
+// TestRestoreOutlivesLossOfLeadership: the same, but a node rejoins in time, so no second restore
+// is needed.
 func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3, clustertest.KeepDeadLeader)
@@ -191,8 +193,8 @@ func TestRestoreOutlivesLossOfLeadership(t *testing.T) {
 	}
 }
 
-// TestCrashDuringRestore: a node crashes after storing a restore's snapshot, but before removing the old log.
-// It starts with the restored state, and accepts writes.
+// TestCrashDuringRestore: a node crashes after storing a restore's snapshot, but before removing
+// the old log. It starts with the restored state, and accepts writes.
 func TestCrashDuringRestore(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)

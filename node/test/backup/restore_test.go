@@ -49,8 +49,8 @@ func sameState(t *testing.T, nodes []*node.Node) {
 	})
 }
 
-// TestRestore restores an older state of the same cluster, on disk and in memory. Revisions keep increasing,
-// all watchers receive a reset, and a restart does not repeat it.
+// TestRestore restores an older state of the same cluster, on disk and in memory. Revisions keep
+// increasing, all watchers receive a reset, and a restart does not repeat it.
 func TestRestore(t *testing.T) {
 	t.Parallel()
 	t.Run("on disk", func(t *testing.T) {
@@ -127,8 +127,8 @@ func testRestore(t *testing.T, config node.Config) {
 	}
 }
 
-// TestRestoreIntoOtherCluster restores a backup into a new cluster, which keeps its own ID and value size
-// limit, and continues above the backup's revisions.
+// TestRestoreIntoOtherCluster restores a backup into a new cluster, which keeps its own ID and
+// value size limit, and continues above the backup's revisions.
 func TestRestoreIntoOtherCluster(t *testing.T) {
 	t.Parallel()
 	old := clustertest.StartReady(t, clustertest.Single(t))
@@ -160,8 +160,8 @@ func TestRestoreIntoOtherCluster(t *testing.T) {
 	}
 }
 
-// TestRestoreRejected: a corrupt backup, or one that this cluster cannot hold, gets a one-line error and
-// changes nothing.
+// TestRestoreRejected: a corrupt backup, or one that this cluster cannot hold, gets a one-line
+// error and changes nothing.
 func TestRestoreRejected(t *testing.T) {
 	t.Parallel()
 	large := clustertest.StartReady(t, clustertest.Single(t))
@@ -250,8 +250,8 @@ func TestRestoreWithoutLimit(t *testing.T) {
 	}
 }
 
-// TestLeftoverSpoolIsRemoved: the next start removes the files of a restore that a crash interrupted, and no
-// others.
+// TestLeftoverSpoolIsRemoved: the next start removes the files of a restore that a crash
+// interrupted, and no others.
 func TestLeftoverSpoolIsRemoved(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -281,7 +281,8 @@ type broken struct{}
 
 func (broken) Read([]byte) (int, error) { return 0, clustertest.ErrBroken }
 
-// TestRestoreOneAtATime: a second restore is rejected while the first is still receiving its backup.
+// TestRestoreOneAtATime: a second restore is rejected while the first is still receiving its
+// backup.
 func TestRestoreOneAtATime(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

@@ -14,9 +14,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/consensus"
 )
 
-// TestRestoreBelowOldLeader: a leader that has lost its quorum gets ahead of the others, which restore a backup
-// in the meantime. When it reconnects it follows the new leader, even though the restored snapshot is below the
-// end of its log.
+// TestRestoreBelowOldLeader: a leader that has lost its quorum gets ahead of the others, which
+// restore a backup in the meantime. When it reconnects it follows the new leader, even though the
+// restored snapshot is below the end of its log.
 func TestRestoreBelowOldLeader(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -39,8 +39,8 @@ func TestRestoreBelowOldLeader(t *testing.T) {
 	}
 }
 
-// restoreBelow partitions a leader, and calls alone to put it ahead of the others, which then restore a backup.
-// It reconnects the old leader, and checks that it follows.
+// restoreBelow partitions a leader, and calls alone to put it ahead of the others, which then
+// restore a backup. It reconnects the old leader, and checks that it follows.
 func restoreBelow(t *testing.T, adjust func(*node.Config), alone func(t *testing.T, old *node.Node)) {
 	w := clustertest.StartNetwork(t, adjust)
 	old, others := clustertest.Split(t, w.Nodes)
@@ -68,9 +68,9 @@ func restoreBelow(t *testing.T, adjust func(*node.Config), alone func(t *testing
 	told(t, old, watcher, "again", "v")
 }
 
-// TestRejoinAfterRestoreWithoutQuorum: a leader lost its quorum during a restore. The next leader has the whole
-// log, but the old one cannot append it to its restored state, so the new leader takes a snapshot and sends
-// that.
+// TestRejoinAfterRestoreWithoutQuorum: a leader lost its quorum during a restore. The next leader
+// has the whole log, but the old one cannot append it to its restored state, so the new leader
+// takes a snapshot and sends that.
 func TestRejoinAfterRestoreWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) {
@@ -99,8 +99,9 @@ func TestRejoinAfterRestoreWithoutQuorum(t *testing.T) {
 	})
 }
 
-// TestRestartedLeaderReplacesAnAbandonedRestore: the third node is gone, so the next leader can commit nothing until the former one
-// has its snapshot. After a restart, Raft takes no snapshot before the first commit.
+// TestRestartedLeaderReplacesAnAbandonedRestore: the third node is gone, so the next leader can
+// commit nothing until the former one has its snapshot. After a restart, Raft takes no snapshot
+// before the first commit.
 func TestRestartedLeaderReplacesAnAbandonedRestore(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestBackupScheduleFullDisk: a node whose backup disk is full or missing keeps serving, reports the problem,
-// and resumes backups as soon as it can.
+// TestBackupScheduleFullDisk: a node whose backup disk is full or missing keeps serving, reports
+// the problem, and resumes backups as soon as it can.
 func TestBackupScheduleFullDisk(t *testing.T) {
 	t.Parallel()
 	disk := smalldisk.New(t, 8*clustertest.MiB)

@@ -21,7 +21,8 @@ func everySecond(dir string) func(*node.Config) {
 
 const otherCluster = "00000000"
 
-// backupsIn returns the names of the backups that the test's nodes have written to a directory, oldest first.
+// backupsIn returns the names of the backups that the test's nodes have written to a directory,
+// oldest first.
 func backupsIn(t *testing.T, dir string) []string {
 	t.Helper()
 	return slices.DeleteFunc(clustertest.DirNames(t, dir), func(name string) bool {
@@ -55,8 +56,8 @@ func wantBackup(t *testing.T, dir, value string) (name string) {
 	return name
 }
 
-// TestBackupSchedule: a node keeps the newest backups, and removes only its own old ones. It takes none while
-// nothing changes, and its status shows that the last one is current.
+// TestBackupSchedule: a node keeps the newest backups, and removes only its own old ones. It takes
+// none while nothing changes, and its status shows that the last one is current.
 func TestBackupSchedule(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -93,8 +94,8 @@ func TestBackupSchedule(t *testing.T) {
 	wait.Eventually(t, "only the oldest backup and the duplicate are removed", func() bool { return slices.Equal(clustertest.DirNames(t, dir), want) })
 }
 
-// TestBackupScheduleInCluster: nodes with separate directories each keep a copy. Nodes that share one take a
-// single backup per interval, even after the leader is lost.
+// TestBackupScheduleInCluster: nodes with separate directories each keep a copy. Nodes that share
+// one take a single backup per interval, even after the leader is lost.
 func TestBackupScheduleInCluster(t *testing.T) {
 	t.Parallel()
 	var directories longtest.Subtests
@@ -137,8 +138,8 @@ func TestBackupScheduleInCluster(t *testing.T) {
 	})
 }
 
-// TestBackupScheduleAfterRestart: a restart does not reset the interval. The files determine when the next
-// backup is due.
+// TestBackupScheduleAfterRestart: a restart does not reset the interval. The files determine when
+// the next backup is due.
 func TestBackupScheduleAfterRestart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -44,8 +44,8 @@ func TestNoAdvertise(t *testing.T) {
 	}
 }
 
-// TestHealthChecksAreNotLogged: a load balancer that opens a connection to a port with TLS, and closes or resets it,
-// causes no warning or error.
+// TestHealthChecksAreNotLogged: a load balancer that opens a connection to a port with TLS, and
+// closes or resets it, causes no warning or error.
 func TestHealthChecksAreNotLogged(t *testing.T) {
 	t.Parallel()
 	files, websocket, log := clustertest.NewAuthority(t).Issue(), freeport.Address(t), &clustertest.Log{}

@@ -13,7 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestAuthCallout: in operator mode, both connections log in with a sentinel's credentials and their own password.
+// TestAuthCallout: in operator mode, both connections log in with a sentinel's credentials and
+// their own password.
 func TestAuthCallout(t *testing.T) {
 	t.Parallel()
 	encode := func(claims jwt.Claims, signer nkeys.KeyPair) string {

@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestNodeReconnectsToFullServer: the node loses a connection to its own NATS server, which is at its
-// connection limit while refused clients keep retrying. The node reconnects and serves.
+// TestNodeReconnectsToFullServer: the node loses a connection to its own NATS server, which is at
+// its connection limit while refused clients keep retrying. The node reconnects and serves.
 func TestNodeReconnectsToFullServer(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
@@ -56,8 +56,8 @@ func TestNodeReconnectsToFullServer(t *testing.T) {
 	}
 }
 
-// TestStartWithTooManyClients: a node starts even if more clients than its NATS server accepts connect
-// simultaneously, as after a restart.
+// TestStartWithTooManyClients: a node starts even if more clients than its NATS server accepts
+// connect simultaneously, as after a restart.
 func TestStartWithTooManyClients(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)

@@ -34,8 +34,8 @@ func newNKey(t *testing.T, create func() (nkeys.KeyPair, error)) (nkeys.KeyPair,
 	return key, public
 }
 
-// TestNKeysAndClientCertificate: both connections log in with an NKey, and present a client certificate to a
-// server that requires one.
+// TestNKeysAndClientCertificate: both connections log in with an NKey, and present a client
+// certificate to a server that requires one.
 func TestNKeysAndClientCertificate(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)
@@ -83,8 +83,8 @@ func wantServed(t *testing.T, n *node.Node, conn *natsgo.Conn) {
 	clustertest.WantValue(t, n, "k", "v", revision)
 }
 
-// TestCredentials: both connections log in with files that hold a JWT and its seed. The server knows only the
-// operator's key. A user whose JWT was signed by another account is refused.
+// TestCredentials: both connections log in with files that hold a JWT and its seed. The server
+// knows only the operator's key. A user whose JWT was signed by another account is refused.
 func TestCredentials(t *testing.T) {
 	t.Parallel()
 	operator, operatorName := newNKey(t, nkeys.CreateOperator)
@@ -169,9 +169,9 @@ func TestCredentials(t *testing.T) {
 	}
 }
 
-// TestConnectionClosedPermanently: nats.go does not reconnect after some server errors. Here a reply's protocol
-// line is too long, although the request's was not. The node shuts down, because it would otherwise remain the
-// leader without serving requests.
+// TestConnectionClosedPermanently: nats.go does not reconnect after some server errors. Here a
+// reply's protocol line is too long, although the request's was not. The node shuts down, because
+// it would otherwise remain the leader without serving requests.
 func TestConnectionClosedPermanently(t *testing.T) {
 	t.Parallel()
 	const longest = 1024
@@ -211,8 +211,8 @@ func TestConnectionClosedPermanently(t *testing.T) {
 	}
 }
 
-// TestLoginRefusedTemporarily: the node keeps reconnecting while the server refuses its credentials, and
-// resumes once they are accepted again.
+// TestLoginRefusedTemporarily: the node keeps reconnecting while the server refuses its
+// credentials, and resumes once they are accepted again.
 func TestLoginRefusedTemporarily(t *testing.T) {
 	t.Parallel()
 	_, port, err := net.SplitHostPort(freeport.Address(t))

@@ -43,9 +43,9 @@ func reloadable(t *testing.T, conf string) (addr string, reload func(conf string
 	}
 }
 
-// TestReloadedPermissions: when a server reloads its configuration, it may cancel the node's subscriptions, and
-// does not restore them later. The node reports that it receives no requests and is not ready. It serves again
-// as soon as the server permits it.
+// TestReloadedPermissions: when a server reloads its configuration, it may cancel the node's
+// subscriptions, and does not restore them later. The node reports that it receives no requests and
+// is not ready. It serves again as soon as the server permits it.
 func TestReloadedPermissions(t *testing.T) {
 	t.Parallel()
 	users := func(service string) string {
@@ -98,8 +98,8 @@ func TestReloadedPermissions(t *testing.T) {
 	}
 }
 
-// TestNodeLeavesRejectingServer: if one of several servers does not let the node receive requests, the node
-// connects to another.
+// TestNodeLeavesRejectingServer: if one of several servers does not let the node receive requests,
+// the node connects to another.
 func TestNodeLeavesRejectingServer(t *testing.T) {
 	t.Parallel()
 	users := func(service string) string {
@@ -135,8 +135,8 @@ func TestTooFewSubscriptions(t *testing.T) {
 	wait.Eventually(t, "the node is not ready", func() bool { return strings.Contains(clustertest.Inside(n).Unready(), "raise max_subscriptions") })
 }
 
-// TestReloadedPublisher: a leader whose events the server rejects is not ready. It publishes them once the
-// server permits it again.
+// TestReloadedPublisher: a leader whose events the server rejects is not ready. It publishes them
+// once the server permits it again.
 func TestReloadedPublisher(t *testing.T) {
 	t.Parallel()
 	users := func(publisher string) string {
@@ -161,8 +161,9 @@ func TestReloadedPublisher(t *testing.T) {
 	wait.Eventually(t, "the node is ready", func() bool { return clustertest.Inside(n).Unready() == "" })
 }
 
-// TestReloadedWatcher: when a server reloads its configuration, it may cancel a watch's subscription. The watch
-// then reads from the leader, and receives events again once that is permitted.
+// TestReloadedWatcher: when a server reloads its configuration, it may cancel a watch's
+// subscription. The watch then reads from the leader, and receives events again once that is
+// permitted.
 func TestReloadedWatcher(t *testing.T) {
 	t.Parallel()
 	users := func(denied string) string {
@@ -199,8 +200,8 @@ func TestReloadedWatcher(t *testing.T) {
 	}
 }
 
-// TestReplacedNKey: the seed of an NKey can be replaced while the node runs. The next connection uses
-// the new key.
+// TestReplacedNKey: the seed of an NKey can be replaced while the node runs. The next connection
+// uses the new key.
 func TestReplacedNKey(t *testing.T) {
 	t.Parallel()
 	var seeds [][]byte
@@ -244,8 +245,8 @@ func TestReplacedNKey(t *testing.T) {
 	}
 }
 
-// TestRefusedLeaderTransfersLeadership: the server no longer accepts the leader's password. The node reports
-// that, another node takes over, and clients can write over NATS again.
+// TestRefusedLeaderTransfersLeadership: the server no longer accepts the leader's password. The
+// node reports that, another node takes over, and clients can write over NATS again.
 func TestRefusedLeaderTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	users := func(refused string) string {
@@ -280,8 +281,8 @@ func TestRefusedLeaderTransfersLeadership(t *testing.T) {
 	})
 }
 
-// TestPublisherInAnotherAccount: the server accepts the events, but in an account without subscribers. The node
-// reports that.
+// TestPublisherInAnotherAccount: the server accepts the events, but in an account without
+// subscribers. The node reports that.
 func TestPublisherInAnotherAccount(t *testing.T) {
 	t.Parallel()
 	addr, _ := reloadable(t, "accounts: { A: {users: [{user: service, password: s}]}, B: {users: [{user: publisher, password: s}]} }")

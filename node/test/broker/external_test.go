@@ -23,8 +23,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// threeBrokers runs the configuration in docs/external-nats.md: a cluster of three nats-server processes with
-// users and TLS.
+// threeBrokers runs the configuration in docs/external-nats.md: a cluster of three nats-server
+// processes with users and TLS.
 func threeBrokers(t *testing.T) (brokers []*clustertest.NATSServer, files node.RaftTLS) {
 	t.Helper()
 	run := clustertest.NATSServers(t)
@@ -67,8 +67,8 @@ func TestStartNeedsNoDeadline(t *testing.T) {
 	clustertest.Stop(t, n)
 }
 
-// TestValueLimitFollowsExternalNATS: a cluster that is bootstrapped on external NATS limits values to what that
-// server accepts.
+// TestValueLimitFollowsExternalNATS: a cluster that is bootstrapped on external NATS limits values
+// to what that server accepts.
 func TestValueLimitFollowsExternalNATS(t *testing.T) {
 	t.Parallel()
 	const takes = 64 << 10
@@ -102,9 +102,9 @@ func onBrokers(t *testing.T, brokers []*clustertest.NATSServer, files node.RaftT
 	return c
 }
 
-// TestExternalNATSFailover: with external NATS, clients have the usual restrictions, and a user for one prefix
-// can use only that prefix. When the node's server is killed, the node continues on another, and a subscriber
-// on a third receives its events.
+// TestExternalNATSFailover: with external NATS, clients have the usual restrictions, and a user for
+// one prefix can use only that prefix. When the node's server is killed, the node continues on
+// another, and a subscriber on a third receives its events.
 func TestExternalNATSFailover(t *testing.T) {
 	t.Parallel()
 	brokers, files := threeBrokers(t)
@@ -160,8 +160,8 @@ func TestExternalNATSFailover(t *testing.T) {
 	events.NoResets()
 }
 
-// TestSharedUser: with one user for both connections, the node runs and logs a warning once. The test shows
-// that the warning is justified: a client can forge an event with a reply subject.
+// TestSharedUser: with one user for both connections, the node runs and logs a warning once. The
+// test shows that the warning is justified: a client can forge an event with a reply subject.
 func TestSharedUser(t *testing.T) {
 	t.Parallel()
 	broker := clustertest.ExternalBroker(t)
@@ -185,8 +185,8 @@ func TestSharedUser(t *testing.T) {
 	}
 }
 
-// TestRefusedLogin: if a server refuses the credentials, Start fails with one line that identifies the
-// connection and omits the password.
+// TestRefusedLogin: if a server refuses the credentials, Start fails with one line that identifies
+// the connection and omits the password.
 func TestRefusedLogin(t *testing.T) {
 	t.Parallel()
 	addr := freeport.Address(t)
@@ -215,8 +215,8 @@ func TestRefusedLogin(t *testing.T) {
 	}
 }
 
-// TestNodeUserLacksPermissions: a node does not start if its service user may not subscribe to requests. If
-// its publisher user may not publish, the node logs the subject.
+// TestNodeUserLacksPermissions: a node does not start if its service user may not subscribe to
+// requests. If its publisher user may not publish, the node logs the subject.
 func TestNodeUserLacksPermissions(t *testing.T) {
 	t.Parallel()
 	addr := freeport.Address(t)

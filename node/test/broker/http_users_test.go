@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestHTTPUsersWithExternalNATS uses the file in docs/external-nats.md: a user has its keys and nothing else, and loses
-// them without a restart.
+// TestHTTPUsersWithExternalNATS uses the file in docs/external-nats.md: a user has its keys and
+// nothing else, and loses them without a restart.
 func TestHTTPUsersWithExternalNATS(t *testing.T) {
 	t.Parallel()
 	config := clustertest.OnBroker(t, clustertest.ExternalBroker(t))

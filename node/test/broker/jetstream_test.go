@@ -16,9 +16,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestJetStream runs the documented configuration on a server with JetStream. The account of the nodes and
-// clients has no JetStream, so no client can make a stream publish events or receive requests. Another account
-// stores the events, and can do neither.
+// TestJetStream runs the documented configuration on a server with JetStream. The account of the
+// nodes and clients has no JetStream, so no client can make a stream publish events or receive
+// requests. Another account stores the events, and can do neither.
 func TestJetStream(t *testing.T) {
 	t.Parallel()
 	text := func(name string) string {
@@ -97,8 +97,8 @@ func TestJetStream(t *testing.T) {
 	}
 }
 
-// TestHistory: a JetStream stream of the events stores each change once, even though the node publishes some
-// events twice.
+// TestHistory: a JetStream stream of the events stores each change once, even though the node
+// publishes some events twice.
 func TestHistory(t *testing.T) {
 	t.Parallel()
 	addr := freeport.Address(t)

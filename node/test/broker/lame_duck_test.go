@@ -21,8 +21,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// brokerCluster starts an in-process cluster of three external NATS servers. again restarts one of them on the
-// same addresses.
+// brokerCluster starts an in-process cluster of three external NATS servers. again restarts one of
+// them on the same addresses.
 func brokerCluster(t *testing.T) (brokers []*server.Server, again func(i int)) {
 	t.Helper()
 	const size = 3
@@ -57,9 +57,9 @@ func brokerCluster(t *testing.T) (brokers []*server.Server, again func(i int)) {
 	return brokers, again
 }
 
-// TestRollingRestartOfExternalNATS: the external servers restart one at a time, as in an upgrade. In lame duck
-// mode, each first disconnects its clients, including the node. No write is lost or applied twice. Watches end
-// up with everything, and a raw watch reports each loss.
+// TestRollingRestartOfExternalNATS: the external servers restart one at a time, as in an upgrade.
+// In lame duck mode, each first disconnects its clients, including the node. No write is lost or
+// applied twice. Watches end up with everything, and a raw watch reports each loss.
 func TestRollingRestartOfExternalNATS(t *testing.T) {
 	t.Parallel()
 	brokers, again := brokerCluster(t)

@@ -10,8 +10,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestOtherClusterIsAProblem: a cluster with the same secret takes an address that the first one still dials. Both report
-// it for as long as it lasts, and keep serving.
+// TestOtherClusterIsAProblem: a cluster with the same secret takes an address that the first one
+// still dials. Both report it for as long as it lasts, and keep serving.
 func TestOtherClusterIsAProblem(t *testing.T) {
 	t.Parallel()
 	start := func(id, routes string, join ...string) *node.Node {

@@ -40,8 +40,8 @@ func TestRequestsAtAnyServer(t *testing.T) {
 	}
 }
 
-// TestRoutesRecoverFromStaleConfig: all nodes stop, and none of the route addresses in their configuration
-// exists any longer. The nodes remember where the other servers listen.
+// TestRoutesRecoverFromStaleConfig: all nodes stop, and none of the route addresses in their
+// configuration exists any longer. The nodes remember where the other servers listen.
 func TestRoutesRecoverFromStaleConfig(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -60,9 +60,9 @@ func TestRoutesRecoverFromStaleConfig(t *testing.T) {
 	clustertest.AwaitSubscriptions(t, nodes, nil, nil)
 }
 
-// TestWithoutRoutes: nodes whose NATS servers have no routes form a cluster that serves only the clients of the
-// leader's server. Each node logs one line about what the other clients miss, and so does a client that gets no
-// reply.
+// TestWithoutRoutes: nodes whose NATS servers have no routes form a cluster that serves only the
+// clients of the leader's server. Each node logs one line about what the other clients miss, and so
+// does a client that gets no reply.
 func TestWithoutRoutes(t *testing.T) {
 	t.Parallel()
 	peers := map[string]string{"n1": freeport.Address(t), "n2": freeport.Address(t)}
@@ -109,8 +109,8 @@ func TestWithoutRoutes(t *testing.T) {
 	}
 }
 
-// TestLeaderReconnectsQuickly: the server closes the connection on which the leader receives requests, as after
-// a process pause. The leader soon receives requests again.
+// TestLeaderReconnectsQuickly: the server closes the connection on which the leader receives
+// requests, as after a process pause. The leader soon receives requests again.
 func TestLeaderReconnectsQuickly(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

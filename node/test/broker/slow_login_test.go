@@ -44,8 +44,9 @@ func TestSlowLogin(t *testing.T) {
 	wantServed(t, n, conn)
 }
 
-// TestStalledLoginDelaysNoHealthCheck: nats.go holds the connection's lock during a login. Health checks, metrics and the requests
-// of other nodes do not wait for it, and report that NATS is not connected.
+// TestStalledLoginDelaysNoHealthCheck: nats.go holds the connection's lock during a login. Health
+// checks, metrics and the requests of other nodes do not wait for it, and report that NATS is not
+// connected.
 func TestStalledLoginDelaysNoHealthCheck(t *testing.T) {
 	t.Parallel()
 	wait.Faster(t, "responding", natslink.MaxLoginTimeout/2, func() time.Duration {
@@ -82,7 +83,8 @@ func (slowCheck) Check(server.ClientAuthentication) bool {
 	return true
 }
 
-// TestPingDuringLogin: a node and a client log in although the server pings them while it checks their credentials.
+// TestPingDuringLogin: a node and a client log in although the server pings them while it checks
+// their credentials.
 func TestPingDuringLogin(t *testing.T) {
 	t.Parallel()
 	s, _ := natstest.Serve(t, &server.Options{CustomClientAuthentication: slowCheck{}, AuthTimeout: wait.Timeout.Seconds()})
@@ -97,7 +99,8 @@ func TestPingDuringLogin(t *testing.T) {
 	wantServed(t, n, conn)
 }
 
-// TestSlowLoginDelaysNoShutdown: neither a canceled start nor Close waits for a login to use its extra time.
+// TestSlowLoginDelaysNoShutdown: neither a canceled start nor Close waits for a login to use its
+// extra time.
 func TestSlowLoginDelaysNoShutdown(t *testing.T) {
 	t.Parallel()
 	const limit = natslink.MaxLoginTimeout * 3 / 4

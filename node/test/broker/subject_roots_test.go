@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestClustersSharingNATS: two clusters on one NATS server are independent if they use different subjects. If
-// they use the same ones, each logs a one-line error.
+// TestClustersSharingNATS: two clusters on one NATS server are independent if they use different
+// subjects. If they use the same ones, each logs a one-line error.
 func TestClustersSharingNATS(t *testing.T) {
 	t.Parallel()
 	broker := oneBroker(t, 0)
@@ -83,7 +83,8 @@ func TestClustersSharingNATS(t *testing.T) {
 	}
 }
 
-// TestNodeWarnsAboutOneRoot: with only its own event subjects, a node executes the requests of any other cluster.
+// TestNodeWarnsAboutOneRoot: with only its own event subjects, a node executes the requests of any
+// other cluster.
 func TestNodeWarnsAboutOneRoot(t *testing.T) {
 	t.Parallel()
 	for subjects, want := range map[nats.Subjects]int{{Watch: "a"}: 1, {KV: "b"}: 1, {Watch: "a", KV: "b"}: 0, {}: 0} {

@@ -21,8 +21,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestLeafNode: clients of a leaf node can watch, read and write like clients of the servers that it connects
-// to. They have the restrictions of the leaf node's user.
+// TestLeafNode: clients of a leaf node can watch, read and write like clients of the servers that
+// it connects to. They have the restrictions of the leaf node's user.
 func TestLeafNode(t *testing.T) {
 	t.Parallel()
 	run := clustertest.NATSServers(t)
@@ -84,8 +84,8 @@ func TestSuperCluster(t *testing.T) {
 	wantFarClient(t, n, clustertest.Connect(t, "nats://"+clients[1]))
 }
 
-// TestAccounts: clients in another account, which imports the exports of the nodes' account, can watch, read
-// and write, however large a reply is.
+// TestAccounts: clients in another account, which imports the exports of the nodes' account, can
+// watch, read and write, however large a reply is.
 func TestAccounts(t *testing.T) {
 	t.Parallel()
 	broker := freeport.Address(t)
@@ -117,8 +117,8 @@ func TestAccounts(t *testing.T) {
 			t.Errorf("%d entries were listed, want %d", listed, keys)
 		}
 	}
-	// Within its own account, a client may have replies sent to any subject, but a reply never becomes a
-	// request.
+	// Within its own account, a client may have replies sent to any subject, but a reply never
+	// becomes a request.
 	reader := clustertest.Connect(t, "nats://listed:s@"+broker)
 	for _, reply := range []string{"kv.delete.far", "kv.put.far"} {
 		if err := reader.PublishRequest("kv.list", reply, []byte("known")); err != nil {
@@ -142,9 +142,10 @@ func TestAccounts(t *testing.T) {
 	t.Errorf("the watch ended: %v", w.Err())
 }
 
-// TestRemoteRegionServesReads: in a region with its own leaf node and non-voter, clients read, list, watch and
-// verify locally, and no other node receives their requests. The exception is a get that outlasts its first
-// attempt on a busy host and is also sent elsewhere, in which case the test starts over.
+// TestRemoteRegionServesReads: in a region with its own leaf node and non-voter, clients read,
+// list, watch and verify locally, and no other node receives their requests. The exception is a get
+// that outlasts its first attempt on a busy host and is also sent elsewhere, in which case the test
+// starts over.
 func TestRemoteRegionServesReads(t *testing.T) {
 	t.Parallel()
 	run := clustertest.NATSServers(t)
@@ -216,8 +217,8 @@ func TestRemoteRegionServesReads(t *testing.T) {
 	})
 }
 
-// useRegion reads, lists, watches and verifies with a new client of the region's server. It returns how long
-// the get took.
+// useRegion reads, lists, watches and verifies with a new client of the region's server. It returns
+// how long the get took.
 func useRegion(t *testing.T, leader *node.Node, url string) (took time.Duration) {
 	t.Helper()
 	clustertest.Put(t, leader, "app.color", "blue")
@@ -255,8 +256,9 @@ func useRegion(t *testing.T, leader *node.Node, url string) (took time.Duration)
 	return took
 }
 
-// requestsByNode returns how many requests each node has received for a service, by operation. It retries until
-// all nodes have replied, because a server may learn of a service later than the leaf node that hosts it.
+// requestsByNode returns how many requests each node has received for a service, by operation. It
+// retries until all nodes have replied, because a server may learn of a service later than the leaf
+// node that hosts it.
 func requestsByNode(t *testing.T, conn *natsgo.Conn, service string, nodes int) map[string]map[string]int {
 	t.Helper()
 	replies, err := conn.SubscribeSync(conn.NewInbox())

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestWebsocket: clients can connect with ws://, under the same restrictions as over NATS. Origins that are not
-// allowed cannot.
+// TestWebsocket: clients can connect with ws://, under the same restrictions as over NATS. Origins
+// that are not allowed cannot.
 func TestWebsocket(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ name, user string }{

@@ -85,8 +85,9 @@ func isHonest(k client, written uint64) bool {
 	return isCurrent(k, written) || stale && !k.moves
 }
 
-// await waits until each client has written successfully and meets a condition. It keeps writing, because a plain
-// subscriber misses what is published while it moves, and a consumer that trails the writes is not current.
+// await waits until each client has written successfully and meets a condition. It keeps writing,
+// because a plain subscriber misses what is published while it moves, and a consumer that trails
+// the writes is not current.
 func (c *cluster) await(clients []client, what string, condition func(k client, written uint64) bool) {
 	for _, k := range clients {
 		wait.Eventually(c.t, k.name+" can write", func() bool { return k.put == nil || k.tryPut(c.t.Context()) == nil })
@@ -113,7 +114,8 @@ func (c *cluster) awaitRecovery(clients []client) {
 	}
 }
 
-// write changes key at whichever node is the leader, and returns the revision. A slow leader does not count.
+// write changes key at whichever node is the leader, and returns the revision. A slow leader does
+// not count.
 func (c *cluster) write() (revision uint64) {
 	wait.Eventually(c.t, "a leader accepts a write", func() bool {
 		return slices.ContainsFunc(c.Nodes, func(n *node.Node) bool {
@@ -136,7 +138,8 @@ func (c *cluster) from(first *node.Node) []*node.Node {
 	return slices.Concat(c.Nodes[i:], c.Nodes[:i])
 }
 
-// connect opens a NATS connection that knows all nodes, and starts at one of them, or one to external NATS.
+// connect opens a NATS connection that knows all nodes, and starts at one of them, or one to
+// external NATS.
 func (c *cluster) connect(at *node.Node) *natsgo.Conn {
 	if c.external {
 		return clustertest.Connect(c.t, c.natsURL)
@@ -216,8 +219,8 @@ func plainClient(c *cluster, at *node.Node) client {
 	}
 }
 
-// httpClient writes to the next node after a failure. Its watch always reconnects to the same node, as behind a proxy
-// without health checks, so it depends on being marked stale.
+// httpClient writes to the next node after a failure. Its watch always reconnects to the same node,
+// as behind a proxy without health checks, so it depends on being marked stale.
 func httpClient(c *cluster, at *node.Node) client {
 	web := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	var revision atomic.Uint64

@@ -44,8 +44,9 @@ func startCluster(t *testing.T, adjust ...func(*node.Config)) *cluster {
 	return layout{size: 3}.start(t, adjust...)
 }
 
-// starting limits how many clusters start at a time. On a busy host, the handshakes of twenty clusters delay each other
-// beyond their timeouts, and none gets a leader. The slower the starts are, the fewer clusters also run side by side.
+// starting limits how many clusters start at a time. On a busy host, the handshakes of twenty
+// clusters delay each other beyond their timeouts, and none gets a leader. The slower the starts
+// are, the fewer clusters also run side by side.
 var starting = make(chan struct{}, 2)
 
 func (l layout) start(t *testing.T, adjust ...func(*node.Config)) *cluster {
@@ -109,8 +110,8 @@ func linkOf(conn *natsgo.Conn, links []*faultnet.Link) (path clustertest.Path) {
 	return path
 }
 
-// awaitProblem waits until /readyz, the status and the log of a node all mention part. It keeps writing, because a slow
-// disk shows only while there is something to store.
+// awaitProblem waits until /readyz, the status and the log of a node all mention part. It keeps
+// writing, because a slow disk shows only while there is something to store.
 func (c *cluster) awaitProblem(n *node.Node, part string) {
 	wait.Eventually(c.t, n.ID()+" reports "+part, func() bool {
 		c.write()

@@ -27,7 +27,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/health"
 )
 
-// fault is a row of the table. inject breaks one node, and returns it with the function that repairs it.
+// fault is a row of the table. inject breaks one node, and returns it with the function that
+// repairs it.
 type fault struct {
 	name    string
 	problem string // what the broken node must report
@@ -82,8 +83,9 @@ var faults = []fault{
 	}},
 }
 
-// TestHalfBrokenNode: whatever is wrong with one node, every kind of writer succeeds again, every kind of consumer is
-// current or says that it is stale, and the node reports the broken part. After the repair it serves again.
+// TestHalfBrokenNode: whatever is wrong with one node, every kind of writer succeeds again, every
+// kind of consumer is current or says that it is stale, and the node reports the broken part. After
+// the repair it serves again.
 func TestHalfBrokenNode(t *testing.T) {
 	t.Parallel()
 	var rows longtest.Subtests
@@ -93,8 +95,8 @@ func TestHalfBrokenNode(t *testing.T) {
 	}
 }
 
-// TestHalfBrokenNodeWithSlowBeacons repeats the rows in which beacons stop, with a longer beacon period. To repeat all tests,
-// pass -degraded.beacons.
+// TestHalfBrokenNodeWithSlowBeacons repeats the rows in which beacons stop, with a longer beacon
+// period. To repeat all tests, pass -degraded.beacons.
 func TestHalfBrokenNodeWithSlowBeacons(t *testing.T) {
 	t.Parallel()
 	var rows longtest.Subtests
@@ -125,7 +127,8 @@ func (f fault) run(c *cluster) {
 	c.awaitRecovery(clients)
 }
 
-// TestSlowDisksCauseNoElection: if all disks are slow together, the leader reports its disk, but stays in office.
+// TestSlowDisksCauseNoElection: if all disks are slow together, the leader reports its disk, but
+// stays in office.
 func TestSlowDisksCauseNoElection(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -158,8 +161,9 @@ func TestLogOnTheHungDisk(t *testing.T) {
 	wait.Eventually(t, "the former leader is stale", func() bool { return clustertest.Inside(c.leader).Verdict().Stale })
 }
 
-// blockingLog blocks while file is locked, except for the lines of Raft and the NATS server. Those warn of every pause of
-// the host, and stop working until the logger returns; see [node.Config.Logger].
+// blockingLog blocks while file is locked, except for the lines of Raft and the NATS server. Those
+// warn of every pause of the host, and stop working until the logger returns; see
+// [node.Config.Logger].
 type blockingLog struct {
 	slog.Handler
 	file *sync.RWMutex
@@ -179,7 +183,8 @@ func (l blockingLog) WithAttrs(attrs []slog.Attr) slog.Handler {
 	return blockingLog{next, l.file}
 }
 
-// TestLeaderLosesExternalNATS: the leader's links to external NATS go silent, and another node takes over.
+// TestLeaderLosesExternalNATS: the leader's links to external NATS go silent, and another node
+// takes over.
 func TestLeaderLosesExternalNATS(t *testing.T) {
 	t.Parallel()
 	c := layout{size: 3, external: true}.start(t)
@@ -190,8 +195,9 @@ func TestLeaderLosesExternalNATS(t *testing.T) {
 	}
 }
 
-// TestLeaderCannotSendToNATS: nothing that the leader sends on one of its connections arrives, although it still receives
-// requests. It steps aside without waiting for nats.go to give the connection up.
+// TestLeaderCannotSendToNATS: nothing that the leader sends on one of its connections arrives,
+// although it still receives requests. It steps aside without waiting for nats.go to give the
+// connection up.
 func TestLeaderCannotSendToNATS(t *testing.T) {
 	t.Parallel()
 	for i, name := range []string{"service", "publisher"} {
@@ -226,7 +232,8 @@ func TestLeaderCannotSendToNATS(t *testing.T) {
 	}
 }
 
-// TestSlowLinkToNATSKeepsTheLeader: its pings or their pongs wait for several seconds behind large values.
+// TestSlowLinkToNATSKeepsTheLeader: its pings or their pongs wait for several seconds behind large
+// values.
 func TestSlowLinkToNATSKeepsTheLeader(t *testing.T) {
 	t.Parallel()
 	const size = 900 << 10
@@ -280,9 +287,10 @@ func TestSlowLinkToNATSKeepsTheLeader(t *testing.T) {
 	}
 }
 
-// TestLaggingFollowerRejectsVerifications: it does not make a watch wait for a revision that the leader could serve. It still
-// serves the revisions that it has, and other reads still wait. That ends when it has lost the leader, because it then leaves
-// all stale reads to the others, so only the follower with a hung disk always gets through every check.
+// TestLaggingFollowerRejectsVerifications: it does not make a watch wait for a revision that the
+// leader could serve. It still serves the revisions that it has, and other reads still wait. That
+// ends when it has lost the leader, because it then leaves all stale reads to the others, so only
+// the follower with a hung disk always gets through every check.
 func TestLaggingFollowerRejectsVerifications(t *testing.T) {
 	t.Parallel()
 	for name, inject := range map[string]func(*cluster) func(){
@@ -352,8 +360,9 @@ func checkLaggingFollower(t *testing.T, name string, inject func(*cluster) func(
 	return nil
 }
 
-// TestNodeWithoutNATSDoesNotLead: a follower cannot reach external NATS. A transfer to it is rejected, a leader that stops
-// picks the other voter, and if the follower is elected all the same, it passes leadership on.
+// TestNodeWithoutNATSDoesNotLead: a follower cannot reach external NATS. A transfer to it is
+// rejected, a leader that stops picks the other voter, and if the follower is elected all the same,
+// it passes leadership on.
 func TestNodeWithoutNATSDoesNotLead(t *testing.T) {
 	t.Parallel()
 	c := layout{size: 3, external: true}.start(t)
@@ -389,8 +398,8 @@ func TestNodeWithoutNATSDoesNotLead(t *testing.T) {
 	}
 }
 
-// TestSilentNATSServerIsLeft: one of two external servers goes silent for a single node, which has no successor. Both of
-// its connections move to the other server.
+// TestSilentNATSServerIsLeft: one of two external servers goes silent for a single node, which has
+// no successor. Both of its connections move to the other server.
 func TestSilentNATSServerIsLeft(t *testing.T) {
 	t.Parallel()
 	server := clustertest.ExternalBroker(t)
@@ -414,7 +423,8 @@ func TestSilentNATSServerIsLeft(t *testing.T) {
 	}
 }
 
-// TestAllDisksStall: no node can do better than another, so all stay ready and serve reads, although each reports its disk.
+// TestAllDisksStall: no node can do better than another, so all stay ready and serve reads,
+// although each reports its disk.
 func TestAllDisksStall(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -441,7 +451,8 @@ func TestAllDisksStall(t *testing.T) {
 	}
 }
 
-// TestSingleNodeReportsItsDisk: a single node has no successor, so it reports that its disk hangs, and stays ready for reads.
+// TestSingleNodeReportsItsDisk: a single node has no successor, so it reports that its disk hangs,
+// and stays ready for reads.
 func TestSingleNodeReportsItsDisk(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
@@ -481,8 +492,8 @@ func TestMembersListTheProblem(t *testing.T) {
 	})
 }
 
-// TestRequestsLeaveABrokenNode: a node that has lost the leader rejects HTTP writes instead of waiting for one, because
-// it knows that another node is serving. Stale reads still work.
+// TestRequestsLeaveABrokenNode: a node that has lost the leader rejects HTTP writes instead of
+// waiting for one, because it knows that another node is serving. Stale reads still work.
 func TestRequestsLeaveABrokenNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -500,8 +511,9 @@ func TestRequestsLeaveABrokenNode(t *testing.T) {
 	}
 }
 
-// TestClientsMoveWhileOnlyTheLeaderServes: a node that has lost the leader sends its NATS clients away, even if the only peer
-// that it reaches is unhealthy too, because the leader's Raft port is blocked. It does not keep rejecting those that return.
+// TestClientsMoveWhileOnlyTheLeaderServes: a node that has lost the leader sends its NATS clients
+// away, even if the only peer that it reaches is unhealthy too, because the leader's Raft port is
+// blocked. It does not keep rejecting those that return.
 func TestClientsMoveWhileOnlyTheLeaderServes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -518,7 +530,8 @@ func TestClientsMoveWhileOnlyTheLeaderServes(t *testing.T) {
 	wait.Eventually(t, "the follower lets returning clients stay", func() bool { return !clustertest.Inside(c.follower).Verdict().MoveNATSClients })
 }
 
-// TestDistantNodesNameTheSetting: nodes that are too far apart for the election timeout log the flag to raise.
+// TestDistantNodesNameTheSetting: nodes that are too far apart for the election timeout log the
+// flag to raise.
 func TestDistantNodesNameTheSetting(t *testing.T) {
 	t.Parallel()
 	const timeout = 500 * time.Millisecond

@@ -10,8 +10,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// TestHungDiskHoldsFewSnapshots: however often the leader resends its snapshot, a follower with a hung disk keeps only a few
-// connections, and catches up without a restart. The test resends it, because the leader's own retries would take minutes.
+// TestHungDiskHoldsFewSnapshots: however often the leader resends its snapshot, a follower with a
+// hung disk keeps only a few connections, and catches up without a restart. The test resends it,
+// because the leader's own retries would take minutes.
 func TestHungDiskHoldsFewSnapshots(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)

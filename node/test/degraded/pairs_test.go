@@ -59,7 +59,8 @@ var (
 
 func both(a, b func()) func() { return func() { a(); b() } }
 
-// peerOf returns the other end of a node's broken link: the leader, or for the leader the last of its followers.
+// peerOf returns the other end of a node's broken link: the leader, or for the leader the last of
+// its followers.
 func (c *cluster) peerOf(n *node.Node) *node.Node {
 	if n != c.leader {
 		return c.leader
@@ -91,7 +92,8 @@ func (p pair) String() string {
 	return fmt.Sprintf("%d %s: %s's %s %s %s's %s", p.size, nats, p.first.role, p.first.name, then, p.second.role, p.second.name)
 }
 
-// everyPair returns all pairs. The seed decides their order, and for each pair which fault comes first and when.
+// everyPair returns all pairs. The seed decides their order, and for each pair which fault comes
+// first and when.
 func everyPair(seed uint64) (pairs []pair) {
 	for _, external := range []bool{false, true} {
 		present := slices.DeleteFunc(slices.Clone(parts), func(p part) bool { return external && !p.external || !external && !p.embedded })
@@ -121,10 +123,12 @@ func everyPair(seed uint64) (pairs []pair) {
 	return pairs
 }
 
-// TestPairsOfFaults: while a quorum is healthy, every kind of writer succeeds again, and every kind of consumer is current
-// or says that it is stale. After the repair all nodes serve again. With -v it logs how long that took.
+// TestPairsOfFaults: while a quorum is healthy, every kind of writer succeeds again, and every kind
+// of consumer is current or says that it is stale. After the repair all nodes serve again. With -v
+// it logs how long that took.
 //
-// It is not parallel, because its clusters would overload the host together with those of the other tests.
+// It is not parallel, because its clusters would overload the host together with those of the other
+// tests.
 func TestPairsOfFaults(t *testing.T) {
 	seed := *pairsSeed
 	if seed == 0 {
@@ -157,7 +161,8 @@ func (p pair) run(t *testing.T) {
 	c := p.start(t)
 	clients := c.openClients()
 	if c.size == 5 && !c.external && (p.first.name == partition.name || p.second.name == partition.name) {
-		// The other broken node may send such a client to the partitioned one; see "Not guaranteed" in the manual.
+		// The other broken node may send such a client to the partitioned one; see "Not guaranteed"
+		// in the manual.
 		clients = slices.DeleteFunc(clients, func(k client) bool { return strings.Contains(k.name, "plain NATS") })
 	}
 	c.await(clients, "is current", isCurrent)
@@ -183,8 +188,8 @@ func (p pair) run(t *testing.T) {
 	c.awaitRecovery(clients)
 }
 
-// awaitEach waits until each client has written, and has seen a later write or reports that it is stale. Unlike in await,
-// the clients proceed independently, so the time is that of the guarantee.
+// awaitEach waits until each client has written, and has seen a later write or reports that it is
+// stale. Unlike in await, the clients proceed independently, so the time is that of the guarantee.
 func (c *cluster) awaitEach(clients []client) (took time.Duration, slowest string) {
 	began := time.Now()
 	ctx, stop := context.WithCancel(c.t.Context())

@@ -63,8 +63,8 @@ func mayBeMissing(err error) bool {
 	return errors.Is(err, fanout.ErrClosed) && strings.Contains(err.Error(), "changes may be missing")
 }
 
-// caughtUp reads the watcher of a closed node, and returns an error if that node ran out of time, as it may on a busy host. A
-// loss that the watcher does not report fails the test.
+// caughtUp reads the watcher of a closed node, and returns an error if that node ran out of time,
+// as it may on a busy host. A loss that the watcher does not report fails the test.
 func caughtUp(t *testing.T, w *fanout.Watcher, last uint64) error {
 	t.Helper()
 	var seen uint64
@@ -92,12 +92,13 @@ func closeTogether(t *testing.T, nodes ...*node.Node) {
 	wg.Wait()
 }
 
-// catchUpStep is what one step may take of the second in which a closing follower must catch up. With an election, there
-// are about twenty round trips and disk writes, and a busy host delays each of them.
+// catchUpStep is what one step may take of the second in which a closing follower must catch up.
+// With an election, there are about twenty round trips and disk writes, and a busy host delays each
+// of them.
 const catchUpStep = time.Second / 20
 
-// TestFollowerCatchesUpBeforeItCloses: the leader acknowledges a write before its followers have applied it. A concurrent
-// second Close does not interrupt the first.
+// TestFollowerCatchesUpBeforeItCloses: the leader acknowledges a write before its followers have
+// applied it. A concurrent second Close does not interrupt the first.
 func TestFollowerCatchesUpBeforeItCloses(t *testing.T) {
 	t.Parallel()
 	wait.Unpaused(t, catchUpStep, func() error {
@@ -119,7 +120,8 @@ func TestFollowerCatchesUpBeforeItCloses(t *testing.T) {
 	})
 }
 
-// TestClosingFollowerCatchesUpWithTheNextLeader: it cannot reach the leader, which closes at the same time.
+// TestClosingFollowerCatchesUpWithTheNextLeader: it cannot reach the leader, which closes at the
+// same time.
 func TestClosingFollowerCatchesUpWithTheNextLeader(t *testing.T) {
 	t.Parallel()
 	wait.Unpaused(t, catchUpStep, func() error {
@@ -133,7 +135,8 @@ func TestClosingFollowerCatchesUpWithTheNextLeader(t *testing.T) {
 	})
 }
 
-// TestNodesCloseTogether: no watcher loses an acknowledged change without notice, and the leader's has nothing to report.
+// TestNodesCloseTogether: no watcher loses an acknowledged change without notice, and the leader's
+// has nothing to report.
 func TestNodesCloseTogether(t *testing.T) {
 	t.Parallel()
 	for range 3 {

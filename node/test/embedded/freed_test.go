@@ -21,7 +21,8 @@ func isFreed[T any](p *T) func() bool {
 	}
 }
 
-// TestClosedNodeIsFreed: an application that restarts its node does not accumulate the earlier ones.
+// TestClosedNodeIsFreed: an application that restarts its node does not accumulate the earlier
+// ones.
 func TestClosedNodeIsFreed(t *testing.T) {
 	for name, start := range map[string]func(*testing.T) []*node.Node{
 		"plain": func(t *testing.T) []*node.Node {

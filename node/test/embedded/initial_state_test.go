@@ -15,7 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// initialFlag returns the first value of a watcher of the flag, and whether the watcher started out stale.
+// initialFlag returns the first value of a watcher of the flag, and whether the watcher started out
+// stale.
 func initialFlag(t *testing.T, n *node.Node) (value string, stale bool) {
 	t.Helper()
 	w, err := n.Watch(wait.Bounded(t), flagKey, fanout.WithInitial())
@@ -27,7 +28,8 @@ func initialFlag(t *testing.T, n *node.Node) (value string, stale bool) {
 	return string(clustertest.Next(t, w).Value), stale
 }
 
-// wantNoInitialState checks that neither a watcher nor a mirror starts with the node's old state as current.
+// wantNoInitialState checks that neither a watcher nor a mirror starts with the node's old state as
+// current.
 func wantNoInitialState(t *testing.T, n *node.Node) {
 	t.Helper()
 	for name, open := range map[string]func(context.Context) (interface{ Stale() error }, error){
@@ -51,7 +53,8 @@ func wantNoInitialState(t *testing.T, n *node.Node) {
 	}
 }
 
-// TestInitialStateIncludesMissedWrites: a restarted follower withholds its initial state until it has caught up.
+// TestInitialStateIncludesMissedWrites: a restarted follower withholds its initial state until it
+// has caught up.
 func TestInitialStateIncludesMissedWrites(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -66,7 +69,8 @@ func TestInitialStateIncludesMissedWrites(t *testing.T) {
 	}
 }
 
-// TestInitialStateOfLaggingFollower: a restarted follower that hears its leader, but cannot catch up, provides its state as stale.
+// TestInitialStateOfLaggingFollower: a restarted follower that hears its leader, but cannot catch
+// up, provides its state as stale.
 func TestInitialStateOfLaggingFollower(t *testing.T) {
 	t.Parallel()
 	for name, restart := range map[string]func(trio, *testing.T) *node.Node{
@@ -89,8 +93,9 @@ func TestInitialStateOfLaggingFollower(t *testing.T) {
 	}
 }
 
-// TestInitialStateWithHungDisk: a restarted follower has missed no write, but its disk hangs on one of Raft's own entries. It can
-// neither catch up with the log nor become stale, and must still serve watchers and mirrors.
+// TestInitialStateWithHungDisk: a restarted follower has missed no write, but its disk hangs on one
+// of Raft's own entries. It can neither catch up with the log nor become stale, and must still
+// serve watchers and mirrors.
 func TestInitialStateWithHungDisk(t *testing.T) {
 	t.Parallel()
 	for name, check := range map[string]func(*testing.T, *node.Node){
@@ -122,7 +127,8 @@ func TestInitialStateWithHungDisk(t *testing.T) {
 	}
 }
 
-// TestInitialStateAfterLeave: a node that had caught up before its removal does not make watchers wait until it is stale.
+// TestInitialStateAfterLeave: a node that had caught up before its removal does not make watchers
+// wait until it is stale.
 func TestInitialStateAfterLeave(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)
@@ -139,8 +145,9 @@ func TestInitialStateAfterLeave(t *testing.T) {
 	}
 }
 
-// TestUncommittedBackupIsNoCatchUp: a restarted follower receives a restored backup in place of the writes that it missed. Raft counts
-// those as applied, but the node serves its old state until the backup is committed.
+// TestUncommittedBackupIsNoCatchUp: a restarted follower receives a restored backup in place of the
+// writes that it missed. Raft counts those as applied, but the node serves its old state until the
+// backup is committed.
 func TestUncommittedBackupIsNoCatchUp(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)

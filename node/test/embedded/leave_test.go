@@ -8,8 +8,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestLeaveWithHungDisk: a follower's removal needs only the other nodes' disks, and Leave does not outlast its context while Raft
-// waits for the follower's own.
+// TestLeaveWithHungDisk: a follower's removal needs only the other nodes' disks, and Leave does not
+// outlast its context while Raft waits for the follower's own.
 func TestLeaveWithHungDisk(t *testing.T) {
 	t.Parallel()
 	c := startTrio(t)

@@ -53,7 +53,8 @@ func TestNATSOff(t *testing.T) {
 	}
 }
 
-// TestAdminHandler: with HTTP off, a follower reports readiness and removes a member, but serves no data.
+// TestAdminHandler: with HTTP off, a follower reports readiness and removes a member, but serves no
+// data.
 func TestAdminHandler(t *testing.T) {
 	t.Parallel()
 	const token = "sixteen-or-more-bytes"
@@ -86,7 +87,8 @@ func TestAdminHandler(t *testing.T) {
 	}
 }
 
-// TestAdminHandlerAccess: users keep their permissions, and the host name and client certificates are the application's concern.
+// TestAdminHandlerAccess: users keep their permissions, and the host name and client certificates
+// are the application's concern.
 func TestAdminHandlerAccess(t *testing.T) {
 	t.Parallel()
 	open := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)) // its own port accepts only local names
@@ -116,7 +118,8 @@ func TestAdminHandlerAccess(t *testing.T) {
 	}
 }
 
-// TestAdminHandlerCompare: a hash can confirm a guessed value, so it needs a login even where the other routes are open.
+// TestAdminHandlerCompare: a hash can confirm a guessed value, so it needs a login even where the
+// other routes are open.
 func TestAdminHandlerCompare(t *testing.T) {
 	t.Parallel()
 	open := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -147,7 +150,8 @@ func TestAdminHandlerCompare(t *testing.T) {
 	}
 }
 
-// TestAdminHandlerNotFound: the response to an unknown path refers only to paths that the handler knows.
+// TestAdminHandlerNotFound: the response to an unknown path refers only to paths that the handler
+// knows.
 func TestAdminHandlerNotFound(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(clustertest.StartReady(t, clustertest.SingleInMemory(t)).AdminHandler())
@@ -165,7 +169,8 @@ func TestAdminHandlerNotFound(t *testing.T) {
 	}
 }
 
-// TestUsersReloadedDuringStart: a password that is changed while Raft starts is revoked, on the node's port and in AdminHandler.
+// TestUsersReloadedDuringStart: a password that is changed while Raft starts is revoked, on the
+// node's port and in AdminHandler.
 func TestUsersReloadedDuringStart(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
@@ -197,7 +202,8 @@ func TestUsersReloadedDuringStart(t *testing.T) {
 	}
 }
 
-// TestCollector: nodes share the application's registry, which can still be scraped after one has closed.
+// TestCollector: nodes share the application's registry, which can still be scraped after one has
+// closed.
 func TestCollector(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, off, func(c *node.Config) { c.DetailedMetrics = true })

@@ -18,7 +18,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
-// asInGuide undoes the harness's timings, which skip most of a bootstrap, and follows "Embed a cluster" in docs/in-process.md.
+// asInGuide undoes the harness's timings, which skip most of a bootstrap, and follows "Embed a
+// cluster" in docs/in-process.md.
 func asInGuide(c *node.Config) {
 	*clustertest.Tuning(c), c.ElectionTimeout, c.Raft = inside.Tuning{}, 0, ""
 	for _, address := range c.Peers {
@@ -27,8 +28,8 @@ func asInGuide(c *node.Config) {
 	off(c)
 }
 
-// TestWatchInNewCluster: with every timing at its default, each node can watch and read immediately after Start, if the cluster
-// forms within the time for which the calls wait.
+// TestWatchInNewCluster: with every timing at its default, each node can watch and read immediately
+// after Start, if the cluster forms within the time for which the calls wait.
 func TestWatchInNewCluster(t *testing.T) {
 	t.Parallel()
 	var nodes []*node.Node
@@ -88,7 +89,8 @@ func TestWatchInNewCluster(t *testing.T) {
 	}
 }
 
-// TestWatchWithoutPeers: if the cluster does not form, the error says what the node is waiting for, and how to wait longer.
+// TestWatchWithoutPeers: if the cluster does not form, the error says what the node is waiting for,
+// and how to wait longer.
 func TestWatchWithoutPeers(t *testing.T) {
 	t.Parallel()
 	c := clustertest.BootstrapConfigs(t, 3)[0]
@@ -99,7 +101,8 @@ func TestWatchWithoutPeers(t *testing.T) {
 	errstest.OneLine(t, err, node.ErrBehind, "n2, n3", "Node.WaitReady")
 }
 
-// TestMissingJoinRoutes: the nodes learn each other's route addresses over the Raft port, and dial them, even with NATS off.
+// TestMissingJoinRoutes: the nodes learn each other's route addresses over the Raft port, and dial
+// them, even with NATS off.
 func TestMissingJoinRoutes(t *testing.T) {
 	t.Parallel()
 	var nodes []*node.Node

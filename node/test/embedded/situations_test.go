@@ -80,7 +80,8 @@ func startTrio(t *testing.T, adjust ...func(*node.Config)) trio {
 	return c
 }
 
-// stopAtSnapshot stops the follower. It has no log to replay, so it can be read immediately after a restart.
+// stopAtSnapshot stops the follower. It has no log to replay, so it can be read immediately after a
+// restart.
 func (c trio) stopAtSnapshot(t *testing.T) {
 	t.Helper()
 	clustertest.TakeSnapshot(t, c.follower)

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// startWithStoppedNode returns a cluster with one stopped node, along with its leader and the remaining node. The
-// stopped node is the one that dials the routes.
+// startWithStoppedNode returns a cluster with one stopped node, along with its leader and the
+// remaining node. The stopped node is the one that dials the routes.
 func startWithStoppedNode(t *testing.T) (r *routedCluster, away, leader, other *node.Node) {
 	t.Helper()
 	r = newRoutedCluster(t)
@@ -57,8 +57,8 @@ func connectEarly(t *testing.T, n, another *node.Node) *earlyClients {
 	return c
 }
 
-// wantReconnect checks that only the clients that may have missed events are disconnected, that nobody else gets a
-// reset, and that later events arrive.
+// wantReconnect checks that only the clients that may have missed events are disconnected, that
+// nobody else gets a reset, and that later events arrive.
 func (c *earlyClients) wantReconnect(leader *node.Node) {
 	c.t.Helper()
 	for _, conn := range []*natsgo.Conn{c.watches, c.bundles} {
@@ -77,8 +77,8 @@ func (c *earlyClients) wantReconnect(leader *node.Node) {
 	}
 }
 
-// TestEarlySubscriberReconnectsOnceRouted: a client connects to a restarted node before its NATS server has routes. The
-// client misses the events published in the meantime, and is notified.
+// TestEarlySubscriberReconnectsOnceRouted: a client connects to a restarted node before its NATS
+// server has routes. The client misses the events published in the meantime, and is notified.
 func TestEarlySubscriberReconnectsOnceRouted(t *testing.T) {
 	t.Parallel()
 	r, n, leader, _ := startWithStoppedNode(t)
@@ -98,9 +98,10 @@ func TestEarlySubscriberReconnectsOnceRouted(t *testing.T) {
 	clients.wantReconnect(leader)
 }
 
-// TestEarlySubscriberReconnectsAfterFailover: a client connects to a restarted node before the node has heard from the
-// leader, which then fails. The client missed that leader's events, and the next leader does not republish them,
-// because it had a route. The client is notified that it may have missed them.
+// TestEarlySubscriberReconnectsAfterFailover: a client connects to a restarted node before the node
+// has heard from the leader, which then fails. The client missed that leader's events, and the next
+// leader does not republish them, because it had a route. The client is notified that it may have
+// missed them.
 func TestEarlySubscriberReconnectsAfterFailover(t *testing.T) {
 	t.Parallel()
 	r, n, leader, next := startWithStoppedNode(t)

@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestDeadLeaderIsReplacedImmediately: if the leader's process exits, another node takes over long before the election
-// timeout.
+// TestDeadLeaderIsReplacedImmediately: if the leader's process exits, another node takes over long
+// before the election timeout.
 func TestDeadLeaderIsReplacedImmediately(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { c.ElectionTimeout = time.Minute })
@@ -31,8 +31,9 @@ func TestDeadLeaderIsReplacedImmediately(t *testing.T) {
 	clustertest.Put(t, clustertest.AwaitLeader(t, others), "k", "w")
 }
 
-// TestLongerLogReplacesDeadLeader: a node that denies its vote to the leader's would-be successor, because that node
-// lacks entries, stands for election itself. It ignores requests from non-members.
+// TestLongerLogReplacesDeadLeader: a node that denies its vote to the leader's would-be successor,
+// because that node lacks entries, stands for election itself. It ignores requests from
+// non-members.
 func TestLongerLogReplacesDeadLeader(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { c.ElectionTimeout = time.Minute })
@@ -58,8 +59,8 @@ func TestLongerLogReplacesDeadLeader(t *testing.T) {
 	clustertest.Put(t, n, "k", "w")
 }
 
-// TestDeadLeaderAfterClosedConnections: a dead leader is replaced immediately even if the successor's idle connection
-// to the remaining node was closed, as after a restart of that node.
+// TestDeadLeaderAfterClosedConnections: a dead leader is replaced immediately even if the
+// successor's idle connection to the remaining node was closed, as after a restart of that node.
 func TestDeadLeaderAfterClosedConnections(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { c.ElectionTimeout = time.Minute })
@@ -87,7 +88,8 @@ func TestDeadLeaderAfterClosedConnections(t *testing.T) {
 	clustertest.Put(t, clustertest.AwaitLeader(t, others), "k", "w")
 }
 
-// TestOnlyVoterIsElectedImmediately: a single node does not wait for an election timeout after a restart.
+// TestOnlyVoterIsElectedImmediately: a single node does not wait for an election timeout after a
+// restart.
 func TestOnlyVoterIsElectedImmediately(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -99,8 +101,8 @@ func TestOnlyVoterIsElectedImmediately(t *testing.T) {
 	clustertest.WantValue(t, n, "k", "v", revision)
 }
 
-// TestTwoVotersLogAWarning: two voters are allowed, but the risk is logged, both when a cluster bootstraps with two and
-// when it shrinks to two.
+// TestTwoVotersLogAWarning: two voters are allowed, but the risk is logged, both when a cluster
+// bootstraps with two and when it shrinks to two.
 func TestTwoVotersLogAWarning(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
@@ -126,8 +128,8 @@ func TestTwoVotersLogAWarning(t *testing.T) {
 	}
 }
 
-// TestOnlyLeaderStretchesHeartbeatTimeout: only the leader uses the longer heartbeat timeout, which sets its heartbeat
-// interval. On a follower, it would delay the replacement of a dead leader.
+// TestOnlyLeaderStretchesHeartbeatTimeout: only the leader uses the longer heartbeat timeout, which
+// sets its heartbeat interval. On a follower, it would delay the replacement of a dead leader.
 func TestOnlyLeaderStretchesHeartbeatTimeout(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -148,8 +150,8 @@ func TestOnlyLeaderStretchesHeartbeatTimeout(t *testing.T) {
 	}
 }
 
-// TestForwardedRequestsSurviveHungLeader: the leader hangs before responding to forwarded requests. Another node takes
-// over and serves them.
+// TestForwardedRequestsSurviveHungLeader: the leader hangs before responding to forwarded requests.
+// Another node takes over and serves them.
 func TestForwardedRequestsSurviveHungLeader(t *testing.T) {
 	t.Parallel()
 	peers, to := make(map[string]string), make(map[string]*faultnet.Link)

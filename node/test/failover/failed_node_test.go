@@ -12,8 +12,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestFailedNodeSendsClientsElsewhere: whatever has stopped a leader, its clients get 503 until Raft has shut down. After any other
-// code, they would give up their locks, and report as failed a write whose first attempt is still in flight.
+// TestFailedNodeSendsClientsElsewhere: whatever has stopped a leader, its clients get 503 until
+// Raft has shut down. After any other code, they would give up their locks, and report as failed a
+// write whose first attempt is still in flight.
 func TestFailedNodeSendsClientsElsewhere(t *testing.T) {
 	t.Parallel()
 	for _, reason := range []error{node.ErrCorrupt, node.ErrDataDir, node.ErrStorage, fsm.ErrCorruptSnapshot} {

@@ -20,8 +20,9 @@ import (
 
 const stalledWrites = 50
 
-// TestFailoverRepublishesStalledEvents kills the leader while its route to one of the other NATS servers is stalled.
-// The next leader republishes what that NATS server has not received, whichever node takes over.
+// TestFailoverRepublishesStalledEvents kills the leader while its route to one of the other NATS
+// servers is stalled. The next leader republishes what that NATS server has not received, whichever
+// node takes over.
 func TestFailoverRepublishesStalledEvents(t *testing.T) {
 	t.Parallel()
 	for name, next := range map[string]func(*routedCluster) *node.Node{
@@ -48,8 +49,8 @@ func TestFailoverRepublishesStalledEvents(t *testing.T) {
 	}
 }
 
-// TestFailoverAfterLongStallPublishesReset: a route stalls for so long that the leader stops waiting for that node. Its
-// subscribers get a reset for what they missed.
+// TestFailoverAfterLongStallPublishesReset: a route stalls for so long that the leader stops
+// waiting for that node. Its subscribers get a reset for what they missed.
 func TestFailoverAfterLongStallPublishesReset(t *testing.T) {
 	t.Parallel()
 	r := newRoutedCluster(t)
@@ -70,8 +71,8 @@ func TestFailoverAfterLongStallPublishesReset(t *testing.T) {
 	wantOneRangePerNode(t, r.subscribers[r.far].Losses())
 }
 
-// wantOneRangePerNode checks that a loss is not announced again as a new one: there is at most one range for each of
-// the two followers.
+// wantOneRangePerNode checks that a loss is not announced again as a new one: there is at most one
+// range for each of the two followers.
 func wantOneRangePerNode(t *testing.T, resets []protocol.Reset) {
 	t.Helper()
 	ranges := make(map[protocol.Range]bool)
@@ -83,8 +84,8 @@ func wantOneRangePerNode(t *testing.T, resets []protocol.Reset) {
 	}
 }
 
-// TestBrokenRoutePublishesReset: the events lost with a broken route, and only those, are announced in a reset, even
-// without a leader change.
+// TestBrokenRoutePublishesReset: the events lost with a broken route, and only those, are announced
+// in a reset, even without a leader change.
 func TestBrokenRoutePublishesReset(t *testing.T) {
 	t.Parallel()
 	onRoutedCluster(t, breakRoute)
@@ -130,7 +131,8 @@ func breakRoute(t *testing.T, r *routedCluster) error {
 	return nil
 }
 
-// TestLeaderShutdownPublishesNoDuplicates: after a clean shutdown of the leader, its successor republishes nothing.
+// TestLeaderShutdownPublishesNoDuplicates: after a clean shutdown of the leader, its successor
+// republishes nothing.
 func TestLeaderShutdownPublishesNoDuplicates(t *testing.T) {
 	t.Parallel()
 	onRoutedCluster(t, func(t *testing.T, r *routedCluster) error {
@@ -144,9 +146,9 @@ func TestLeaderShutdownPublishesNoDuplicates(t *testing.T) {
 	})
 }
 
-// TestDeadNodeDoesNotDelaySafeRevision: the safe revision advances soon after a node has died. If the leader
-// waited for AckPatience instead, and leaders failed every few seconds, each new one would publish all
-// events of the previous ones again.
+// TestDeadNodeDoesNotDelaySafeRevision: the safe revision advances soon after a node has died. If
+// the leader waited for AckPatience instead, and leaders failed every few seconds, each new one
+// would publish all events of the previous ones again.
 func TestDeadNodeDoesNotDelaySafeRevision(t *testing.T) {
 	t.Parallel()
 	// The leader would wait at least this long: AckPatience since the node's last acknowledgement.
@@ -161,8 +163,8 @@ func TestDeadNodeDoesNotDelaySafeRevision(t *testing.T) {
 }
 
 // TestNewLeaderWaitsForRoutes: a new leader has no route to a live node yet. It waits for the route
-// before it publishes, because that node's subscribers would miss the events. It does not wait forever, and it accepts
-// writes in the meantime.
+// before it publishes, because that node's subscribers would miss the events. It does not wait
+// forever, and it accepts writes in the meantime.
 func TestNewLeaderWaitsForRoutes(t *testing.T) {
 	t.Parallel()
 	r := newRoutedCluster(t)
@@ -183,8 +185,8 @@ func TestNewLeaderWaitsForRoutes(t *testing.T) {
 	r.wantNothingMissed()
 }
 
-// TestLeaderShutdownSkipsDeadNode: a leader that stops does not wait long for a dead node. It records
-// what has reached the live ones.
+// TestLeaderShutdownSkipsDeadNode: a leader that stops does not wait long for a dead node. It
+// records what has reached the live ones.
 func TestLeaderShutdownSkipsDeadNode(t *testing.T) {
 	t.Parallel()
 	r := newRoutedCluster(t)
@@ -196,7 +198,8 @@ func TestLeaderShutdownSkipsDeadNode(t *testing.T) {
 	}
 }
 
-// routedCluster is a cluster of three nodes with a controllable link between each pair of NATS servers.
+// routedCluster is a cluster of three nodes with a controllable link between each pair of NATS
+// servers.
 type routedCluster struct {
 	t             *testing.T
 	nodes         []*node.Node
@@ -226,7 +229,8 @@ func newRoutedCluster(t *testing.T) *routedCluster {
 	r.far, r.near = others[0], others[1]
 	var streams []*clustertest.Subscriber
 	for _, n := range []*node.Node{r.far, r.near} {
-		// A node without routes disconnects its clients during a slow election. They must be back before the next leader publishes.
+		// A node without routes disconnects its clients during a slow election. They must be back
+		// before the next leader publishes.
 		conn := clustertest.Connect(t, n.NATSURL(), natsgo.IgnoreDiscoveredServers(), natsgo.MaxReconnects(-1),
 			natsgo.ReconnectWait(10*time.Millisecond), natsgo.ReconnectJitter(0, 0))
 		r.subscribers[n] = clustertest.Subscribe(t, conn, ">")
@@ -241,8 +245,8 @@ func newRoutedCluster(t *testing.T) *routedCluster {
 	return r
 }
 
-// onRoutedCluster runs attempt on a new cluster, and retries with another one if it returns an error. Each attempt is a
-// subtest, so that its cluster stops before the next one starts.
+// onRoutedCluster runs attempt on a new cluster, and retries with another one if it returns an
+// error. Each attempt is a subtest, so that its cluster stops before the next one starts.
 func onRoutedCluster(t *testing.T, attempt func(*testing.T, *routedCluster) error) {
 	t.Helper()
 	wait.Retry(t, func() (err error) {
@@ -256,8 +260,9 @@ func (r *routedCluster) between() [2]uint64 {
 	return [2]uint64{clustertest.Inside(r.near).Publishing.Routes()[r.far.ID()], clustertest.Inside(r.far).Publishing.Routes()[r.near.ID()]}
 }
 
-// retryIfDisturbed fails the test if err is not nil, unless a busy host can explain it: a node may have been silent for
-// AckPatience when the leader stopped, or another route broke. In that case it returns err for onRoutedCluster to retry.
+// retryIfDisturbed fails the test if err is not nil, unless a busy host can explain it: a node may
+// have been silent for AckPatience when the leader stopped, or another route broke. In that case it
+// returns err for onRoutedCluster to retry.
 func (r *routedCluster) retryIfDisturbed(stopped time.Time, err error) error {
 	r.t.Helper()
 	if err == nil {
@@ -349,8 +354,8 @@ func (r *routedCluster) settle() {
 	})
 }
 
-// crash kills the leader, dropping any data held on the way to the far node. If next is nil, the leader does not choose
-// its successor.
+// crash kills the leader, dropping any data held on the way to the far node. If next is nil, the
+// leader does not choose its successor.
 func (r *routedCluster) crash(next *node.Node) {
 	r.t.Helper()
 	r.leaderStopped = true
@@ -380,7 +385,8 @@ func (r *routedCluster) finish() {
 	}
 }
 
-// awaitNewRoute waits until the far node has a new route to the leader, and a beacon has arrived over it.
+// awaitNewRoute waits until the far node has a new route to the leader, and a beacon has arrived
+// over it.
 func (r *routedCluster) awaitNewRoute() {
 	r.t.Helper()
 	r.subscribers[r.far].Until("a beacon arrives over the new route", func(s *clustertest.Subscriber) bool {
@@ -392,8 +398,8 @@ func (r *routedCluster) awaitNewRoute() {
 	})
 }
 
-// missed returns the acknowledged changes that a subscriber did not receive, split into those that no reset covers and
-// those that one does. The caller must lock s.
+// missed returns the acknowledged changes that a subscriber did not receive, split into those that
+// no reset covers and those that one does. The caller must lock s.
 func (r *routedCluster) missed(s *clustertest.Subscriber) (missed, told []uint64) {
 	seen := make(map[uint64]string)
 	for _, e := range s.Events {
@@ -422,8 +428,9 @@ func (r *routedCluster) missedAt(n *node.Node) (missed, told []uint64) {
 	return r.missed(s)
 }
 
-// wantNothingMissed checks that both subscribers received either each change or a reset that covers it. On a slow host,
-// the new leader may publish before a node has a route to it; that loss is announced later.
+// wantNothingMissed checks that both subscribers received either each change or a reset that covers
+// it. On a slow host, the new leader may publish before a node has a route to it; that loss is
+// announced later.
 func (r *routedCluster) wantNothingMissed() {
 	r.t.Helper()
 	for n, s := range r.subscribers {

@@ -26,8 +26,8 @@ func partitionLeader(leader *node.Node, links map[string]*faultnet.Link) {
 	}
 }
 
-// TestNonvotersProveNothing: a leader that has lost its voters serves no linearizable read, even if non-voters follow
-// it and Raft's VerifyLeader succeeds.
+// TestNonvotersProveNothing: a leader that has lost its voters serves no linearizable read, even if
+// non-voters follow it and Raft's VerifyLeader succeeds.
 func TestNonvotersProveNothing(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3, clustertest.ShortElectionTimeout)
@@ -55,8 +55,9 @@ func TestNonvotersProveNothing(t *testing.T) {
 	}
 }
 
-// TestLateResponsesProveNothing: responses to heartbeats sent before a read are delayed until after it starts. They do
-// not prove leadership at the time of the read, although Raft's VerifyLeader accepts them.
+// TestLateResponsesProveNothing: responses to heartbeats sent before a read are delayed until after
+// it starts. They do not prove leadership at the time of the read, although Raft's VerifyLeader
+// accepts them.
 func TestLateResponsesProveNothing(t *testing.T) {
 	t.Parallel()
 	// The read ends when the lease does.
@@ -80,8 +81,8 @@ func TestLateResponsesProveNothing(t *testing.T) {
 	}
 }
 
-// readWithLateResponses reads from a leader that is disconnected, and releases earlier responses once the
-// read has started. It also returns the result of Raft's VerifyLeader.
+// readWithLateResponses reads from a leader that is disconnected, and releases earlier responses
+// once the read has started. It also returns the result of Raft's VerifyLeader.
 func readWithLateResponses(t *testing.T, leader *node.Node, links map[string]*faultnet.Link) (verified error, value string, err error) {
 	t.Helper()
 	var others []*faultnet.Link
@@ -124,7 +125,8 @@ func readWithLateResponses(t *testing.T, leader *node.Node, links map[string]*fa
 	return verified, value, wait.Within(t, "the read", func() error { return <-read })
 }
 
-// TestReadsSurviveBriefStalls: a network stall shorter than a lease delays reads but does not fail them.
+// TestReadsSurviveBriefStalls: a network stall shorter than a lease delays reads but does not fail
+// them.
 func TestReadsSurviveBriefStalls(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3)
@@ -159,8 +161,8 @@ func TestReadsSurviveBriefStalls(t *testing.T) {
 	}
 }
 
-// TestRejectedHeartbeatIsNotAnAcknowledgement: a node in a later term responds to a heartbeat from an earlier term, but
-// rejects it.
+// TestRejectedHeartbeatIsNotAnAcknowledgement: a node in a later term responds to a heartbeat from
+// an earlier term, but rejects it.
 func TestRejectedHeartbeatIsNotAnAcknowledgement(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartSeed(t)
@@ -179,9 +181,9 @@ func TestRejectedHeartbeatIsNotAnAcknowledgement(t *testing.T) {
 	}
 }
 
-// TestReadDuringVoterRemoval: a read is waiting for the only other voter when that voter is removed or demoted, so the
-// change waits for the read. Without a response, both fail when the leader steps down instead of hanging. Once the
-// voter responds again, reads succeed.
+// TestReadDuringVoterRemoval: a read is waiting for the only other voter when that voter is removed
+// or demoted, so the change waits for the read. Without a response, both fail when the leader steps
+// down instead of hanging. Once the voter responds again, reads succeed.
 func TestReadDuringVoterRemoval(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -218,8 +220,9 @@ func TestReadDuringVoterRemoval(t *testing.T) {
 // voterChange removes or demotes a voter.
 type voterChange func(leader *node.Node, ctx context.Context, id string) error
 
-// changeDuringRead disconnects the follower, starts a read and then the change, and checks that both fail. It returns an error
-// if the leader lost its lease before both were waiting, as it does in a pause of the host.
+// changeDuringRead disconnects the follower, starts a read and then the change, and checks that
+// both fail. It returns an error if the leader lost its lease before both were waiting, as it does
+// in a pause of the host.
 func changeDuringRead(t *testing.T, nodes []*node.Node, links map[string]*faultnet.Link, change voterChange) error {
 	t.Helper()
 	clustertest.PutAtLeader(t, nodes, "k", "v")

@@ -14,8 +14,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestIsolatedNode: one node is partitioned from the others, but not from its clients. Within three seconds, a
-// subscriber and a writer recover through another node. An HTTP watch ends, so that its client can also move.
+// TestIsolatedNode: one node is partitioned from the others, but not from its clients. Within three
+// seconds, a subscriber and a writer recover through another node. An HTTP watch ends, so that its
+// client can also move.
 func TestIsolatedNode(t *testing.T) { // not parallel with other tests, because it measures time
 	for _, who := range []string{"leader", "follower"} {
 		t.Run(who, func(t *testing.T) {
@@ -28,7 +29,8 @@ func TestIsolatedNode(t *testing.T) { // not parallel with other tests, because 
 	}
 }
 
-// isolate partitions the leader or a follower of a new cluster, and returns how long that node's clients were out of service.
+// isolate partitions the leader or a follower of a new cluster, and returns how long that node's
+// clients were out of service.
 func isolate(t *testing.T, who string) (took time.Duration) {
 	w := clustertest.StartTransparentNetwork(t, 3, clustertest.WithHTTP, clustertest.InMemory, func(c *node.Config) {
 		c.ElectionTimeout = 500 * time.Millisecond
@@ -86,9 +88,9 @@ func isolate(t *testing.T, who string) (took time.Duration) {
 	return took
 }
 
-// TestWatchOverHTTPWithoutLeader: a node loses its Raft connections but keeps its NATS routes. Its NATS clients stay
-// connected. HTTP watches end, so that their clients can use another node. Watches that reconnect are marked stale
-// until the node has a leader again.
+// TestWatchOverHTTPWithoutLeader: a node loses its Raft connections but keeps its NATS routes. Its
+// NATS clients stay connected. HTTP watches end, so that their clients can use another node.
+// Watches that reconnect are marked stale until the node has a leader again.
 func TestWatchOverHTTPWithoutLeader(t *testing.T) {
 	t.Parallel()
 	w := clustertest.StartNetwork(t, clustertest.WithHTTP, clustertest.ShortElectionTimeout)
@@ -124,8 +126,8 @@ func TestWatchOverHTTPWithoutLeader(t *testing.T) {
 	}
 }
 
-// TestNodeWithoutRoutesIsNotReady: a node whose NATS server has no routes is not ready even if Raft is connected,
-// because its clients would get no replies.
+// TestNodeWithoutRoutesIsNotReady: a node whose NATS server has no routes is not ready even if Raft
+// is connected, because its clients would get no replies.
 func TestNodeWithoutRoutesIsNotReady(t *testing.T) {
 	t.Parallel()
 	var nodes []*node.Node

@@ -16,10 +16,11 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestQuorumLossAndRecovery stops two of three nodes, leaving either the leader or a follower. Writes fail within their
-// deadlines and report that there is no leader. Stale reads still work through the Go API and over NATS, watchers stay
-// open, and NATS clients reconnect at most once. When the other nodes return, writes succeed, watchers receive them,
-// and no acknowledged write is lost.
+// TestQuorumLossAndRecovery stops two of three nodes, leaving either the leader or a follower.
+// Writes fail within their deadlines and report that there is no leader. Stale reads still work
+// through the Go API and over NATS, watchers stay open, and NATS clients reconnect at most once.
+// When the other nodes return, writes succeed, watchers receive them, and no acknowledged write is
+// lost.
 func TestQuorumLossAndRecovery(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -97,7 +98,8 @@ func TestQuorumLossAndRecovery(t *testing.T) {
 					t.Fatalf("the watcher received %+v; want only in-flight and later writes", e)
 				}
 			}
-			// An isolated node disconnects its clients once. After they reconnect, it must keep them.
+			// An isolated node disconnects its clients once. After they reconnect, it must keep
+			// them.
 			if n := conn.Stats().Reconnects; n > 1 {
 				t.Errorf("a NATS client of the last node was disconnected %d times, want at most once", n)
 			}
@@ -113,7 +115,8 @@ func TestQuorumLossAndRecovery(t *testing.T) {
 	}
 }
 
-// putWithDeadline writes with a short deadline. Without a leader, that deadline must be what ends the write.
+// putWithDeadline writes with a short deadline. Without a leader, that deadline must be what ends
+// the write.
 func putWithDeadline(t *testing.T, n *node.Node) error {
 	t.Helper()
 	late := errors.New("the caller's deadline")
@@ -129,8 +132,8 @@ func putWithDeadline(t *testing.T, n *node.Node) error {
 	return err
 }
 
-// TestLeaderWithoutQuorumRejectsWrites: a leader that has lost its quorum rejects writes instead of hanging, and can be
-// closed.
+// TestLeaderWithoutQuorumRejectsWrites: a leader that has lost its quorum rejects writes instead of
+// hanging, and can be closed.
 func TestLeaderWithoutQuorumRejectsWrites(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)

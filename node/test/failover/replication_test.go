@@ -32,8 +32,8 @@ func pipelineTo(t *testing.T, id raft.ServerID, address string) (raft.AppendPipe
 	}
 }
 
-// TestPipelineWithoutReader: after a rejection, Raft stops reading a pipeline's responses. That blocks neither sending
-// nor closing, and the responses stay in order.
+// TestPipelineWithoutReader: after a rejection, Raft stops reading a pipeline's responses. That
+// blocks neither sending nor closing, and the responses stay in order.
 func TestPipelineWithoutReader(t *testing.T) {
 	t.Parallel()
 	const sent = 50
@@ -55,8 +55,8 @@ func TestPipelineWithoutReader(t *testing.T) {
 	}
 }
 
-// TestPipelineLimitsRequestsInFlight: at most two requests are in flight at a time. A third waits for the response to
-// the first.
+// TestPipelineLimitsRequestsInFlight: at most two requests are in flight at a time. A third waits
+// for the response to the first.
 func TestPipelineLimitsRequestsInFlight(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartSeed(t)
@@ -93,8 +93,8 @@ func TestPipelineLimitsRequestsInFlight(t *testing.T) {
 	}
 }
 
-// TestPipelineStopsAtRejection: when a follower rejects the first chunk of a request, the remaining chunks are not
-// sent.
+// TestPipelineStopsAtRejection: when a follower rejects the first chunk of a request, the remaining
+// chunks are not sent.
 func TestPipelineStopsAtRejection(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartSeed(t)
@@ -117,8 +117,8 @@ func TestPipelineStopsAtRejection(t *testing.T) {
 	}
 }
 
-// TestCommitIndexIsCappedAtSentEntries: a leader reports a commit index beyond the entries that it has sent. At those
-// indexes, the node has uncommitted entries from an older term.
+// TestCommitIndexIsCappedAtSentEntries: a leader reports a commit index beyond the entries that it
+// has sent. At those indexes, the node has uncommitted entries from an older term.
 func TestCommitIndexIsCappedAtSentEntries(t *testing.T) {
 	t.Parallel()
 	clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) {
@@ -143,9 +143,9 @@ func TestCommitIndexIsCappedAtSentEntries(t *testing.T) {
 	})
 }
 
-// TestDeletedLogEndIsNotMatched: a node receives a restored backup from a leader without a quorum, and then an older
-// snapshot from the next leader. A later leader's request that follows the old end of its log must be rejected, because
-// that entry is gone.
+// TestDeletedLogEndIsNotMatched: a node receives a restored backup from a leader without a quorum,
+// and then an older snapshot from the next leader. A later leader's request that follows the old
+// end of its log must be rejected, because that entry is gone.
 func TestDeletedLogEndIsNotMatched(t *testing.T) {
 	t.Parallel()
 	clustertest.OnDiskAndInMemory(t, func(t *testing.T, adjust func(*node.Config)) {
@@ -194,8 +194,8 @@ func TestDeletedLogEndIsNotMatched(t *testing.T) {
 	})
 }
 
-// TestReconnectedFollowerCatchesUpPromptly: a follower gets entries as soon as it responds again, no matter how many
-// attempts failed. Raft's own backoff grows with each attempt.
+// TestReconnectedFollowerCatchesUpPromptly: a follower gets entries as soon as it responds again,
+// no matter how many attempts failed. Raft's own backoff grows with each attempt.
 func TestReconnectedFollowerCatchesUpPromptly(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) { c.ElectionTimeout = 3 * time.Second })
@@ -228,8 +228,8 @@ func TestReconnectedFollowerCatchesUpPromptly(t *testing.T) {
 	t.Errorf("in all %d attempts, the next entry reached the follower more than a second after its heartbeat response; the last took %v", clustertest.Attempts, took)
 }
 
-// observe returns a function that waits for the leader's next Raft observation of type T. That function returns false
-// if the node is no longer the leader.
+// observe returns a function that waits for the leader's next Raft observation of type T. That
+// function returns false if the node is no longer the leader.
 func observe[T any](t *testing.T, leader *node.Node) (again func() bool) {
 	seen := make(chan raft.Observation, 100)
 	r := clustertest.Inside(leader).Consensus.Raft
@@ -252,8 +252,9 @@ func observe[T any](t *testing.T, leader *node.Node) (again func() bool) {
 	}
 }
 
-// TestFollowerCompactsAheadOfItsLeader: a follower applies and compacts entries whose acknowledgement is lost. The leader
-// resends them, and its snapshot is even older, so neither follows anything in the follower's log.
+// TestFollowerCompactsAheadOfItsLeader: a follower applies and compacts entries whose
+// acknowledgement is lost. The leader resends them, and its snapshot is even older, so neither
+// follows anything in the follower's log.
 func TestFollowerCompactsAheadOfItsLeader(t *testing.T) {
 	t.Parallel()
 	links := make(map[string]*faultnet.Link)

@@ -25,8 +25,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/consensus"
 )
 
-// TestCloseUnderWrites closes a node while many goroutines write. Each write returns, even without a
-// deadline, and so does Close. After a restart all acknowledged writes are there.
+// TestCloseUnderWrites closes a node while many goroutines write. Each write returns, even without
+// a deadline, and so does Close. After a restart all acknowledged writes are there.
 func TestCloseUnderWrites(t *testing.T) {
 	t.Parallel()
 	for i := range 8 {
@@ -167,8 +167,8 @@ func TestCloseEarly(t *testing.T) {
 	clustertest.Put(t, n, "k", "v")
 }
 
-// TestCloseTransfersLeadership: a closing leader transfers leadership, so that the others need not wait for an election
-// timeout.
+// TestCloseTransfersLeadership: a closing leader transfers leadership, so that the others need not
+// wait for an election timeout.
 func TestCloseTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -195,8 +195,9 @@ func TestCloseTransfersLeadership(t *testing.T) {
 	}
 }
 
-// TestCloseWithHungFollowerDisk: the leader closes while the only running follower's disk hangs. The follower still
-// responds to heartbeats, so the leader keeps its term. Close returns anyway, and the in-flight write gets an error.
+// TestCloseWithHungFollowerDisk: the leader closes while the only running follower's disk hangs.
+// The follower still responds to heartbeats, so the leader keeps its term. Close returns anyway,
+// and the in-flight write gets an error.
 func TestCloseWithHungFollowerDisk(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.QuickClose)
@@ -221,8 +222,8 @@ func TestCloseWithHungFollowerDisk(t *testing.T) {
 	}
 }
 
-// TestCloseDuringSnapshotTransfer: nodes close quickly while one sends a snapshot to the other, which receives
-// it slowly or not at all.
+// TestCloseDuringSnapshotTransfer: nodes close quickly while one sends a snapshot to the other,
+// which receives it slowly or not at all.
 func TestCloseDuringSnapshotTransfer(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -232,10 +233,11 @@ func TestCloseDuringSnapshotTransfer(t *testing.T) {
 		"the receiver closes": func(_, behind *node.Node) *node.Node { return behind },
 	} {
 		cases.Run(t, name, func(t *testing.T) {
-			// For a snapshot of 4 MB, Raft's timeout is half a minute. At this rate it takes 16 seconds, and the nodes
-			// close after half a second.
+			// For a snapshot of 4 MB, Raft's timeout is half a minute. At this rate it takes 16
+			// seconds, and the nodes close after half a second.
 			const slow, sent = 256 << 10, 128 << 10
-			// With these timeouts, a Close that waited for the snapshot would take longer than Stop allows.
+			// With these timeouts, a Close that waited for the snapshot would take longer than Stop
+			// allows.
 			nodes, links := clustertest.StartLinked(t, 3, func(c *node.Config) {
 				clustertest.Tuning(c).SnapshotStall, clustertest.Tuning(c).CloseTimeout = 2*wait.Timeout, 2*wait.Timeout
 			})
@@ -259,8 +261,8 @@ func TestCloseDuringSnapshotTransfer(t *testing.T) {
 	}
 }
 
-// TestCleanShutdownLogsNoConnectionErrors: a follower that closes its connections logs nothing about them. If a
-// connection breaks, it does.
+// TestCleanShutdownLogsNoConnectionErrors: a follower that closes its connections logs nothing
+// about them. If a connection breaks, it does.
 func TestCleanShutdownLogsNoConnectionErrors(t *testing.T) {
 	t.Parallel()
 	logs := make(map[string]*clustertest.Log)

@@ -12,8 +12,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestSlowDisksElectALeader: a vote takes several election timeouts to store, and in one case longer than a request
-// between nodes may take. The nodes still elect a leader, and report the slow disk in the meantime.
+// TestSlowDisksElectALeader: a vote takes several election timeouts to store, and in one case
+// longer than a request between nodes may take. The nodes still elect a leader, and report the slow
+// disk in the meantime.
 func TestSlowDisksElectALeader(t *testing.T) {
 	t.Parallel()
 	const timeout = 500 * time.Millisecond
@@ -49,7 +50,8 @@ func TestSlowDisksElectALeader(t *testing.T) {
 			term := clustertest.Inside(others[0]).Consensus.Raft.CurrentTerm
 			first := term()
 			c.end(t, leader)
-			// A split vote costs ten seconds here, so the deadline applies to each term, and their number is limited.
+			// A split vote costs ten seconds here, so the deadline applies to each term, and their
+			// number is limited.
 			for written := false; !written; {
 				current := term()
 				if current > first+8 {

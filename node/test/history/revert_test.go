@@ -178,7 +178,8 @@ func TestRevertLargerThanABatch(t *testing.T) {
 	wantKeys(t, n, want)
 }
 
-// The history of these keys ends with a delete, but their last change is a later one that involves a TTL.
+// The history of these keys ends with a delete, but their last change is a later one that involves
+// a TTL.
 func TestUndoDoesNotSkipAChangeWithTTL(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))

@@ -17,7 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestTimelineIsTheSameOnEveryRoute: the history of a pattern is the same over NATS and HTTP, at every node.
+// TestTimelineIsTheSameOnEveryRoute: the history of a pattern is the same over NATS and HTTP, at
+// every node.
 func TestTimelineIsTheSameOnEveryRoute(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP, clustertest.InMemory)

@@ -9,8 +9,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestAllowedOrigins: the origins in HTTPOrigins may use keys, including through a proxy that sends its own
-// host name or none. Other origins may not write, and get an error with the remedy.
+// TestAllowedOrigins: the origins in HTTPOrigins may use keys, including through a proxy that sends
+// its own host name or none. Other origins may not write, and get an error with the remedy.
 func TestAllowedOrigins(t *testing.T) {
 	t.Parallel()
 	const site = "https://kv.example:8443"
@@ -46,8 +46,8 @@ func TestAllowedOrigins(t *testing.T) {
 	}
 }
 
-// TestCrossSiteRequestsAreRejected: a browser's cross-origin requests are rejected, even with a host name that
-// resolves to this host.
+// TestCrossSiteRequestsAreRejected: a browser's cross-origin requests are rejected, even with a
+// host name that resolves to this host.
 func TestCrossSiteRequestsAreRejected(t *testing.T) {
 	t.Parallel()
 	url := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()
@@ -69,8 +69,8 @@ func TestCrossSiteRequestsAreRejected(t *testing.T) {
 	}
 }
 
-// TestRejectedOriginIsLogged: a page's author sees only that the browser blocked the request, so the node logs
-// the reason.
+// TestRejectedOriginIsLogged: a page's author sees only that the browser blocked the request, so
+// the node logs the reason.
 func TestRejectedOriginIsLogged(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}

@@ -1,2 +1,3 @@
-// Package http tests the HTTP API of a node: keys, watches, members, status, metrics, CORS and limits.
+// Package http tests the HTTP API of a node: keys, watches, members, status, metrics, CORS and
+// limits.
 package http

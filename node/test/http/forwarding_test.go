@@ -10,8 +10,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestForwardedRequestsDoNotWaitForEachOther: a follower learns from its health checks how many connections it may open, so a burst
-// reaches the leader even if none of its requests gets a response.
+// TestForwardedRequestsDoNotWaitForEachOther: a follower learns from its health checks how many
+// connections it may open, so a burst reaches the leader even if none of its requests gets a
+// response.
 func TestForwardedRequestsDoNotWaitForEachOther(t *testing.T) {
 	t.Parallel()
 	const burst = 100 // twice what a follower opens unasked

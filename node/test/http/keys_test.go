@@ -83,8 +83,8 @@ func TestRetriedRequestOverHTTP(t *testing.T) {
 	}
 }
 
-// TestPutOverHTTPSurvivesFailover: a put sent to a follower succeeds although the leader fails, because the
-// next leader serves it.
+// TestPutOverHTTPSurvivesFailover: a put sent to a follower succeeds although the leader fails,
+// because the next leader serves it.
 func TestPutOverHTTPSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
@@ -106,7 +106,8 @@ func TestPutOverHTTPSurvivesFailover(t *testing.T) {
 	}
 }
 
-// TestFollowerServesCurrentLists: a follower serves lists and the tree itself, and they include every acknowledged write.
+// TestFollowerServesCurrentLists: a follower serves lists and the tree itself, and they include
+// every acknowledged write.
 func TestFollowerServesCurrentLists(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))

@@ -32,8 +32,9 @@ func connectAndSend(t *testing.T, addr, says string) net.Conn {
 	return conn
 }
 
-// TestUnknownConnectionsAreLimited: the number of connections that have not authenticated as nodes is limited,
-// whatever they send. When they close, new ones are accepted. The node logs one refusal per period.
+// TestUnknownConnectionsAreLimited: the number of connections that have not authenticated as nodes
+// is limited, whatever they send. When they close, new ones are accepted. The node logs one refusal
+// per period.
 func TestUnknownConnectionsAreLimited(t *testing.T) {
 	t.Parallel()
 	var log clustertest.Log
@@ -76,8 +77,8 @@ func TestPeerConnectionsAreNotLimited(t *testing.T) {
 	}
 }
 
-// TestHTTPConnectionLimit: above the HTTP connection limit, requests get 503, with and without TLS. Health
-// checks still work.
+// TestHTTPConnectionLimit: above the HTTP connection limit, requests get 503, with and without TLS.
+// Health checks still work.
 func TestHTTPConnectionLimit(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"http", "https"} {
@@ -135,8 +136,8 @@ func TestHTTPConnectionLimit(t *testing.T) {
 	}
 }
 
-// TestMissingBodyTimesOut: a connection is closed if the client sends a request's headers but not its body,
-// with or without a token.
+// TestMissingBodyTimesOut: a connection is closed if the client sends a request's headers but not
+// its body, with or without a token.
 func TestMissingBodyTimesOut(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
@@ -186,7 +187,8 @@ func TestSlowHeaders(t *testing.T) {
 	}
 }
 
-// TestClientsOfFollowersDoNotFillTheRaftPort: four followers have more writers than the leader has connections for.
+// TestClientsOfFollowersDoNotFillTheRaftPort: four followers have more writers than the leader has
+// connections for.
 func TestClientsOfFollowersDoNotFillTheRaftPort(t *testing.T) {
 	t.Parallel()
 	var log clustertest.Log
@@ -220,7 +222,8 @@ func TestClientsOfFollowersDoNotFillTheRaftPort(t *testing.T) {
 	}
 }
 
-// TestWatchLimitWithFewFiles: if the open-file limit caps the HTTP watches, the error advises raising it.
+// TestWatchLimitWithFewFiles: if the open-file limit caps the HTTP watches, the error advises
+// raising it.
 func TestWatchLimitWithFewFiles(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)

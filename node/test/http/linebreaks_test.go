@@ -7,8 +7,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestJSONHasNoUnicodeLineBreaks: streams, lists and histories escape what some libraries split lines at, and a raw value
-// stays as it is.
+// TestJSONHasNoUnicodeLineBreaks: streams, lists and histories escape what some libraries split
+// lines at, and a raw value stays as it is.
 func TestJSONHasNoUnicodeLineBreaks(t *testing.T) {
 	t.Parallel()
 	const value, escaped = "Å\u0085\u2028\u2029\v\f\x1c\r", `"Å\u0085\u2028\u2029\u000b\f\u001c\r"`

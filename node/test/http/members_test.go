@@ -90,7 +90,8 @@ func TestMembersOverHTTP(t *testing.T) {
 	clustertest.AwaitGone(t, others[0], leader.ID())
 }
 
-// TestBadMembersRequests: each invalid request gets one line of JSON with a code, and changes nothing.
+// TestBadMembersRequests: each invalid request gets one line of JSON with a code, and changes
+// nothing.
 func TestBadMembersRequests(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartSeed(t)
@@ -145,7 +146,8 @@ func TestBadMembersRequests(t *testing.T) {
 	}
 }
 
-// TestRaftPort covers the HTTP requests that the Raft port serves. Anything else sent there is harmless.
+// TestRaftPort covers the HTTP requests that the Raft port serves. Anything else sent there is
+// harmless.
 func TestRaftPort(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestOpenAPI: the node serves every path in the description, and the description includes every path on the
-// node's plain-text index page.
+// TestOpenAPI: the node serves every path in the description, and the description includes every
+// path on the node's plain-text index page.
 func TestOpenAPI(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
@@ -29,7 +29,8 @@ func TestOpenAPI(t *testing.T) {
 	if err := yaml.Unmarshal([]byte(clustertest.Do(t, "GET", url+"/v1/openapi.yaml", "").Body), &described); err != nil {
 		t.Fatal(err)
 	}
-	// These operations cannot succeed with the request below, but each error comes from the operation's own handler.
+	// These operations cannot succeed with the request below, but each error comes from the
+	// operation's own handler.
 	rejected := map[string]string{
 		"post /v1/members":              "bad_member",
 		"delete /v1/members/{id}":       "unknown_member",

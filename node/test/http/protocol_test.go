@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestConditionsOverHTTP: If-Match and If-None-Match support every form in RFC 9110, including on a follower.
-// If a condition is false, nothing changes.
+// TestConditionsOverHTTP: If-Match and If-None-Match support every form in RFC 9110, including on a
+// follower. If a condition is false, nothing changes.
 func TestConditionsOverHTTP(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
@@ -165,7 +165,8 @@ func raw(t *testing.T, n *node.Node, text string) (status string, rest *bufio.Re
 	return strings.TrimSpace(status), rest, conn
 }
 
-// TestExpectContinue: a client that sends "Expect: 100-continue" is rejected before it sends the body.
+// TestExpectContinue: a client that sends "Expect: 100-continue" is rejected before it sends the
+// body.
 func TestExpectContinue(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
@@ -191,8 +192,8 @@ func TestExpectContinue(t *testing.T) {
 	}
 }
 
-// TestMalformedRequests: malformed requests get a status that says what is wrong, and their connection is
-// closed. The node keeps running.
+// TestMalformedRequests: malformed requests get a status that says what is wrong, and their
+// connection is closed. The node keeps running.
 func TestMalformedRequests(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
@@ -219,8 +220,8 @@ func TestMalformedRequests(t *testing.T) {
 	}
 }
 
-// TestHostIsChecked: without tokens, a request with another site's host name is rejected on every path, to
-// prevent DNS rebinding. With a token, any host name is accepted.
+// TestHostIsChecked: without tokens, a request with another site's host name is rejected on every
+// path, to prevent DNS rebinding. With a token, any host name is accepted.
 func TestHostIsChecked(t *testing.T) {
 	t.Parallel()
 	open := clustertest.StartReady(t, clustertest.SingleWithHTTP(t)).HTTPURL()
@@ -268,7 +269,8 @@ func TestHTTP2(t *testing.T) {
 	}
 }
 
-// TestFailedHandshakeIsADebugLine: a load balancer's TCP check must not reach the application's standard logger.
+// TestFailedHandshakeIsADebugLine: a load balancer's TCP check must not reach the application's
+// standard logger.
 func TestFailedHandshakeIsADebugLine(t *testing.T) {
 	t.Parallel()
 	var log clustertest.Log

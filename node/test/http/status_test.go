@@ -163,8 +163,8 @@ func TestNotReady(t *testing.T) {
 	}
 }
 
-// TestReadyWhenUpToDate: a node that knows its leader, but also knows that it is missing changes, is not ready
-// and reports its progress.
+// TestReadyWhenUpToDate: a node that knows its leader, but also knows that it is missing changes,
+// is not ready and reports its progress.
 func TestReadyWhenUpToDate(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
@@ -206,7 +206,8 @@ func TestReadyWhenUpToDate(t *testing.T) {
 	}
 }
 
-// TestReadyNeedsNATS: a node whose external NATS server is stopped is not ready, because it cannot serve.
+// TestReadyNeedsNATS: a node whose external NATS server is stopped is not ready, because it cannot
+// serve.
 func TestReadyNeedsNATS(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -223,7 +224,8 @@ func TestReadyNeedsNATS(t *testing.T) {
 	}
 }
 
-// electWithoutNATS returns a leader that was elected after the external NATS server at url had stopped.
+// electWithoutNATS returns a leader that was elected after the external NATS server at url had
+// stopped.
 func electWithoutNATS(t *testing.T) (leader *node.Node, url string) {
 	t.Helper()
 	broker, _ := natstest.StartBroker(t)
@@ -249,7 +251,8 @@ func electWithoutNATS(t *testing.T) (leader *node.Node, url string) {
 	return leader, url
 }
 
-// TestLeaderElectedWithoutNATSReportsTheOutage: such a leader cannot start its term, and /readyz gives the cause.
+// TestLeaderElectedWithoutNATSReportsTheOutage: such a leader cannot start its term, and /readyz
+// gives the cause.
 func TestLeaderElectedWithoutNATSReportsTheOutage(t *testing.T) {
 	t.Parallel()
 	leader, url := electWithoutNATS(t)
@@ -259,7 +262,8 @@ func TestLeaderElectedWithoutNATSReportsTheOutage(t *testing.T) {
 	}
 }
 
-// TestLeaderElectedWithoutNATSStopsInTime: Close does not wait for the 10 s in which the NATS server could confirm the subscriptions.
+// TestLeaderElectedWithoutNATSStopsInTime: Close does not wait for the 10 s in which the NATS
+// server could confirm the subscriptions.
 func TestLeaderElectedWithoutNATSStopsInTime(t *testing.T) {
 	t.Parallel()
 	wait.Faster(t, "Close", 8*time.Second, func() time.Duration {

@@ -19,8 +19,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestWatchOverHTTP: a watch returns the current values and then changes. After a disconnect it resumes from
-// the last ID, never in the middle of a batch.
+// TestWatchOverHTTP: a watch returns the current values and then changes. After a disconnect it
+// resumes from the last ID, never in the middle of a batch.
 func TestWatchOverHTTP(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
@@ -91,8 +91,9 @@ func TestWatchOverHTTPEnds(t *testing.T) {
 	}
 }
 
-// TestHTTPWatchFromUnknownRevision: a client resumes from a revision that the cluster does not have, for
-// example because its data was lost. It receives the current values, not just the changes after that revision.
+// TestHTTPWatchFromUnknownRevision: a client resumes from a revision that the cluster does not
+// have, for example because its data was lost. It receives the current values, not just the changes
+// after that revision.
 func TestHTTPWatchFromUnknownRevision(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)
@@ -103,8 +104,8 @@ func TestHTTPWatchFromUnknownRevision(t *testing.T) {
 	}
 }
 
-// TestHTTPWatchFromCompactedRevision: a client reconnects with an ID that is older than the node's history. It
-// receives a reset and the current values.
+// TestHTTPWatchFromCompactedRevision: a client reconnects with an ID that is older than the node's
+// history. It receives a reset and the current values.
 func TestHTTPWatchFromCompactedRevision(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
@@ -120,8 +121,8 @@ func TestHTTPWatchFromCompactedRevision(t *testing.T) {
 	s.Wants("reset", "put a 99", "synced")
 }
 
-// TestQuietHTTPWatchResumes: other keys, or a restart, have moved the ring past the position of a watch that has missed nothing.
-// A purge is no reason for a reset either, but a restore is.
+// TestQuietHTTPWatchResumes: other keys, or a restart, have moved the ring past the position of a
+// watch that has missed nothing. A purge is no reason for a reset either, but a restore is.
 func TestQuietHTTPWatchResumes(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
@@ -154,7 +155,8 @@ func TestQuietHTTPWatchResumes(t *testing.T) {
 	resume("never.written", "reset")
 }
 
-// TestEventIDInTheURL: EventSource polyfills reconnect with a parameter. A browser keeps the URL, so its header must win.
+// TestEventIDInTheURL: EventSource polyfills reconnect with a parameter. A browser keeps the URL,
+// so its header must win.
 func TestEventIDInTheURL(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
@@ -165,8 +167,8 @@ func TestEventIDInTheURL(t *testing.T) {
 	clustertest.WatchHTTP(t, url, fmt.Sprint(second)).Wants("put a 3")
 }
 
-// TestThousandsOfStreams: a node serves thousands of HTTP watches. An idle one uses little memory, each
-// receives changes immediately, and other requests are still served.
+// TestThousandsOfStreams: a node serves thousands of HTTP watches. An idle one uses little memory,
+// each receives changes immediately, and other requests are still served.
 func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures memory
 	c := clustertest.SingleInMemory(t)
 	c.HTTP = "127.0.0.1:0"
@@ -219,8 +221,8 @@ func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures
 	}
 }
 
-// TestHTTPWatchResumesOnAnyNode: a client loses its watch because its node restarts or the leader fails. It
-// resumes on any node with its last event ID, and misses nothing.
+// TestHTTPWatchResumesOnAnyNode: a client loses its watch because its node restarts or the leader
+// fails. It resumes on any node with its last event ID, and misses nothing.
 func TestHTTPWatchResumesOnAnyNode(t *testing.T) {
 	t.Parallel()
 	t.Run("restart", func(t *testing.T) {
@@ -275,8 +277,8 @@ func TestHTTPWatchResumesOnAnyNode(t *testing.T) {
 	})
 }
 
-// TestRemovedNodeEndsHTTPWatches: a removed node ends its watches, so that the clients move to another node,
-// and rejects new ones.
+// TestRemovedNodeEndsHTTPWatches: a removed node ends its watches, so that the clients move to
+// another node, and rejects new ones.
 func TestRemovedNodeEndsHTTPWatches(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
@@ -304,8 +306,8 @@ func TestRemovedNodeEndsHTTPWatches(t *testing.T) {
 	}
 }
 
-// TestEventSourceReconnects: if a node cannot accept a browser's watch, it sends an empty stream, after which
-// EventSource reconnects. Other clients get 503.
+// TestEventSourceReconnects: if a node cannot accept a browser's watch, it sends an empty stream,
+// after which EventSource reconnects. Other clients get 503.
 func TestEventSourceReconnects(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
@@ -329,8 +331,8 @@ func TestEventSourceReconnects(t *testing.T) {
 	}
 }
 
-// TestWatchBeforeFirstWriteResumes: the first ID of a watch on a new cluster resumes without a reset. The revision 0 still asks
-// for one, which the Python and JavaScript clients rely on.
+// TestWatchBeforeFirstWriteResumes: the first ID of a watch on a new cluster resumes without a
+// reset. The revision 0 still asks for one, which the Python and JavaScript clients rely on.
 func TestWatchBeforeFirstWriteResumes(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))

@@ -12,7 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestSinceAfterRestore: after a restore, kv.since returns no changes from before it, even after a restart.
+// TestSinceAfterRestore: after a restore, kv.since returns no changes from before it, even after a
+// restart.
 func TestSinceAfterRestore(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -46,7 +47,8 @@ func TestSinceAfterRestore(t *testing.T) {
 	refuses()
 }
 
-// TestSinceAfterRestoreOnFollowers: the same for followers that received the restored state as a snapshot.
+// TestSinceAfterRestoreOnFollowers: the same for followers that received the restored state as a
+// snapshot.
 func TestSinceAfterRestoreOnFollowers(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)

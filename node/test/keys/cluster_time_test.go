@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// timed lets the cluster's time advance while a key has a TTL, and returns the time. Only a leadership transfer
-// writes it to the log here.
+// timed lets the cluster's time advance while a key has a TTL, and returns the time. Only a
+// leadership transfer writes it to the log here.
 func timed(t *testing.T, leader *node.Node) time.Duration {
 	t.Helper()
 	if _, err := leader.Put(wait.Bounded(t), "k", nil, node.TTL(time.Hour)); err != nil {
@@ -63,8 +63,8 @@ func TestTimeSurvivesTransfer(t *testing.T) {
 	}
 }
 
-// TestTimeSurvivesCrash: a crash sets the cluster's time back by at most a second, because the time is logged
-// once per second.
+// TestTimeSurvivesCrash: a crash sets the cluster's time back by at most a second, because the time
+// is logged once per second.
 func TestTimeSurvivesCrash(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -91,8 +91,8 @@ func TestTimeSurvivesCrash(t *testing.T) {
 	}
 }
 
-// TestLeaderLogsClusterTime: while a key has a TTL, the leader writes the cluster's time to the log, so that
-// the next leader continues from there. Without such a key it writes nothing.
+// TestLeaderLogsClusterTime: while a key has a TTL, the leader writes the cluster's time to the
+// log, so that the next leader continues from there. Without such a key it writes nothing.
 func TestLeaderLogsClusterTime(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -117,8 +117,8 @@ func TestLeaderLogsClusterTime(t *testing.T) {
 	}
 }
 
-// TestLeaderLogsTimeBeforeSteppingDown: a leader that transfers leadership or closes writes the cluster's time
-// to the log, so a planned leader change extends no TTL.
+// TestLeaderLogsTimeBeforeSteppingDown: a leader that transfers leadership or closes writes the
+// cluster's time to the log, so a planned leader change extends no TTL.
 func TestLeaderLogsTimeBeforeSteppingDown(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, func(c *node.Config) { clustertest.Tuning(c).Tick = time.Hour }) // otherwise a tick may write it
@@ -141,8 +141,8 @@ func TestLeaderLogsTimeBeforeSteppingDown(t *testing.T) {
 	}
 }
 
-// TestLeaderResumesClusterTime: a leader continues from the cluster's time, which may be far ahead of its own
-// monotonic clock.
+// TestLeaderResumesClusterTime: a leader continues from the cluster's time, which may be far ahead
+// of its own monotonic clock.
 func TestLeaderResumesClusterTime(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)

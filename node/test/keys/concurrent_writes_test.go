@@ -165,7 +165,8 @@ func TestCompareAndSwap(t *testing.T) {
 	}
 }
 
-// TestCompletedWritesAreNotInFlight: a write that has returned, with any result, no longer counts as in flight.
+// TestCompletedWritesAreNotInFlight: a write that has returned, with any result, no longer counts
+// as in flight.
 func TestCompletedWritesAreNotInFlight(t *testing.T) {
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	for i := range 2 * consensus.FreeWrites {
@@ -176,8 +177,8 @@ func TestCompletedWritesAreNotInFlight(t *testing.T) {
 	wait.Eventually(t, "nothing is in flight", func() bool { return clustertest.Inside(n).Consensus.Inflight.Count() == 0 })
 }
 
-// TestDiskFailureUnderLoad: a node whose disk fails during many writes completes each of them, and can be
-// closed. Raft alone would never complete those in its queues when it shuts down.
+// TestDiskFailureUnderLoad: a node whose disk fails during many writes completes each of them, and
+// can be closed. Raft alone would never complete those in its queues when it shuts down.
 func TestDiskFailureUnderLoad(t *testing.T) {
 	t.Parallel()
 	for _, writers := range []int{8, 64, 300} {
@@ -207,8 +208,8 @@ func TestDiskFailureUnderLoad(t *testing.T) {
 	}
 }
 
-// TestDiskFailureWhileApplying: a node's disk fails while its state machine is behind. The node completes the
-// writes that are still to be applied, however long that takes.
+// TestDiskFailureWhileApplying: a node's disk fails while its state machine is behind. The node
+// completes the writes that are still to be applied, however long that takes.
 func TestDiskFailureWhileApplying(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

@@ -18,8 +18,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestNodeAndClientShareErrors: applications check the outcome of a request with the same errors for a Node and
-// for a client.
+// TestNodeAndClientShareErrors: applications check the outcome of a request with the same errors
+// for a Node and for a client.
 func TestNodeAndClientShareErrors(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -100,8 +100,8 @@ func TestClientWithExternalNATS(t *testing.T) {
 	}
 }
 
-// TestClientFailsAfterNodeCloses: once the node has closed, its client fails immediately, and so do its
-// watches.
+// TestClientFailsAfterNodeCloses: once the node has closed, its client fails immediately, and so do
+// its watches.
 func TestClientFailsAfterNodeCloses(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))

@@ -18,8 +18,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestClientBatchOfLargeValues: a batch of binary values is at most a third larger than the values. As JSON
-// strings they could be much larger.
+// TestClientBatchOfLargeValues: a batch of binary values is at most a third larger than the values.
+// As JSON strings they could be much larger.
 func TestClientBatchOfLargeValues(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -156,8 +156,8 @@ func TestClientLists(t *testing.T) {
 	clustertest.WantCode(t, "a pattern with an empty token", err, nats.CodeBadRequest)
 }
 
-// TestClientGivesUp: without a leader, a request fails when its context or timeout expires. The error shows
-// whether the outcome is known.
+// TestClientGivesUp: without a leader, a request fails when its context or timeout expires. The
+// error shows whether the outcome is known.
 func TestClientGivesUp(t *testing.T) {
 	t.Parallel()
 	broker := clustertest.StartReady(t, clustertest.Single(t)) // a node with other subject roots, so nobody replies to the client
@@ -166,7 +166,8 @@ func TestClientGivesUp(t *testing.T) {
 		o.Timeout = 300 * time.Millisecond
 	})
 	wait.Eventually(t, "a put without a receiver fails with a known outcome", func() bool {
-		// The timeout may expire while the last attempt is in flight, which makes the outcome unknown.
+		// The timeout may expire while the last attempt is in flight, which makes the outcome
+		// unknown.
 		_, err := c.Put(context.Background(), "k", nil)
 		return errors.Is(err, &nats.Error{Code: nats.CodeUnavailable})
 	})

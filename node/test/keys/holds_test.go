@@ -22,8 +22,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// startForHolds starts a node on which keys expire only when the test advances the time. It has no disk, because
-// Hold waits only briefly for each reply.
+// startForHolds starts a node on which keys expire only when the test advances the time. It has no
+// disk, because Hold waits only briefly for each reply.
 func startForHolds(t *testing.T) *node.Node {
 	t.Helper()
 	config := clustertest.SingleInMemory(t)
@@ -31,8 +31,8 @@ func startForHolds(t *testing.T) *node.Node {
 	return clustertest.StartReady(t, config)
 }
 
-// TestHeldKeys: held keys are renewed without events, restored after an outage, and deleted when their owner stops. A key
-// that another client has written is left alone.
+// TestHeldKeys: held keys are renewed without events, restored after an outage, and deleted when
+// their owner stops. A key that another client has written is left alone.
 func TestHeldKeys(t *testing.T) {
 	t.Parallel()
 	const services, ttl = 100, 3 * time.Second
@@ -133,8 +133,8 @@ func TestHoldThroughAnOutage(t *testing.T) {
 	wait.Eventually(t, "the client logs that nodes are responding again", func() bool { return len(log.Lines("nodes are responding again")) == 1 })
 }
 
-// TestHoldThroughRejections: an expired key is recreated once the store has room and the user has permission
-// again. Both changes of state are logged.
+// TestHoldThroughRejections: an expired key is recreated once the store has room and the user has
+// permission again. Both changes of state are logged.
 func TestHoldThroughRejections(t *testing.T) {
 	t.Parallel()
 	const ttl, allowed = time.Second, `{publish: ">", subscribe: ">"}`
@@ -231,8 +231,9 @@ func TestHoldIsRejected(t *testing.T) {
 	}
 }
 
-// TestRegister: the key exists when Register returns, outlives the context, returns after another client has overwritten
-// and deleted it, and is gone when unregister returns. The conflict is logged even if the client has no logger.
+// TestRegister: the key exists when Register returns, outlives the context, returns after another
+// client has overwritten and deleted it, and is gone when unregister returns. The conflict is
+// logged even if the client has no logger.
 func TestRegister(t *testing.T) { // not parallel, because it redirects the default logger
 	n, log := startForHolds(t), &clustertest.Log{}
 	defer stdlog.SetOutput(stdlog.Writer())
@@ -269,7 +270,8 @@ func TestRegister(t *testing.T) { // not parallel, because it redirects the defa
 	}
 }
 
-// TestRegisterWithoutANode: Register waits for a node until its context ends, and then reports both.
+// TestRegisterWithoutANode: Register waits for a node until its context ends, and then reports
+// both.
 func TestRegisterWithoutANode(t *testing.T) {
 	t.Parallel()
 	broker, _ := natstest.StartBroker(t)
@@ -292,8 +294,8 @@ func TestRegisterWithoutANode(t *testing.T) {
 	}
 }
 
-// TestListResumesAfterDisconnect: an interrupted list continues on the next connection, without waiting until the next
-// chunk is overdue.
+// TestListResumesAfterDisconnect: an interrupted list continues on the next connection, without
+// waiting until the next chunk is overdue.
 func TestListResumesAfterDisconnect(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

@@ -16,8 +16,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestRetryAtNextLeaderIsIdempotent: a client loses the leader and the reply to its write, and retries. The
-// change is not applied twice, and the reply is the original one, even if that was an error.
+// TestRetryAtNextLeaderIsIdempotent: a client loses the leader and the reply to its write, and
+// retries. The change is not applied twice, and the reply is the original one, even if that was an
+// error.
 func TestRetryAtNextLeaderIsIdempotent(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)
@@ -81,8 +82,8 @@ func TestBadRequestID(t *testing.T) {
 	}
 }
 
-// TestClientWritesApplyOnce: several writers increment a counter while the leader fails. The client retries
-// each request until it gets a reply, and no increment is counted twice.
+// TestClientWritesApplyOnce: several writers increment a counter while the leader fails. The client
+// retries each request until it gets a reply, and no increment is counted twice.
 func TestClientWritesApplyOnce(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)

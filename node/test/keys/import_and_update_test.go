@@ -78,7 +78,8 @@ func TestImport(t *testing.T) {
 	}
 }
 
-// TestImportStops: a failed import reports how many operations took effect, and those are the first ones.
+// TestImportStops: a failed import reports how many operations took effect, and those are the first
+// ones.
 func TestImportStops(t *testing.T) {
 	t.Parallel()
 	ctx, c := clientOfOne(t)
@@ -160,8 +161,8 @@ func TestUpdate(t *testing.T) {
 	}
 }
 
-// TestUpdateResults: nil stands for a missing key, an equal value writes nothing, an error aborts the update,
-// and a TTL is preserved.
+// TestUpdateResults: nil stands for a missing key, an equal value writes nothing, an error aborts
+// the update, and a TTL is preserved.
 func TestUpdateResults(t *testing.T) {
 	t.Parallel()
 	ctx, c := clientOfOne(t)

@@ -15,7 +15,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestLongScanFindsItsKeys: every kind of reader gets the few matches of a long scan, and none of its pauses.
+// TestLongScanFindsItsKeys: every kind of reader gets the few matches of a long scan, and none of
+// its pauses.
 func TestLongScanFindsItsKeys(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)

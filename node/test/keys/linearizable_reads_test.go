@@ -18,8 +18,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/consensus"
 )
 
-// TestLinearizableReadsOnAnyNode: every node serves a linearizable read with every write that was acknowledged
-// before it, without forwarding the read to the leader, and without a pause between its queries.
+// TestLinearizableReadsOnAnyNode: every node serves a linearizable read with every write that was
+// acknowledged before it, without forwarding the read to the leader, and without a pause between
+// its queries.
 func TestLinearizableReadsOnAnyNode(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
@@ -53,8 +54,9 @@ func TestLinearizableReadsOnAnyNode(t *testing.T) {
 	}
 }
 
-// TestFollowersApplyImmediately: watchers on a follower receive a change as soon as the leader commits it, even
-// if there are no other writes. With Raft alone that would take at least 50 ms longer.
+// TestFollowersApplyImmediately: watchers on a follower receive a change as soon as the leader
+// commits it, even if there are no other writes. With Raft alone that would take at least 50 ms
+// longer.
 func TestFollowersApplyImmediately(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.InMemory))
@@ -70,8 +72,8 @@ func TestFollowersApplyImmediately(t *testing.T) {
 	})
 }
 
-// TestReadIncludesWatchedChanges: a linearizable read waits while the leader applies slowly, so it includes
-// every change that a watcher on a follower has already received.
+// TestReadIncludesWatchedChanges: a linearizable read waits while the leader applies slowly, so it
+// includes every change that a watcher on a follower has already received.
 func TestReadIncludesWatchedChanges(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
@@ -102,8 +104,9 @@ func TestReadIncludesWatchedChanges(t *testing.T) {
 	}
 }
 
-// TestFollowerIsItsOwnWitness: among three voters, a follower's query and the leader make a quorum, so the leader sends no
-// heartbeats for it. A witness from another term or an unknown data directory confirms nothing.
+// TestFollowerIsItsOwnWitness: among three voters, a follower's query and the leader make a quorum,
+// so the leader sends no heartbeats for it. A witness from another term or an unknown data
+// directory confirms nothing.
 func TestFollowerIsItsOwnWitness(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))
@@ -135,8 +138,9 @@ func TestFollowerIsItsOwnWitness(t *testing.T) {
 	}
 }
 
-// TestWitnessHeaderOfAClientIsIgnored: a follower forwards a client's headers, and the leader must not take such a request for
-// the follower's own query. It would report success without applying a write.
+// TestWitnessHeaderOfAClientIsIgnored: a follower forwards a client's headers, and the leader must
+// not take such a request for the follower's own query. It would report success without applying a
+// write.
 func TestWitnessHeaderOfAClientIsIgnored(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.InMemory, clustertest.WithHTTP))
@@ -150,8 +154,8 @@ func TestWitnessHeaderOfAClientIsIgnored(t *testing.T) {
 	}
 }
 
-// TestWitnessWithoutQuorumProvesNothing: among five voters, a follower that can reach only the leader serves no linearizable
-// read, although the leader's lease has not expired yet.
+// TestWitnessWithoutQuorumProvesNothing: among five voters, a follower that can reach only the
+// leader serves no linearizable read, although the leader's lease has not expired yet.
 func TestWitnessWithoutQuorumProvesNothing(t *testing.T) {
 	t.Parallel()
 	w := clustertest.StartTransparentNetwork(t, 5)

@@ -22,8 +22,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestList: a list holds the keys that match a pattern at one revision, in key order, whatever is written
-// concurrently.
+// TestList: a list holds the keys that match a pattern at one revision, in key order, whatever is
+// written concurrently.
 func TestList(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)
@@ -75,8 +75,8 @@ func (l listing) strings() (all []string) {
 	return all
 }
 
-// listOver requests a list over NATS, using only what the protocol documents. The error is the node's, with the
-// oldest available revision. between is called after each chunk except the last.
+// listOver requests a list over NATS, using only what the protocol documents. The error is the
+// node's, with the oldest available revision. between is called after each chunk except the last.
 func listOver(t *testing.T, conn *natsgo.Conn, subject, pattern string, header natsgo.Header, between ...func()) (l listing, err error) {
 	t.Helper()
 	inbox := conn.NewInbox()
@@ -237,8 +237,8 @@ func TestStaleListOnFollower(t *testing.T) {
 	}
 }
 
-// TestLongListWhileItChanges: a list of many keys has one revision, even though keys are changed and created
-// while it is sent. The changes since that revision bring the list up to date.
+// TestLongListWhileItChanges: a list of many keys has one revision, even though keys are changed
+// and created while it is sent. The changes since that revision bring the list up to date.
 func TestLongListWhileItChanges(t *testing.T) {
 	t.Parallel()
 	keys := longtest.Pick(30_000, 100_000)
@@ -307,8 +307,8 @@ func TestLongListWhileItChanges(t *testing.T) {
 	}
 }
 
-// TestListAfterKey: a listing's After function continues in the same state after any key. Without a key it uses
-// the current state. A listing of a single key has no After.
+// TestListAfterKey: a listing's After function continues in the same state after any key. Without a
+// key it uses the current state. A listing of a single key has no After.
 func TestListAfterKey(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

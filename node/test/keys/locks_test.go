@@ -10,8 +10,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestFirstLockUpgradesTheFormat: a leader that does not know yet whether all members support renewals performs a lock's
-// first one. Otherwise Acquire would succeed in a cluster with an older member, and the lock would be lost later.
+// TestFirstLockUpgradesTheFormat: a leader that does not know yet whether all members support
+// renewals performs a lock's first one. Otherwise Acquire would succeed in a cluster with an older
+// member, and the lock would be lost later.
 func TestFirstLockUpgradesTheFormat(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleInMemory(t)

@@ -91,8 +91,8 @@ func TestService(t *testing.T) {
 	}
 }
 
-// TestPipelinedRequests: if a client sends requests without waiting for replies, its writes take effect
-// in the order in which it sent them.
+// TestPipelinedRequests: if a client sends requests without waiting for replies, its writes take
+// effect in the order in which it sent them.
 func TestPipelinedRequests(t *testing.T) {
 	t.Parallel()
 	for range clustertest.Attempts {
@@ -104,8 +104,8 @@ func TestPipelinedRequests(t *testing.T) {
 	t.Errorf("the host paused for too long in all %d attempts", clustertest.Attempts)
 }
 
-// pipelinedRequests returns false if a reply is missing because the node had to reconnect to its NATS server.
-// NATS does not retry requests, and neither does this client.
+// pipelinedRequests returns false if a reply is missing because the node had to reconnect to its
+// NATS server. NATS does not retry requests, and neither does this client.
 func pipelinedRequests(t *testing.T) (answered bool) {
 	t.Helper()
 	const requests = 1000

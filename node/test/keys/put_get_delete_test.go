@@ -135,8 +135,8 @@ func TestRejectedWrites(t *testing.T) {
 	}
 }
 
-// TestValueLimitIsFixedAtBootstrap: the value size limit is set when the cluster is bootstrapped. A restart
-// with another MaxPayload does not change it, and logs how to raise it.
+// TestValueLimitIsFixedAtBootstrap: the value size limit is set when the cluster is bootstrapped. A
+// restart with another MaxPayload does not change it, and logs how to raise it.
 func TestValueLimitIsFixedAtBootstrap(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -159,8 +159,8 @@ func TestValueLimitIsFixedAtBootstrap(t *testing.T) {
 	}
 }
 
-// TestLargestValueIsPublished: the largest value fits in a message together with the longest key and the
-// headers.
+// TestLargestValueIsPublished: the largest value fits in a message together with the longest key
+// and the headers.
 func TestLargestValueIsPublished(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -183,8 +183,8 @@ func TestPutRightAfterStart(t *testing.T) {
 	clustertest.WantValue(t, n, "k", "v", revision)
 }
 
-// TestDeadline: if the context of a write ends, its outcome is unknown, or the write was not started.
-// Close leaves no goroutine behind.
+// TestDeadline: if the context of a write ends, its outcome is unknown, or the write was not
+// started. Close leaves no goroutine behind.
 func TestDeadline(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -244,8 +244,8 @@ func TestWriteWithCanceledContext(t *testing.T) {
 	}
 }
 
-// TestCallersOwnTheirBytes: a caller can modify the bytes that it has written or read without changing the
-// store.
+// TestCallersOwnTheirBytes: a caller can modify the bytes that it has written or read without
+// changing the store.
 func TestCallersOwnTheirBytes(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)

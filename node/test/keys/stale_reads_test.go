@@ -20,8 +20,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestStaleReads: followers, and nodes without a leader, serve stale reads from their own state. A read with a
-// minimum revision waits for it until its deadline.
+// TestStaleReads: followers, and nodes without a leader, serve stale reads from their own state. A
+// read with a minimum revision waits for it until its deadline.
 func TestStaleReads(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)
@@ -139,8 +139,8 @@ var staleReads = map[string]func(context.Context, *node.Node) (bool, error){
 	},
 }
 
-// TestStaleReadsAfterStart: after a restart, a stale read waits until the node has reapplied what it had
-// before, so that it finds existing keys.
+// TestStaleReadsAfterStart: after a restart, a stale read waits until the node has reapplied what
+// it had before, so that it finds existing keys.
 func TestStaleReadsAfterStart(t *testing.T) {
 	t.Parallel()
 	for name, read := range staleReads {
@@ -173,8 +173,9 @@ func TestLeaderServesStaleReads(t *testing.T) {
 	}
 }
 
-// TestStaleReadsWithoutQuorum: a restarted node without a leader cannot know which of its log entries are
-// committed. All stale reads report that, and succeed once the other nodes are back. A mirror waits for them.
+// TestStaleReadsWithoutQuorum: a restarted node without a leader cannot know which of its log
+// entries are committed. All stale reads report that, and succeed once the other nodes are back. A
+// mirror waits for them.
 func TestStaleReadsWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -267,8 +268,8 @@ func TestStaleReadsWithoutQuorum(t *testing.T) {
 	})
 }
 
-// TestRecoveryWithTruncatedLog: a leader has stored entries that were never committed, and the next leader's
-// log is shorter. Recovery does not wait for the discarded entries.
+// TestRecoveryWithTruncatedLog: a leader has stored entries that were never committed, and the next
+// leader's log is shorter. Recovery does not wait for the discarded entries.
 func TestRecoveryWithTruncatedLog(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))

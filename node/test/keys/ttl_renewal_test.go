@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestRenewalsCauseNoEvents: a key whose TTL is renewed stays alive, and its watchers receive nothing. Without
-// renewals it expires.
+// TestRenewalsCauseNoEvents: a key whose TTL is renewed stays alive, and its watchers receive
+// nothing. Without renewals it expires.
 func TestRenewalsCauseNoEvents(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.StoppedClock))
@@ -47,8 +47,8 @@ func TestRenewalsCauseNoEvents(t *testing.T) {
 	}
 }
 
-// TestRenewalsShareEntries: many concurrent renewals use few log entries, and each caller learns whether its
-// own key exists.
+// TestRenewalsShareEntries: many concurrent renewals use few log entries, and each caller learns
+// whether its own key exists.
 func TestRenewalsShareEntries(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// wantExpiry waits for the Expire event of a key that was set at asked with this TTL. It fails the test
-// if the event comes early, or if another event comes.
+// wantExpiry waits for the Expire event of a key that was set at asked with this TTL. It fails the
+// test if the event comes early, or if another event comes.
 func wantExpiry(t *testing.T, w *fanout.Watcher, key string, asked time.Time, ttl time.Duration) {
 	t.Helper()
 	e := clustertest.Next(t, w)
@@ -30,8 +30,9 @@ func wantExpiry(t *testing.T, w *fanout.Watcher, key string, asked time.Time, tt
 	}
 }
 
-// wantExpiryAfter checks that a key has the given TTL left, less the few minutes that a slow test may take. Then it skips
-// most of that time, and waits for the leader's own timer to expire the key.
+// wantExpiryAfter checks that a key has the given TTL left, less the few minutes that a slow test
+// may take. Then it skips most of that time, and waits for the leader's own timer to expire the
+// key.
 func wantExpiryAfter(t *testing.T, leader *node.Node, key string, want time.Duration, watchers ...*fanout.Watcher) {
 	t.Helper()
 	e, err := leader.Get(wait.Bounded(t), key)
@@ -49,8 +50,8 @@ func wantExpiryAfter(t *testing.T, leader *node.Node, key string, want time.Dura
 	}
 }
 
-// TestTTL: a key expires at the end of its TTL, for in-process watchers and over NATS. Until then, reads return
-// the remaining TTL.
+// TestTTL: a key expires at the end of its TTL, for in-process watchers and over NATS. Until then,
+// reads return the remaining TTL.
 func TestTTL(t *testing.T) {
 	t.Parallel()
 	ctx := wait.Bounded(t)
@@ -188,8 +189,8 @@ func TestTTLSurvivesFailover(t *testing.T) {
 	wantExpiryAfter(t, clustertest.AwaitLeader(t, others), "k", ttl/2, watchers...)
 }
 
-// TestExpiryDuringRestore: a key expires while a restore blocks writes. It is removed afterwards, without a
-// warning about the delay.
+// TestExpiryDuringRestore: a key expires while a restore blocks writes. It is removed afterwards,
+// without a warning about the delay.
 func TestExpiryDuringRestore(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer // the handler writes one line at a time

@@ -12,8 +12,8 @@ import (
 )
 
 // BenchmarkThreeDisks: writers put keys through the leader of three nodes. Each node has its own
-// simulated disk, which takes 1 ms for a sync. The directory for temporary files must be in memory, for
-// example with TMPDIR=/dev/shm.
+// simulated disk, which takes 1 ms for a sync. The directory for temporary files must be in memory,
+// for example with TMPDIR=/dev/shm.
 func BenchmarkThreeDisks(b *testing.B) {
 	for _, writers := range []int{1, 64} {
 		b.Run(fmt.Sprint("writers=", writers), func(b *testing.B) { benchmarkThreeDisks(b, writers) })

@@ -50,8 +50,8 @@ var (
 
 const search = "the search must find it"
 
-// TestCheckerRejectsInvalidHistories: each of these histories contains one error, which the checker must find.
-// Otherwise its verdicts would prove nothing.
+// TestCheckerRejectsInvalidHistories: each of these histories contains one error, which the checker
+// must find. Otherwise its verdicts would prove nothing.
 func TestCheckerRejectsInvalidHistories(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -140,7 +140,8 @@ func TestCheckerRejectsInvalidHistories(t *testing.T) {
 	}
 }
 
-// TestCheckerAcceptsUnknownOutcomes: a write with an unknown outcome may take effect immediately, later or never.
+// TestCheckerAcceptsUnknownOutcomes: a write with an unknown outcome may take effect immediately,
+// later or never.
 func TestCheckerAcceptsUnknownOutcomes(t *testing.T) {
 	t.Parallel()
 	for name, ops := range map[string][]timedOp{
@@ -188,8 +189,8 @@ func TestCheckerAcceptsUnknownOutcomes(t *testing.T) {
 	}
 }
 
-// TestThinningPreservesVerdict: the search gives the same verdict for a history and its thinned form, whether or not it
-// is linearizable.
+// TestThinningPreservesVerdict: the search gives the same verdict for a history and its thinned
+// form, whether or not it is linearizable.
 func TestThinningPreservesVerdict(t *testing.T) {
 	t.Parallel()
 	right, fewer := 0, 0

@@ -21,7 +21,8 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// api is one of a node's two APIs. do returns false if the request definitely changed nothing and read nothing.
+// api is one of a node's two APIs. do returns false if the request definitely changed nothing and
+// read nothing.
 type api interface {
 	do(ctx context.Context, in input) (output, bool)
 }
@@ -95,9 +96,9 @@ const (
 	readsAhead = 8 // reads in flight at a time; with more, the search may not finish
 )
 
-// reader sends reads at a steady rate, without waiting for responses, until ctx ends. Requests are therefore in flight
-// to a node when it is paused, and some are sent after another node has taken over. The paused node must not serve
-// those from its old state.
+// reader sends reads at a steady rate, without waiting for responses, until ctx ends. Requests are
+// therefore in flight to a node when it is paused, and some are sent after another node has taken
+// over. The paused node must not serve those from its old state.
 func (l *load) reader(ctx context.Context, id int, seed uint64, a api) {
 	rng := rand.New(rand.NewPCG(seed, uint64(id)))
 	tick := time.NewTicker(readPeriod)
@@ -126,7 +127,8 @@ func (l *load) reader(ctx context.Context, id int, seed uint64, a api) {
 
 const burstWriters = 32
 
-// burst runs many writers, with IDs from firstID, until stop is called. Each has its own key, which keeps the search short.
+// burst runs many writers, with IDs from firstID, until stop is called. Each has its own key, which
+// keeps the search short.
 func (l *load) burst(ctx context.Context, firstID int, a api) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -140,13 +142,14 @@ func (l *load) burst(ctx context.Context, firstID int, a api) (stop func()) {
 	}
 }
 
-// writer puts one key until ctx ends. Each put is conditional on the previous one, so a node that skips an entry rejects all
-// later puts, instead of hiding the loss under them.
+// writer puts one key until ctx ends. Each put is conditional on the previous one, so a node that
+// skips an entry rejects all later puts, instead of hiding the loss under them.
 func (l *load) writer(ctx context.Context, id int, key string, a api) {
 	var revision uint64
 	for n := 0; ctx.Err() == nil; n++ {
 		out, ok := l.request(ctx, id, a, input{operation: put, key: key, value: strconv.Itoa(n), condition: true, ifRevision: revision})
-		// After a failure, wait for a read, because each further put with an unknown outcome would slow the search.
+		// After a failure, wait for a read, because each further put with an unknown outcome would
+		// slow the search.
 		for failed := !ok || out.result != done; failed && timing.Sleep(ctx, retry); failed = !ok {
 			out, ok = l.request(ctx, id, a, input{operation: get, key: key})
 		}
@@ -186,8 +189,8 @@ func (l *load) readAll(id int, a api) {
 	}
 }
 
-// goClient sends requests to in-process nodes. It usually uses the node that responded last, and sometimes another one,
-// which may believe that it is the leader.
+// goClient sends requests to in-process nodes. It usually uses the node that responded last, and
+// sometimes another one, which may believe that it is the leader.
 type goClient struct {
 	t     *testing.T
 	nodes func() []*node.Node // the running nodes
@@ -257,8 +260,8 @@ func (c *goClient) ask(ctx context.Context, n *node.Node, in input) (out output,
 	return out, err
 }
 
-// natsClient sends requests over NATS through one of the NATS servers, and through another one if that
-// fails.
+// natsClient sends requests over NATS through one of the NATS servers, and through another one if
+// that fails.
 type natsClient struct {
 	t     *testing.T
 	conn  *natsgo.Conn
@@ -310,7 +313,8 @@ func (c *natsClient) do(ctx context.Context, in input) (output, bool) {
 	case "504":
 		return output{result: unknown}, true
 	case "503":
-		// This reply is from a former leader. Its successor may have received the same request and applied it.
+		// This reply is from a former leader. Its successor may have received the same request and
+		// applied it.
 		return output{result: unknown}, true
 	case "429":
 		return output{why: code}, false

@@ -10,7 +10,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// command is something that a fault needs from inside a node. It is data, so that it can be sent to another process.
+// command is something that a fault needs from inside a node. It is data, so that it can be sent to
+// another process.
 type command struct {
 	Verb   verb
 	Member string        // for transfer, demote and promote

@@ -20,8 +20,9 @@ type faults struct {
 	burst   func() (stop func()) // see [load.burst]
 }
 
-// fault is one kind of fault. inject also repairs it, and returns an error if it did not produce the intended situation,
-// as after an unplanned election. The history of such an attempt is still checked.
+// fault is one kind of fault. inject also repairs it, and returns an error if it did not produce
+// the intended situation, as after an unplanned election. The history of such an attempt is still
+// checked.
 type fault struct {
 	name   string
 	inject func() error
@@ -60,8 +61,8 @@ func (f *faults) kinds() []fault {
 	return kinds
 }
 
-// run injects faults for about d, in rounds that contain each kind once in random order, and returns their counts. If
-// everyKind is set, it finishes the first round, however long that takes.
+// run injects faults for about d, in rounds that contain each kind once in random order, and
+// returns their counts. If everyKind is set, it finishes the first round, however long that takes.
 func (f *faults) run(d time.Duration, everyKind bool) map[string]int {
 	counts, kinds, end := make(map[string]int), f.kinds(), time.Now().Add(d)
 	for n := 0; time.Now().Before(end) || everyKind && n < len(kinds); n++ {
@@ -162,7 +163,8 @@ func (f *faults) forceSnapshot() error {
 	return nil
 }
 
-// deposeWithUncommittedEntries isolates the leader until its successor has committed another entry in place of its last one.
+// deposeWithUncommittedEntries isolates the leader until its successor has committed another entry
+// in place of its last one.
 func (f *faults) deposeWithUncommittedEntries() error {
 	victim := f.settle()
 	f.net.isolate(victim)
@@ -178,7 +180,8 @@ func (f *faults) deposeWithUncommittedEntries() error {
 	return nil
 }
 
-// buildBacklog lets a follower fall several full requests behind, and then catch up while many clients keep writing.
+// buildBacklog lets a follower fall several full requests behind, and then catch up while many
+// clients keep writing.
 func (f *faults) buildBacklog() error {
 	leader := f.settle()
 	victim := f.otherThan(leader)
@@ -199,8 +202,8 @@ func (f *faults) buildBacklog() error {
 	return nil
 }
 
-// hold lets a fault last, usually for longer than an election. Sometimes the other nodes then compact their logs, so that
-// the victim needs a snapshot.
+// hold lets a fault last, usually for longer than an election. Sometimes the other nodes then
+// compact their logs, so that the victim needs a snapshot.
 func (f *faults) hold(victim int) {
 	f.sleep(electionTimeout/2, 4*electionTimeout)
 	if f.rng.IntN(4) > 0 {
@@ -266,8 +269,8 @@ func (f *faults) awaitCommit(i int, index uint64) {
 	reached = true
 }
 
-// changeVoters demotes or promotes a member. It checks the result, because a retry also succeeds if the first attempt is
-// uncommitted, and an election can still undo that.
+// changeVoters demotes or promotes a member. It checks the result, because a retry also succeeds if
+// the first attempt is uncommitted, and an election can still undo that.
 func (f *faults) changeVoters(v verb, member, voters int) {
 	f.t.Helper()
 	wait.Eventually(f.t, fmt.Sprintf("the cluster has %d voters", voters), func() bool {

@@ -17,8 +17,8 @@ import (
 // never is the time of the response for a request whose outcome is unknown.
 const never = math.MaxInt64
 
-// checkTimeout limits the search for one key. A search that does not finish proves nothing, and fails the
-// test.
+// checkTimeout limits the search for one key. A search that does not finish proves nothing, and
+// fails the test.
 const checkTimeout = 20 * time.Second
 
 // history records the requests and responses of all clients, with the time of this process's clock.
@@ -27,7 +27,8 @@ type history struct {
 
 	mu  sync.Mutex
 	ops map[string][]porcupine.Operation // by key
-	// rejected holds the rejected writes, for the log. If one of them took effect anyway, the history is invalid.
+	// rejected holds the rejected writes, for the log. If one of them took effect anyway, the
+	// history is invalid.
 	rejected map[string][]string // by key
 }
 
@@ -115,9 +116,9 @@ func (h *history) check(dir string) error {
 	return nil
 }
 
-// checkRevisions checks that no two changes share a revision, and that revisions respect real time: an operation for
-// which counts is true must not have a lower revision than one that returned before it started. A change must have a
-// higher one.
+// checkRevisions checks that no two changes share a revision, and that revisions respect real time:
+// an operation for which counts is true must not have a lower revision than one that returned
+// before it started. A change must have a higher one.
 func checkRevisions(ops []porcupine.Operation, counts func(input) bool) error {
 	var told []porcupine.Operation // operations whose response has a revision
 	changes := make(map[uint64]porcupine.Operation)
@@ -183,15 +184,17 @@ func (h *history) mustHold(t *testing.T) {
 	t.Logf("checked in %v", time.Since(begun).Round(time.Millisecond))
 }
 
-// thin returns a shorter history of one key that is linearizable if and only if ops is. It removes the two causes of a
-// slow search.
+// thin returns a shorter history of one key that is linearizable if and only if ops is. It removes
+// the two causes of a slow search.
 //
-// The first is writes with an unknown outcome, which can be placed anywhere. Every put has a unique value, so if that
-// value was read, the put took effect before the first such read returned, with the revision that the read reported.
+// The first is writes with an unknown outcome, which can be placed anywhere. Every put has a unique
+// value, so if that value was read, the put took effect before the first such read returned, with
+// the revision that the read reported.
 //
-// The second is many concurrent reads. Revisions are never reused, so a value and its revision are current for a single
-// interval. Each read shows that the interval started before the read returned and ended after the read started, so
-// only the first read to return and the last one to start are needed.
+// The second is many concurrent reads. Revisions are never reused, so a value and its revision are
+// current for a single interval. Each read shows that the interval started before the read returned
+// and ended after the read started, so only the first read to return and the last one to start are
+// needed.
 func thin(ops []porcupine.Operation) []porcupine.Operation {
 	type change struct {
 		value    string

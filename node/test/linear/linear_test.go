@@ -48,8 +48,9 @@ func TestLinearizable(t *testing.T) {
 	torture(t, h, h.net, clients, nil, client(size))
 }
 
-// TestLinearizableProcesses runs clients at each NATS server, while nodes in their own processes are killed,
-// disconnected, and paused for longer than an election takes. Some readers wait until a paused node can respond.
+// TestLinearizableProcesses runs clients at each NATS server, while nodes in their own processes
+// are killed, disconnected, and paused for longer than an election takes. Some readers wait until a
+// paused node can respond.
 func TestLinearizableProcesses(t *testing.T) {
 	t.Parallel()
 	a := startProcesses(t)
@@ -108,10 +109,10 @@ const (
 	pausedReads  = 300
 )
 
-// TestPausedLeader pauses the leader until another node has taken over and acknowledged a write. It then queues many
-// reads of that key for the paused leader and resumes it. The old leader handles the reads before it hears of its
-// successor, and must not return anything older than the write. Random faults rarely produce this situation; here every
-// round does.
+// TestPausedLeader pauses the leader until another node has taken over and acknowledged a write. It
+// then queues many reads of that key for the paused leader and resumes it. The old leader handles
+// the reads before it hears of its successor, and must not return anything older than the write.
+// Random faults rarely produce this situation; here every round does.
 func TestPausedLeader(t *testing.T) {
 	t.Parallel()
 	a := startProcesses(t)
@@ -120,8 +121,8 @@ func TestPausedLeader(t *testing.T) {
 		defer cancel()
 		var leader int
 		wait.Eventually(t, "a leader is elected", func() bool { leader = a.leader(); return leader >= 0 })
-		// Without the frequent pings of newNATSClient, this connection outlasts a long pause. Requests have a
-		// short limit, because one may be lost with a route.
+		// Without the frequent pings of newNATSClient, this connection outlasts a long pause.
+		// Requests have a short limit, because one may be lost with a route.
 		asker := &natsClient{t, natstest.Connect(t, a.url(leader)), electionTimeout}
 		write := func(c *natsClient, value string) (revision uint64) {
 			t.Helper()
@@ -148,7 +149,8 @@ func TestPausedLeader(t *testing.T) {
 			}
 		}
 		a.resume(leader)
-		// Now the NATS server has the requests, unless the node has found itself isolated and disconnected its clients.
+		// Now the NATS server has the requests, unless the node has found itself isolated and
+		// disconnected its clients.
 		if err := asker.conn.FlushWithContext(ctx); err != nil && !errors.Is(err, natsgo.ErrConnectionClosed) {
 			t.Fatal(err)
 		}

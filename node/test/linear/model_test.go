@@ -43,8 +43,9 @@ type output struct {
 	why      string // error of a rejected request, for the log
 }
 
-// state is the state of one key, including its revision if a response has revealed it. A write with an unknown outcome
-// has a revision above all earlier ones, and the first read of its value reveals which.
+// state is the state of one key, including its revision if a response has revealed it. A write with
+// an unknown outcome has a revision above all earlier ones, and the first read of its value reveals
+// which.
 type state struct {
 	alive    bool
 	value    string

@@ -36,8 +36,8 @@ func clientOf(t *testing.T, url string) *nats.Client {
 	return c
 }
 
-// TestMutualExclusionInArrivalOrder checks that every contender gets the lock, one at a time and in arrival order. A counter that
-// each increments under the lock must count them all.
+// TestMutualExclusionInArrivalOrder checks that every contender gets the lock, one at a time and in
+// arrival order. A counter that each increments under the lock must count them all.
 func TestMutualExclusionInArrivalOrder(t *testing.T) {
 	t.Parallel()
 	nodes := nodetest.Cluster(t, 3, func(c *node.Config) { c.ElectionTimeout = 10 * time.Second }) // Release may give up during an election
@@ -100,8 +100,8 @@ func TestMutualExclusionInArrivalOrder(t *testing.T) {
 	}
 }
 
-// TestLostLock checks that a disconnected holder loses the lock. Its context ends before the next contender gets
-// the lock, and the store rejects its writes from then on.
+// TestLostLock checks that a disconnected holder loses the lock. Its context ends before the next
+// contender gets the lock, and the store rejects its writes from then on.
 func TestLostLock(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -146,8 +146,9 @@ func TestLostLock(t *testing.T) {
 	})
 }
 
-// TestLeaseEndsBeforeTTL checks that if no node replies, the context ends a quarter of the TTL before another process gets
-// the lock. A busy host can shorten that margin, so it is measured again, but the order must always hold.
+// TestLeaseEndsBeforeTTL checks that if no node replies, the context ends a quarter of the TTL
+// before another process gets the lock. A busy host can shorten that margin, so it is measured
+// again, but the order must always hold.
 func TestLeaseEndsBeforeTTL(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -199,8 +200,9 @@ func TestDeletedLock(t *testing.T) {
 	l.Release()
 }
 
-// TestStandby checks that a waiter gets the lock even after being disconnected for longer than the TTL, that other
-// keys under the lock's name are not contenders, and that the lock outlives the context of Acquire.
+// TestStandby checks that a waiter gets the lock even after being disconnected for longer than the
+// TTL, that other keys under the lock's name are not contenders, and that the lock outlives the
+// context of Acquire.
 func TestStandby(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
@@ -257,8 +259,8 @@ func TestStandby(t *testing.T) {
 	next.Release()
 }
 
-// TestCanceledAcquireLeavesNoKey checks that a contender that is canceled while joining the queue leaves no key behind to block
-// others.
+// TestCanceledAcquireLeavesNoKey checks that a contender that is canceled while joining the queue
+// leaves no key behind to block others.
 func TestCanceledAcquireLeavesNoKey(t *testing.T) {
 	t.Parallel()
 	c, ctx := clientOf(t, nodetest.Start(t).NATSURL()), natstest.Context(t)
@@ -292,7 +294,8 @@ func TestAnyKeyIsALockName(t *testing.T) {
 	}
 }
 
-// Of simultaneous attempts exactly one succeeds. The others leave no key behind, and the next holder has a higher revision.
+// Of simultaneous attempts exactly one succeeds. The others leave no key behind, and the next
+// holder has a higher revision.
 func TestTryAcquire(t *testing.T) {
 	t.Parallel()
 	ctx, c := natstest.Context(t), clientOf(t, nodetest.Start(t).NATSURL())
@@ -324,9 +327,9 @@ func TestTryAcquire(t *testing.T) {
 	}
 }
 
-// TestFencedWrites has contenders write under a lock while connections break and a leader stops. Some act like
-// paused processes: they do not renew the lock, ignore its loss, and write until the store rejects them. The
-// writes of two holders must never interleave in the key's history.
+// TestFencedWrites has contenders write under a lock while connections break and a leader stops.
+// Some act like paused processes: they do not renew the lock, ignore its loss, and write until the
+// store rejects them. The writes of two holders must never interleave in the key's history.
 func TestFencedWrites(t *testing.T) {
 	t.Parallel()
 	seed := rand.Uint64()
@@ -454,8 +457,8 @@ func TestFencedWrites(t *testing.T) {
 	t.Logf("%d holders have made %d writes", holders, writes)
 }
 
-// TestLockAfterAnOutage checks that a lock stays held even if Acquire had to wait for a node for longer than the
-// TTL.
+// TestLockAfterAnOutage checks that a lock stays held even if Acquire had to wait for a node for
+// longer than the TTL.
 func TestLockAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	n, ctx := nodetest.Start(t), natstest.Context(t)
@@ -483,7 +486,8 @@ func TestLockAfterAnOutage(t *testing.T) {
 	})
 }
 
-// blockingDialer makes one connection, whose writes block from the moment blocked is set until free is closed.
+// blockingDialer makes one connection, whose writes block from the moment blocked is set until free
+// is closed.
 type blockingDialer struct {
 	net.Conn
 	blocked atomic.Bool
@@ -502,7 +506,8 @@ func (d *blockingDialer) Write(p []byte) (int, error) {
 	return d.Conn.Write(p)
 }
 
-// TestLockOnABlockedConnection checks that the lock is lost, and that Release returns, while nats.go is stuck in a write.
+// TestLockOnABlockedConnection checks that the lock is lost, and that Release returns, while
+// nats.go is stuck in a write.
 func TestLockOnABlockedConnection(t *testing.T) {
 	t.Parallel()
 	n, ctx := nodetest.Start(t), natstest.Context(t)
@@ -527,7 +532,8 @@ func TestLockOnABlockedConnection(t *testing.T) {
 	natstest.Receive(t, ctx, "Release returns", released)
 }
 
-// TestFreeLockNeedsNoRenewal: acquiring a lock writes only its key, so it does not wait for renewals to share a log entry.
+// TestFreeLockNeedsNoRenewal: acquiring a lock writes only its key, so it does not wait for
+// renewals to share a log entry.
 func TestFreeLockNeedsNoRenewal(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Cluster(t, 1)[0]

@@ -17,7 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// attempt is a call of TryAcquire for the lock jobs, whose replies are lost until finish is called, so it keeps retrying its put.
+// attempt is a call of TryAcquire for the lock jobs, whose replies are lost until finish is called,
+// so it keeps retrying its put.
 type attempt struct {
 	link   *faultnet.Link
 	put    *fanout.Event
@@ -65,7 +66,8 @@ func tryLock(t *testing.T, n *node.Node, name string, want error) {
 	}
 }
 
-// TestFreeLockTakesOneRoundTrip: the client sends both of its requests before any reply, and never lists the contenders.
+// TestFreeLockTakesOneRoundTrip: the client sends both of its requests before any reply, and never
+// lists the contenders.
 func TestFreeLockTakesOneRoundTrip(t *testing.T) {
 	t.Parallel()
 	n, ctx := nodetest.Start(t), natstest.Context(t)
@@ -92,7 +94,8 @@ func TestFreeLockTakesOneRoundTrip(t *testing.T) {
 	}
 }
 
-// TestRetriedLockKeepsItsPlace: a put that is retried, also at a new leader, gets the lock only if it came first.
+// TestRetriedLockKeepsItsPlace: a put that is retried, also at a new leader, gets the lock only if
+// it came first.
 func TestRetriedLockKeepsItsPlace(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ held, failover bool }{
@@ -122,8 +125,8 @@ func TestRetriedLockKeepsItsPlace(t *testing.T) {
 	}
 }
 
-// TestRetriedLockWithoutItsKey: the first attempt was alone, but its key is gone before the retry, and the only key is now
-// another holder's.
+// TestRetriedLockWithoutItsKey: the first attempt was alone, but its key is gone before the retry,
+// and the only key is now another holder's.
 func TestRetriedLockWithoutItsKey(t *testing.T) {
 	t.Parallel()
 	for _, cause := range []string{"expiry", "restore"} {
@@ -150,7 +153,8 @@ func TestRetriedLockWithoutItsKey(t *testing.T) {
 	}
 }
 
-// TestNestedLocksAreIndependent: each of these locks has one holder, although the keys of some are under the prefix of others.
+// TestNestedLocksAreIndependent: each of these locks has one holder, although the keys of some are
+// under the prefix of others.
 func TestNestedLocksAreIndependent(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)

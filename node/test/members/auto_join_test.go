@@ -12,7 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// autoJoinConfigs returns the configurations of the initial members n1 to n3, and of an additional node n4.
+// autoJoinConfigs returns the configurations of the initial members n1 to n3, and of an additional
+// node n4.
 func autoJoinConfigs(t *testing.T) []node.Config {
 	t.Helper()
 	configs := clustertest.BootstrapConfigs(t, 4)
@@ -32,7 +33,8 @@ func startAll(t *testing.T, configs []node.Config) (nodes []*node.Node) {
 	return nodes
 }
 
-// awaitOutside waits until n reports reason for not being ready, and checks that it belongs to no cluster.
+// awaitOutside waits until n reports reason for not being ready, and checks that it belongs to no
+// cluster.
 func awaitOutside(t *testing.T, n *node.Node, reason string) {
 	t.Helper()
 	wait.Eventually(t, n.ID()+" reports: "+reason, func() bool {
@@ -58,8 +60,8 @@ func removeMember(t *testing.T, nodes []*node.Node, id string) {
 	wait.Retry(t, func() error { return clustertest.AwaitLeader(t, nodes).Remove(wait.Bounded(t), id) })
 }
 
-// TestAutoJoinAdditionalNode: a node that is not in Peers never bootstraps, even if it starts first. It joins once the
-// cluster exists, and after its removal a restart does not bring it back.
+// TestAutoJoinAdditionalNode: a node that is not in Peers never bootstraps, even if it starts
+// first. It joins once the cluster exists, and after its removal a restart does not bring it back.
 func TestAutoJoinAdditionalNode(t *testing.T) {
 	t.Parallel()
 	configs := autoJoinConfigs(t)
@@ -80,8 +82,8 @@ func TestAutoJoinAdditionalNode(t *testing.T) {
 	}
 }
 
-// TestAutoJoinAfterLostDisk: an initial member that lost its disk stays out until it is removed, and then rejoins
-// without a restart.
+// TestAutoJoinAfterLostDisk: an initial member that lost its disk stays out until it is removed,
+// and then rejoins without a restart.
 func TestAutoJoinAfterLostDisk(t *testing.T) {
 	t.Parallel()
 	configs := autoJoinConfigs(t)
@@ -104,8 +106,8 @@ func TestAutoJoinAfterLostDisk(t *testing.T) {
 	}
 }
 
-// TestAutoJoinBootstrapsNoSecondCluster: all initial members lose their disks, and only n4 still has data. It has no
-// quorum, so no leader announces the cluster.
+// TestAutoJoinBootstrapsNoSecondCluster: all initial members lose their disks, and only n4 still
+// has data. It has no quorum, so no leader announces the cluster.
 func TestAutoJoinBootstrapsNoSecondCluster(t *testing.T) {
 	t.Parallel()
 	configs := autoJoinConfigs(t)
@@ -148,7 +150,8 @@ func TestAutoJoinRejectsTwoClusters(t *testing.T) {
 	awaitOutside(t, clustertest.Start(t, c), "belong to different clusters")
 }
 
-// TestAutoJoinWithExtendedPeers: an operator may add a new node to Peers, so that no bootstrap can succeed without it.
+// TestAutoJoinWithExtendedPeers: an operator may add a new node to Peers, so that no bootstrap can
+// succeed without it.
 func TestAutoJoinWithExtendedPeers(t *testing.T) {
 	t.Parallel()
 	configs := autoJoinConfigs(t)

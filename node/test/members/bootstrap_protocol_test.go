@@ -13,8 +13,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
-// bootstrapSim simulates bootstrapping without disks or connections. Nodes query, decide and store in steps, which are
-// randomly interleaved with kills, starts and disk losses.
+// bootstrapSim simulates bootstrapping without disks or connections. Nodes query, decide and store
+// in steps, which are randomly interleaved with kills, starts and disk losses.
 type bootstrapSim struct {
 	t     *testing.T
 	rand  *rand.Rand
@@ -23,7 +23,8 @@ type bootstrapSim struct {
 	disks int
 }
 
-// simNode is a simulated node. directory and recorded are on its disk; a kill loses the other fields.
+// simNode is a simulated node. directory and recorded are on its disk; a kill loses the other
+// fields.
 type simNode struct {
 	directory     string
 	recorded      map[string]string
@@ -121,8 +122,8 @@ func (f *bootstrapSim) agree() (cluster map[string]string) {
 	return cluster
 }
 
-// TestBootstrapProtocol bootstraps clusters while nodes are killed and lose their disks at random. There is never more
-// than one cluster, and every eligible disk eventually belongs to it.
+// TestBootstrapProtocol bootstraps clusters while nodes are killed and lose their disks at random.
+// There is never more than one cluster, and every eligible disk eventually belongs to it.
 func TestBootstrapProtocol(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(3000) {
@@ -168,7 +169,8 @@ func TestBootstrapProtocol(t *testing.T) {
 	}
 }
 
-// TestBootstrapReportsWhyItWaits: a node that cannot bootstrap reports why, and names the node that is responsible.
+// TestBootstrapReportsWhyItWaits: a node that cannot bootstrap reports why, and names the node that
+// is responsible.
 func TestBootstrapReportsWhyItWaits(t *testing.T) {
 	t.Parallel()
 	peers := []string{"n1", "n2", "n3"}

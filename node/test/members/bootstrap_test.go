@@ -34,8 +34,8 @@ func acceptsRaft(n *node.Node) bool {
 	}
 }
 
-// TestBootstrapWaitsForAllInitialMembers: initial members may start at any time. Until all are running, none
-// participates, and each reports which ones are missing.
+// TestBootstrapWaitsForAllInitialMembers: initial members may start at any time. Until all are
+// running, none participates, and each reports which ones are missing.
 func TestBootstrapWaitsForAllInitialMembers(t *testing.T) {
 	t.Parallel()
 	configs := clustertest.BootstrapConfigs(t, 3)
@@ -60,8 +60,8 @@ func TestBootstrapWaitsForAllInitialMembers(t *testing.T) {
 	}
 }
 
-// TestBootstrapReportsWrongAddress: one initial member has a wrong address for another. Every node names the node to
-// check.
+// TestBootstrapReportsWrongAddress: one initial member has a wrong address for another. Every node
+// names the node to check.
 func TestBootstrapReportsWrongAddress(t *testing.T) {
 	t.Parallel()
 	configs := clustertest.BootstrapConfigs(t, 3)
@@ -73,8 +73,9 @@ func TestBootstrapReportsWrongAddress(t *testing.T) {
 	}
 }
 
-// TestDuplicateInitialMemberStops: an initial member is started a second time, with a different directory and port. The
-// second process stops, because the other initial members know only the first.
+// TestDuplicateInitialMemberStops: an initial member is started a second time, with a different
+// directory and port. The second process stops, because the other initial members know only the
+// first.
 func TestDuplicateInitialMemberStops(t *testing.T) {
 	t.Parallel()
 	c := clustertest.BootstrapConfigs(t, 2)[0]
@@ -88,8 +89,8 @@ func TestDuplicateInitialMemberStops(t *testing.T) {
 	}
 }
 
-// TestInterruptedBootstrapResumes: a node is killed while bootstrapping. It has not voted yet, so it finishes the
-// bootstrap at its next start.
+// TestInterruptedBootstrapResumes: a node is killed while bootstrapping. It has not voted yet, so
+// it finishes the bootstrap at its next start.
 func TestInterruptedBootstrapResumes(t *testing.T) {
 	t.Parallel()
 	store := func(set func(*datadir.Dir) error) func(*datadir.Dir) error {
@@ -141,8 +142,8 @@ func TestInterruptedBootstrapResumes(t *testing.T) {
 				}
 				var nodes []*node.Node
 				for _, config := range configs {
-					// The interrupted node stands for election before the others participate, and again after this
-					// timeout.
+					// The interrupted node stands for election before the others participate, and
+					// again after this timeout.
 					config.ElectionTimeout = time.Second
 					nodes = append(nodes, clustertest.Start(t, config))
 				}
@@ -160,9 +161,9 @@ func TestInterruptedBootstrapResumes(t *testing.T) {
 	}
 }
 
-// TestWipedInitialMemberStaysOut: an initial member that lost its disk starts with its usual configuration. It stays
-// out of the cluster and reports what to do. If it voted, a node without the latest entries could become the leader,
-// and an acknowledged write would be lost.
+// TestWipedInitialMemberStaysOut: an initial member that lost its disk starts with its usual
+// configuration. It stays out of the cluster and reports what to do. If it voted, a node without
+// the latest entries could become the leader, and an acknowledged write would be lost.
 func TestWipedInitialMemberStaysOut(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -191,9 +192,9 @@ func TestWipedInitialMemberStaysOut(t *testing.T) {
 	}
 }
 
-// TestNodeOutsideClusterRejectsRequests: a node that belongs to no cluster, because it lost its disk or the other
-// initial members are down, rejects HTTP requests instead of waiting for a leader, so that clients can try another
-// node. The application that embeds it may still wait.
+// TestNodeOutsideClusterRejectsRequests: a node that belongs to no cluster, because it lost its
+// disk or the other initial members are down, rejects HTTP requests instead of waiting for a
+// leader, so that clients can try another node. The application that embeds it may still wait.
 func TestNodeOutsideClusterRejectsRequests(t *testing.T) {
 	t.Parallel()
 	emptied := func(t *testing.T) node.Config {
@@ -235,8 +236,8 @@ func TestNodeOutsideClusterRejectsRequests(t *testing.T) {
 	}
 }
 
-// TestStartFailsWithoutRaftLog: a data directory that may have voted does not start without its Raft log, with or
-// without a snapshot. It is not changed, and starts again when the log is back.
+// TestStartFailsWithoutRaftLog: a data directory that may have voted does not start without its
+// Raft log, with or without a snapshot. It is not changed, and starts again when the log is back.
 func TestStartFailsWithoutRaftLog(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"with a snapshot", "with a snapshot alone", "without one"} {
@@ -275,9 +276,9 @@ func TestStartFailsWithoutRaftLog(t *testing.T) {
 	}
 }
 
-// TestFormerInitialMembersDoNotBootstrapAgain: all initial members have left a running cluster. Restarted with empty
-// data directories, they do not bootstrap a second cluster on the same NATS servers, where both would reply to
-// requests. The same holds for a single node.
+// TestFormerInitialMembersDoNotBootstrapAgain: all initial members have left a running cluster.
+// Restarted with empty data directories, they do not bootstrap a second cluster on the same NATS
+// servers, where both would reply to requests. The same holds for a single node.
 func TestFormerInitialMembersDoNotBootstrapAgain(t *testing.T) {
 	t.Parallel()
 	first := clustertest.StartCluster(t, 1, clustertest.WithHTTP)[0]
@@ -301,8 +302,9 @@ func TestFormerInitialMembersDoNotBootstrapAgain(t *testing.T) {
 	clustertest.WantValue(t, successor, "k", "v", revision)
 }
 
-// TestEmptyNodeServesNoStaleReads: a node is connected to its cluster but has no data, perhaps because a disk is not
-// mounted. It must not reply to stale reads from other nodes' clients, which would conclude that the keys do not exist.
+// TestEmptyNodeServesNoStaleReads: a node is connected to its cluster but has no data, perhaps
+// because a disk is not mounted. It must not reply to stale reads from other nodes' clients, which
+// would conclude that the keys do not exist.
 func TestEmptyNodeServesNoStaleReads(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3))

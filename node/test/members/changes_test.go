@@ -33,7 +33,8 @@ func wantRejected(t *testing.T, n *node.Node, change func() error, is error, men
 	}
 }
 
-// TestInvalidChangesAreRejected: each invalid membership change gets its own one-line error, and changes nothing.
+// TestInvalidChangesAreRejected: each invalid membership change gets its own one-line error, and
+// changes nothing.
 func TestInvalidChangesAreRejected(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)
@@ -122,7 +123,8 @@ func TestInvalidChangesAreRejected(t *testing.T) {
 	wantRejected(t, leader, func() error { return leader.Remove(short, "n3") }, node.ErrNoLeader)
 }
 
-// TestLastVoterCannotBeRemoved: the only voter cannot be removed or demoted, even if there are non-voters.
+// TestLastVoterCannotBeRemoved: the only voter cannot be removed or demoted, even if there are
+// non-voters.
 func TestLastVoterCannotBeRemoved(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)
@@ -142,19 +144,19 @@ func TestLastVoterCannotBeRemoved(t *testing.T) {
 	clustertest.Put(t, leader, "k", "goes on")
 }
 
-// TestChangeThatLosesQuorumIsRejected: with one of three voters stopped, a running voter cannot be removed, but the
-// stopped one can.
+// TestChangeThatLosesQuorumIsRejected: with one of three voters stopped, a running voter cannot be
+// removed, but the stopped one can.
 func TestChangeThatLosesQuorumIsRejected(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)
 	leader, others := clustertest.Split(t, nodes)
 	clustertest.Stop(t, others[0])
-	// Backdate the stopped node's last heartbeat. Otherwise the leader would need an election timeout to notice that it
-	// is unresponsive.
+	// Backdate the stopped node's last heartbeat. Otherwise the leader would need an election
+	// timeout to notice that it is unresponsive.
 	clustertest.Inside(leader).Consensus.Heartbeats.Note(clustertest.RaftID(others[0]),
 		consensus.Heartbeat{Term: clustertest.Inside(leader).Consensus.Raft.CurrentTerm(), Begun: 1 << 40})
-	// The leader waits for responses until an election timeout passes or the context ends. Removing the other node
-	// tests the former, and all other changes test the latter.
+	// The leader waits for responses until an election timeout passes or the context ends. Removing
+	// the other node tests the former, and all other changes test the latter.
 	brief := func() context.Context {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		t.Cleanup(cancel)
@@ -174,10 +176,12 @@ func TestChangeThatLosesQuorumIsRejected(t *testing.T) {
 	clustertest.Put(t, leader, "k", "v")
 }
 
-// TestLaggingNonvoterIsNotPromoted: a non-voter that is unresponsive or too far behind is not promoted.
+// TestLaggingNonvoterIsNotPromoted: a non-voter that is unresponsive or too far behind is not
+// promoted.
 func TestLaggingNonvoterIsNotPromoted(t *testing.T) {
 	t.Parallel()
-	// The leader trusts a response for one election timeout. It is the only voter, so it remains the leader.
+	// The leader trusts a response for one election timeout. It is the only voter, so it remains
+	// the leader.
 	leader := clustertest.StartSeed(t, func(c *node.Config) { c.ElectionTimeout = 500 * time.Millisecond })
 	c := clustertest.JoinConfig(t, leader, "n2")
 	c.Nonvoter = true
@@ -190,7 +194,8 @@ func TestLaggingNonvoterIsNotPromoted(t *testing.T) {
 	promote := func() error { return leader.Promote(wait.Bounded(t), "n2") }
 	wantRejected(t, leader, promote, node.ErrNotCaughtUp, "n2", c.Raft, "is it running")
 
-	// A node that responds but is behind. The test fakes its heartbeat, because a local node catches up immediately.
+	// A node that responds but is behind. The test fakes its heartbeat, because a local node
+	// catches up immediately.
 	behind := consensus.Heartbeat{Term: term, Begun: 1 << 40, Heard: time.Now().Add(wait.Timeout), LastIndex: 1}
 	clustertest.Inside(leader).Consensus.Heartbeats.Note("n2", behind)
 	writers := make(chan error, membership.PromoteLag)
@@ -208,7 +213,8 @@ func TestLaggingNonvoterIsNotPromoted(t *testing.T) {
 	wantRejected(t, leader, promote, node.ErrNotCaughtUp, "n2", "up to 1 of")
 }
 
-// abandonRemoval removes a member on a leader that cannot commit, and gives up once the removal is in the leader's log.
+// abandonRemoval removes a member on a leader that cannot commit, and gives up once the removal is
+// in the leader's log.
 func abandonRemoval(t *testing.T, leader *node.Node, id string) {
 	t.Helper()
 	ctx, giveUp := context.WithCancel(t.Context())
@@ -222,9 +228,10 @@ func abandonRemoval(t *testing.T, leader *node.Node, id string) {
 	}
 }
 
-// TestUncommittedRemovalIsNotReported: the only other voter's disk hangs, so a node's removal is in the leader's log
-// but not committed. The node stops hearing from the leader and queries it. It must not learn of the removal and shut
-// Raft down yet, because the next leader may lack the removal and need this node for a quorum.
+// TestUncommittedRemovalIsNotReported: the only other voter's disk hangs, so a node's removal is in
+// the leader's log but not committed. The node stops hearing from the leader and queries it. It
+// must not learn of the removal and shut Raft down yet, because the next leader may lack the
+// removal and need this node for a quorum.
 func TestUncommittedRemovalIsNotReported(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.QuickClose))
@@ -243,8 +250,9 @@ func TestUncommittedRemovalIsNotReported(t *testing.T) {
 	wait.Eventually(t, "the leader reports the removal", func() bool { return clustertest.Inside(n).Members.LeaderDeniesMembership(wait.Bounded(t)) })
 }
 
-// TestRetryOfUncommittedChangeIsBusy: the other voters' disks hang, so a membership change is in the leader's log but
-// not committed. A retry must not report success, because the next leader may lack the change.
+// TestRetryOfUncommittedChangeIsBusy: the other voters' disks hang, so a membership change is in
+// the leader's log but not committed. A retry must not report success, because the next leader may
+// lack the change.
 func TestRetryOfUncommittedChangeIsBusy(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.QuickClose))
@@ -279,9 +287,9 @@ func TestRetryOfUncommittedChangeIsBusy(t *testing.T) {
 	clustertest.AwaitMember(t, others[1], id, false)
 }
 
-// TestUncommittedRemovalWhileJoining: a joining node asks for its vote when the leader has started to
-// remove it. The leader fails before the removal is committed. The node stays a member, and the next
-// leader promotes it.
+// TestUncommittedRemovalWhileJoining: a joining node asks for its vote when the leader has started
+// to remove it. The leader fails before the removal is committed. The node stays a member, and the
+// next leader promotes it.
 func TestUncommittedRemovalWhileJoining(t *testing.T) {
 	t.Parallel()
 	nodes, links := clustertest.StartLinked(t, 3)

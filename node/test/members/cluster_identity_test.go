@@ -32,8 +32,8 @@ func TestClusterIDIsStoredBeforeFirstWrite(t *testing.T) {
 	}
 }
 
-// TestFailedStartDoesNotClaimDirectory: after a failed start, for example with the wrong ID and therefore the wrong
-// ports, the data directory can still be used with a different ID.
+// TestFailedStartDoesNotClaimDirectory: after a failed start, for example with the wrong ID and
+// therefore the wrong ports, the data directory can still be used with a different ID.
 func TestFailedStartDoesNotClaimDirectory(t *testing.T) {
 	t.Parallel()
 	running := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
@@ -52,7 +52,8 @@ func TestFailedStartDoesNotClaimDirectory(t *testing.T) {
 	}
 }
 
-// pausingWriter is a log writer that blocks the node just before it shuts Raft down, until end is closed.
+// pausingWriter is a log writer that blocks the node just before it shuts Raft down, until end is
+// closed.
 type pausingWriter struct {
 	io.Writer
 	end chan struct{}
@@ -65,8 +66,8 @@ func (l pausingWriter) Write(b []byte) (int, error) {
 	return l.Writer.Write(b)
 }
 
-// TestNoWriteWithoutIdentity: if the ID of the cluster cannot be recorded, no write is acknowledged,
-// even while Raft is still running.
+// TestNoWriteWithoutIdentity: if the ID of the cluster cannot be recorded, no write is
+// acknowledged, even while Raft is still running.
 func TestNoWriteWithoutIdentity(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -107,8 +108,8 @@ func intrude(t *testing.T, n *node.Node, id string) {
 	}
 }
 
-// TestOtherClusterCannotStopNodeWithQuorum: a node with a quorum keeps running no matter which nodes of another cluster
-// connect to it, even if they use the IDs of its members or its leader.
+// TestOtherClusterCannotStopNodeWithQuorum: a node with a quorum keeps running no matter which
+// nodes of another cluster connect to it, even if they use the IDs of its members or its leader.
 func TestOtherClusterCannotStopNodeWithQuorum(t *testing.T) {
 	t.Parallel()
 	goOn := func(t *testing.T, nodes ...*node.Node) {

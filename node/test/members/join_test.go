@@ -36,8 +36,9 @@ func wantSnapshot(t *testing.T, n *node.Node) {
 	}
 }
 
-// TestJoin: a node with an empty data directory joins through any member, receives all data in a snapshot, and becomes
-// a voter. After a restart with the same configuration it is still a voter, even if nothing responds at Join.
+// TestJoin: a node with an empty data directory joins through any member, receives all data in a
+// snapshot, and becomes a voter. After a restart with the same configuration it is still a voter,
+// even if nothing responds at Join.
 func TestJoin(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP, clustertest.InMemory)
@@ -81,8 +82,8 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// TestJoinAsNonvoter: a node with Nonvoter stays a non-voter, also after a restart. It has all data,
-// and the cluster does not need it.
+// TestJoinAsNonvoter: a node with Nonvoter stays a non-voter, also after a restart. It has all
+// data, and the cluster does not need it.
 func TestJoinAsNonvoter(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)
@@ -141,8 +142,8 @@ func TestDemotedStaysDemoted(t *testing.T) {
 	}
 }
 
-// stoppedNonvoter returns a single-voter cluster, and a node that joined it and was stopped before requesting
-// promotion.
+// stoppedNonvoter returns a single-voter cluster, and a node that joined it and was stopped before
+// requesting promotion.
 func stoppedNonvoter(t *testing.T) (leader, n *node.Node, config node.Config) {
 	t.Helper()
 	leader = clustertest.StartSeed(t)
@@ -158,8 +159,8 @@ func stoppedNonvoter(t *testing.T) (leader, n *node.Node, config node.Config) {
 	return leader, n, config
 }
 
-// TestJoinAfterCrash: a node is killed after it became a member and before it was promoted. It finishes
-// the join at the next start.
+// TestJoinAfterCrash: a node is killed after it became a member and before it was promoted. It
+// finishes the join at the next start.
 func TestJoinAfterCrash(t *testing.T) {
 	t.Parallel()
 	leader, n, config := stoppedNonvoter(t)
@@ -174,8 +175,8 @@ func TestJoinAfterCrash(t *testing.T) {
 	})
 }
 
-// TestJoinAfterCrashWithVote: a node is killed after it was promoted and before it recorded the end of
-// the join. At the next start it is a voter.
+// TestJoinAfterCrashWithVote: a node is killed after it was promoted and before it recorded the end
+// of the join. At the next start it is a voter.
 func TestJoinAfterCrashWithVote(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)
@@ -198,8 +199,8 @@ func TestJoinAfterCrashWithVote(t *testing.T) {
 	clustertest.AwaitMember(t, n, "n2", true)
 }
 
-// TestRemovedWhileJoining: a node is stopped before it records the end of its join, and is then removed. It detects the
-// removal and does not rejoin automatically.
+// TestRemovedWhileJoining: a node is stopped before it records the end of its join, and is then
+// removed. It detects the removal and does not rejoin automatically.
 func TestRemovedWhileJoining(t *testing.T) {
 	t.Parallel()
 	leader, n, config := stoppedNonvoter(t)
@@ -223,8 +224,8 @@ func TestRemovedWhileJoining(t *testing.T) {
 	}
 }
 
-// TestJoinWaitsForALeader: a node keeps retrying its join while nothing responds, as when all nodes start
-// simultaneously.
+// TestJoinWaitsForALeader: a node keeps retrying its join while nothing responds, as when all nodes
+// start simultaneously.
 func TestJoinWaitsForALeader(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
@@ -259,8 +260,8 @@ func TestJoinWaitsForALeader(t *testing.T) {
 	clustertest.AwaitMember(t, leader, "n2", true)
 }
 
-// TestSingleNodeGrowsIntoCluster: a single node without a Raft address becomes part of a cluster of three, which
-// survives its loss. Its address in Raft's configuration is corrected.
+// TestSingleNodeGrowsIntoCluster: a single node without a Raft address becomes part of a cluster of
+// three, which survives its loss. Its address in Raft's configuration is corrected.
 func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
@@ -291,8 +292,8 @@ func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 	clustertest.WaitReady(t, n1)
 }
 
-// TestJoinRetriesAfterDeadConnection: the connection that carries a joining node's promotion request fails silently,
-// and the node retries.
+// TestJoinRetriesAfterDeadConnection: the connection that carries a joining node's promotion
+// request fails silently, and the node retries.
 func TestJoinRetriesAfterDeadConnection(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
@@ -335,8 +336,8 @@ func TestJoinRetriesAfterDeadConnection(t *testing.T) {
 	wait.Receive(t, "the dead connection is accepted", dead).Close()
 }
 
-// TestConcurrentJoins: nodes that join simultaneously all become voters, and none concludes that it was removed while
-// its log does not list it yet.
+// TestConcurrentJoins: nodes that join simultaneously all become voters, and none concludes that it
+// was removed while its log does not list it yet.
 func TestConcurrentJoins(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
@@ -356,7 +357,8 @@ func TestConcurrentJoins(t *testing.T) {
 	}
 }
 
-// TestJoiningNodeReportsWhyItIsNotReady: while nothing responds at the join address, /readyz reports that.
+// TestJoiningNodeReportsWhyItIsNotReady: while nothing responds at the join address, /readyz
+// reports that.
 func TestJoiningNodeReportsWhyItIsNotReady(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
@@ -382,8 +384,8 @@ func TestJoiningNodeReportsWhyItIsNotReady(t *testing.T) {
 	})
 }
 
-// TestRejectedJoinChangesNothing: if a node cannot join, Start returns a one-line error and the cluster is unchanged.
-// The same directory works once the configuration is corrected.
+// TestRejectedJoinChangesNothing: if a node cannot join, Start returns a one-line error and the
+// cluster is unchanged. The same directory works once the configuration is corrected.
 func TestRejectedJoinChangesNothing(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)
@@ -433,8 +435,8 @@ func TestRejectedJoinChangesNothing(t *testing.T) {
 		})
 	}
 
-	// If the URL has no server, or one that is not a node, Start retries until its context ends and then reports the
-	// cause.
+	// If the URL has no server, or one that is not a node, Start retries until its context ends and
+	// then reports the cause.
 	for url, mention := range map[string]string{
 		"http://user:secret@" + freeport.Address(t): "refused",
 		other.URL: "404",
@@ -480,9 +482,10 @@ func TestJoinRejectsOtherClustersData(t *testing.T) {
 	}
 }
 
-// TestJoinRejectsUnlabeledForeignData: a directory holds another cluster's data without clearly recording that: a crash
-// lost its record of published events, it had started to join, or its cluster never had a leader to write an ID. In
-// each case the node is rejected, and neither cluster changes.
+// TestJoinRejectsUnlabeledForeignData: a directory holds another cluster's data without clearly
+// recording that: a crash lost its record of published events, it had started to join, or its
+// cluster never had a leader to write an ID. In each case the node is rejected, and neither cluster
+// changes.
 func TestJoinRejectsUnlabeledForeignData(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.StartSeed(t)
@@ -556,8 +559,8 @@ func TestJoinRejectsUnlabeledForeignData(t *testing.T) {
 	}
 }
 
-// TestInterruptedJoinDoesNotBootstrap: a node that started to join and is restarted without Join does not bootstrap its
-// own cluster.
+// TestInterruptedJoinDoesNotBootstrap: a node that started to join and is restarted without Join
+// does not bootstrap its own cluster.
 func TestInterruptedJoinDoesNotBootstrap(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)

@@ -19,8 +19,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// grownConfigs returns the configurations of a node n1 that starts alone, and of n2, n3, … that join it. Their NATS servers
-// have no routes, so the nodes meet only on their Raft ports.
+// grownConfigs returns the configurations of a node n1 that starts alone, and of n2, n3, … that
+// join it. Their NATS servers have no routes, so the nodes meet only on their Raft ports.
 func grownConfigs(t *testing.T, size int, adjust ...func(*node.Config)) (configs []node.Config) {
 	t.Helper()
 	for i := range size {
@@ -96,7 +96,8 @@ func wantServing(t *testing.T, nodes []*node.Node) {
 	}
 }
 
-// wantStoppedPermanently waits until n stops because of another cluster, and checks that it does not start again.
+// wantStoppedPermanently waits until n stops because of another cluster, and checks that it does
+// not start again.
 func wantStoppedPermanently(t *testing.T, n *node.Node, mentions ...string) {
 	t.Helper()
 	c := clustertest.ConfigOf(n)
@@ -123,7 +124,8 @@ func startListening(t *testing.T, c node.Config) *node.Node {
 	return clustertest.Start(t, c)
 }
 
-// TestDialedEmptyNodeDoesNotBootstrap: the first node of a grown cluster comes back without its disk while others run.
+// TestDialedEmptyNodeDoesNotBootstrap: the first node of a grown cluster comes back without its
+// disk while others run.
 func TestDialedEmptyNodeDoesNotBootstrap(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -175,8 +177,8 @@ func TestDialedEmptyNodeCanJoinOrRecover(t *testing.T) {
 	wantServing(t, []*node.Node{clustertest.StartReady(t, recovery)})
 }
 
-// TestMinorityOfAnotherClusterStops: after a power cut, nodes without their disks start first, and bootstrap a cluster. They
-// stop when the others return, and those keep running.
+// TestMinorityOfAnotherClusterStops: after a power cut, nodes without their disks start first, and
+// bootstrap a cluster. They stop when the others return, and those keep running.
 func TestMinorityOfAnotherClusterStops(t *testing.T) {
 	t.Parallel()
 	seed := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -229,8 +231,9 @@ func TestJoinURLOfAWrongNodeStopsNoMember(t *testing.T) {
 	wantServing(t, majority)
 }
 
-// TestNodeThatStartedOverCanOverrule: one of two voters deliberately starts over, and the other returns. The first stops, although
-// that was the wrong guess, and has its keys again once the operator has overruled it.
+// TestNodeThatStartedOverCanOverrule: one of two voters deliberately starts over, and the other
+// returns. The first stops, although that was the wrong guess, and has its keys again once the
+// operator has overruled it.
 func TestNodeThatStartedOverCanOverrule(t *testing.T) {
 	t.Parallel()
 	configs := grownConfigs(t, 2)
@@ -247,7 +250,8 @@ func TestNodeThatStartedOverCanOverrule(t *testing.T) {
 	wantServing(t, []*node.Node{clustertest.StartReady(t, again)})
 }
 
-// TestMovedSingleNodeWaitsToBeDialed: a member starts on the directory of a single node from another host, and never serves it.
+// TestMovedSingleNodeWaitsToBeDialed: a member starts on the directory of a single node from
+// another host, and never serves it.
 func TestMovedSingleNodeWaitsToBeDialed(t *testing.T) {
 	t.Parallel()
 	elsewhere := grownConfigs(t, 1)
@@ -266,8 +270,8 @@ func TestMovedSingleNodeWaitsToBeDialed(t *testing.T) {
 	wantServing(t, majority)
 }
 
-// TestForeignMemberSaysWhoExpectsIt: a member starts on the directory of another cluster of the same size, whose members it
-// cannot reach.
+// TestForeignMemberSaysWhoExpectsIt: a member starts on the directory of another cluster of the
+// same size, whose members it cannot reach.
 func TestForeignMemberSaysWhoExpectsIt(t *testing.T) {
 	t.Parallel()
 	elsewhere := grownConfigs(t, 3)
@@ -285,7 +289,8 @@ func TestForeignMemberSaysWhoExpectsIt(t *testing.T) {
 	wantServing(t, nodes[1:])
 }
 
-// TestFirstNodeWarnsUntilItHasJoin: only a node whose flags would bootstrap a cluster warns, once it has a second member.
+// TestFirstNodeWarnsUntilItHasJoin: only a node whose flags would bootstrap a cluster warns, once
+// it has a second member.
 func TestFirstNodeWarnsUntilItHasJoin(t *testing.T) {
 	t.Parallel()
 	const warning = "would bootstrap a second cluster"
@@ -305,7 +310,8 @@ func TestFirstNodeWarnsUntilItHasJoin(t *testing.T) {
 	}
 }
 
-// TestEmptyNodesThatJoinEachOther: each reports that the other is also joining, without quoting its reason.
+// TestEmptyNodesThatJoinEachOther: each reports that the other is also joining, without quoting its
+// reason.
 func TestEmptyNodesThatJoinEachOther(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
@@ -332,7 +338,8 @@ func TestEmptyNodesThatJoinEachOther(t *testing.T) {
 	}
 }
 
-// TestAutoJoinWithoutLeader: an empty node reports that the cluster lacks a leader, not that none of its nodes runs.
+// TestAutoJoinWithoutLeader: an empty node reports that the cluster lacks a leader, not that none
+// of its nodes runs.
 func TestAutoJoinWithoutLeader(t *testing.T) {
 	t.Parallel()
 	configs := autoJoinConfigs(t)[:3]

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// TestOutdatedPeersStopNobody: n3 is down, and the others' Peers list an address for it at which something else runs by now. At a
-// member's own address, each of these would stop one side.
+// TestOutdatedPeersStopNobody: n3 is down, and the others' Peers list an address for it at which
+// something else runs by now. At a member's own address, each of these would stop one side.
 func TestOutdatedPeersStopNobody(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(t *testing.T, address, backup string) []*node.Node{
@@ -73,7 +73,8 @@ func answerHandshakes(t *testing.T, id, address string) {
 	})
 }
 
-// TestMovedNodeWithoutLeaderNamesTheRemedy: only a leader learns a new address, so the other nodes need it in their Peers.
+// TestMovedNodeWithoutLeaderNamesTheRemedy: only a leader learns a new address, so the other nodes
+// need it in their Peers.
 func TestMovedNodeWithoutLeaderNamesTheRemedy(t *testing.T) {
 	t.Parallel()
 	configs := grownConfigs(t, 2)

@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/transport"
 )
 
-// TestLostNodeDoesNotStopALoadingRecovery: a lost node returns while the first node of the new cluster is still reading its backup,
-// here from a pipe, and has not counted that restore yet.
+// TestLostNodeDoesNotStopALoadingRecovery: a lost node returns while the first node of the new
+// cluster is still reading its backup, here from a pipe, and has not counted that restore yet.
 func TestLostNodeDoesNotStopALoadingRecovery(t *testing.T) {
 	t.Parallel()
 	old := grownConfigs(t, 3)

@@ -11,8 +11,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestSleeperElectsANewVoter: while n3 is down, n4 joins or is promoted, and replaces n1. Then n2 fails, and n3 returns. The two
-// running voters elect a leader, although n3 does not know that n4 is one.
+// TestSleeperElectsANewVoter: while n3 is down, n4 joins or is promoted, and replaces n1. Then n2
+// fails, and n3 returns. The two running voters elect a leader, although n3 does not know that n4
+// is one.
 func TestSleeperElectsANewVoter(t *testing.T) {
 	t.Parallel()
 	for name, promoted := range map[string]bool{"joined": false, "promoted": true} {
@@ -47,8 +48,9 @@ func replaceFirst(t *testing.T, first, successor *node.Node) {
 	powerOff(t, first)
 }
 
-// TestRemovedNodeCannotWinThroughASleeper: while n3 is down, n4 joins, stops, and is removed. Its log is newer than the sleeper's
-// and still lists it as a voter, but the other voters deny it a quorum.
+// TestRemovedNodeCannotWinThroughASleeper: while n3 is down, n4 joins, stops, and is removed. Its
+// log is newer than the sleeper's and still lists it as a voter, but the other voters deny it a
+// quorum.
 func TestRemovedNodeCannotWinThroughASleeper(t *testing.T) {
 	t.Parallel()
 	configs := grownConfigs(t, 5)
@@ -75,8 +77,8 @@ func TestRemovedNodeCannotWinThroughASleeper(t *testing.T) {
 	wantServing(t, []*node.Node{nodes[1], spare, sleeper})
 }
 
-// TestSleeperDialsNewMembers: n2 is down while n3 replaces n1, so no NATS server knows both of the others' addresses. They
-// connect without a restart, by name.
+// TestSleeperDialsNewMembers: n2 is down while n3 replaces n1, so no NATS server knows both of the
+// others' addresses. They connect without a restart, by name.
 func TestSleeperDialsNewMembers(t *testing.T) {
 	t.Parallel()
 	configs := grownConfigs(t, 3, func(c *node.Config) {

@@ -12,7 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// staleGet returns the value of k from whichever node replies. A request is lost if that node stops serving just then.
+// staleGet returns the value of k from whichever node replies. A request is lost if that node stops
+// serving just then.
 func staleGet(conn *natsgo.Conn) (string, error) {
 	reply, err := conn.Request("kv.stale.get.k", nil, natsgo.DefaultTimeout)
 	if err != nil {
@@ -26,7 +27,8 @@ func awaitStaleValue(t *testing.T, conn *natsgo.Conn, want string) {
 	wait.Eventually(t, "a stale read returns "+want, func() bool { value, _ := staleGet(conn); return value == want })
 }
 
-// awaitOnlyValue waits until so many stale reads in a row return want that no node with another reply can be among those serving.
+// awaitOnlyValue waits until so many stale reads in a row return want that no node with another
+// reply can be among those serving.
 func awaitOnlyValue(t *testing.T, conn *natsgo.Conn, want string) {
 	t.Helper()
 	wait.Eventually(t, "all stale reads return "+want, func() bool {
@@ -39,8 +41,9 @@ func awaitOnlyValue(t *testing.T, conn *natsgo.Conn, want string) {
 	})
 }
 
-// TestRemovedNodeServesNoStaleReadsOverNATS: it still serves them over HTTP, since it may be the last copy, and resumes over NATS
-// once it is added again. Its NATS server has no routes, so no other node can reply.
+// TestRemovedNodeServesNoStaleReadsOverNATS: it still serves them over HTTP, since it may be the
+// last copy, and resumes over NATS once it is added again. Its NATS server has no routes, so no
+// other node can reply.
 func TestRemovedNodeServesNoStaleReadsOverNATS(t *testing.T) {
 	t.Parallel()
 	configs := grownConfigs(t, 2, nonvoters)
@@ -68,8 +71,9 @@ func TestRemovedNodeServesNoStaleReadsOverNATS(t *testing.T) {
 	awaitStaleValue(t, conn, "later")
 }
 
-// TestLeaderlessNodeLeavesStaleReadsToOthers: a node that has lost the leader, but receives its beacons, stops serving once it
-// has missed a write. When the others are gone too, it serves what it has.
+// TestLeaderlessNodeLeavesStaleReadsToOthers: a node that has lost the leader, but receives its
+// beacons, stops serving once it has missed a write. When the others are gone too, it serves what
+// it has.
 func TestLeaderlessNodeLeavesStaleReadsToOthers(t *testing.T) {
 	t.Parallel()
 	w := clustertest.StartTransparentNetwork(t, 3)
@@ -87,7 +91,8 @@ func TestLeaderlessNodeLeavesStaleReadsToOthers(t *testing.T) {
 	awaitStaleValue(t, conn, "old")
 }
 
-// TestUnrecoveredNodeLeavesStaleReadsToOthers: a node that finds no leader after a restart could only reply with errors.
+// TestUnrecoveredNodeLeavesStaleReadsToOthers: a node that finds no leader after a restart could
+// only reply with errors.
 func TestUnrecoveredNodeLeavesStaleReadsToOthers(t *testing.T) {
 	t.Parallel()
 	conn := clustertest.ExternalBroker(t)

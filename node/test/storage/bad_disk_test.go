@@ -84,7 +84,8 @@ func (w written) wantIn(t *testing.T, b *fsm.Backup, revision uint64) {
 	}
 }
 
-// wantBackup checks that a backup of a directory is either complete, or an earlier state that is reported as such.
+// wantBackup checks that a backup of a directory is either complete, or an earlier state that is
+// reported as such.
 func (w written) wantBackup(t *testing.T, dir string) (keys int, complete bool) {
 	t.Helper()
 	var out bytes.Buffer
@@ -103,8 +104,8 @@ func (w written) wantBackup(t *testing.T, dir string) (keys int, complete bool) 
 	return int(info.Keys), err == nil
 }
 
-// stoppedMember returns a cleanly stopped sole voter. It wrote 20 keys each under old, covered and new, with snapshots in
-// between. Its log starts with the covered keys.
+// stoppedMember returns a cleanly stopped sole voter. It wrote 20 keys each under old, covered and
+// new, with snapshots in between. Its log starts with the covered keys.
 func stoppedMember(t *testing.T) (node.Config, clustertest.Image, written) {
 	t.Helper()
 	config, keys := clustertest.Single(t), written{}
@@ -126,8 +127,9 @@ func filesOf(files clustertest.Image, suffix string) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(files)), func(name string) bool { return !strings.HasSuffix(name, suffix) })
 }
 
-// TestAnyDamageToAnyFile damages one file of a cleanly stopped node. The node either has the right data, or refuses to
-// start, names the file and changes nothing. Either way, a backup saves a consistent state.
+// TestAnyDamageToAnyFile damages one file of a cleanly stopped node. The node either has the right
+// data, or refuses to start, names the file and changes nothing. Either way, a backup saves a
+// consistent state.
 func TestAnyDamageToAnyFile(t *testing.T) {
 	t.Parallel()
 	config, whole, keys := stoppedMember(t)
@@ -227,7 +229,8 @@ func TestEachKindOfDamage(t *testing.T) {
 	}
 }
 
-// TestMarkOfADeletedLogIsIgnored: an operator deletes everything but the record. A failed start may then create an empty log.
+// TestMarkOfADeletedLogIsIgnored: an operator deletes everything but the record. A failed start may
+// then create an empty log.
 func TestMarkOfADeletedLogIsIgnored(t *testing.T) {
 	t.Parallel()
 	config, whole, _ := stoppedMember(t)
@@ -262,8 +265,9 @@ func flipInLog(t *testing.T, n *node.Node, text string) {
 	}
 }
 
-// TestLeaderPassesOnNoCorruptEntry: an entry goes bad on a running leader before a follower has it. The leader sends a
-// snapshot if it has one, and otherwise stops. The follower gets the right value either way.
+// TestLeaderPassesOnNoCorruptEntry: an entry goes bad on a running leader before a follower has it.
+// The leader sends a snapshot if it has one, and otherwise stops. The follower gets the right value
+// either way.
 func TestLeaderPassesOnNoCorruptEntry(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{8 << 10, 100 << 10} { // too large for the cache; also too large for Raft to read
@@ -285,8 +289,8 @@ func TestLeaderPassesOnNoCorruptEntry(t *testing.T) {
 					}
 				}
 				flipInLog(t, leader, "1000    ")
-				// The log caches the last 64 KiB that it has read. If a failed replication attempt has left the intact entry
-				// there, reading a distant entry evicts it.
+				// The log caches the last 64 KiB that it has read. If a failed replication attempt
+				// has left the intact entry there, reading a distant entry evicts it.
 				if err := clustertest.Inside(leader).Consensus.Store.Log.GetLog(last, new(raft.Log)); err != nil && leader.Err() == nil {
 					t.Fatal(err)
 				}
@@ -309,8 +313,9 @@ func TestLeaderPassesOnNoCorruptEntry(t *testing.T) {
 	}
 }
 
-// TestSoleVoterSavesACorruptEntry: an entry goes bad on the only voter, which reads it for a joining node. If it stopped, it
-// would lose that write and all later ones, so it takes a snapshot and sends that.
+// TestSoleVoterSavesACorruptEntry: an entry goes bad on the only voter, which reads it for a
+// joining node. If it stopped, it would lose that write and all later ones, so it takes a snapshot
+// and sends that.
 func TestSoleVoterSavesACorruptEntry(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{8 << 10, 100 << 10} { // as in TestLeaderPassesOnNoCorruptEntry
@@ -346,8 +351,8 @@ func TestSoleVoterSavesACorruptEntry(t *testing.T) {
 	}
 }
 
-// TestCorruptEntryIsNotApplied: an entry goes bad while a restarted node waits for a leader. The node stops without a
-// panic, and applies nothing from that entry on.
+// TestCorruptEntryIsNotApplied: an entry goes bad while a restarted node waits for a leader. The
+// node stops without a panic, and applies nothing from that entry on.
 func TestCorruptEntryIsNotApplied(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.ShortElectionTimeout)
@@ -371,7 +376,8 @@ func TestCorruptEntryIsNotApplied(t *testing.T) {
 	}
 }
 
-// TestBackupOfATruncatedLogWithoutAMark: in the directory of an older release, the published revision reveals the loss.
+// TestBackupOfATruncatedLogWithoutAMark: in the directory of an older release, the published
+// revision reveals the loss.
 func TestBackupOfATruncatedLogWithoutAMark(t *testing.T) {
 	t.Parallel()
 	_, files, keys := stoppedMember(t)
@@ -385,7 +391,8 @@ func TestBackupOfATruncatedLogWithoutAMark(t *testing.T) {
 	}
 }
 
-// TestBackupCountsTheEntriesThatItOmits: the operator must not give up a directory that still holds later writes.
+// TestBackupCountsTheEntriesThatItOmits: the operator must not give up a directory that still holds
+// later writes.
 func TestBackupCountsTheEntriesThatItOmits(t *testing.T) {
 	t.Parallel()
 	_, whole, keys := stoppedMember(t)
@@ -406,8 +413,8 @@ func TestBackupCountsTheEntriesThatItOmits(t *testing.T) {
 	}
 }
 
-// TestCoveredCorruptionIsReported: the node starts, but its disk may be failing, and an older release may have applied the
-// corrupt entry before it took the snapshot.
+// TestCoveredCorruptionIsReported: the node starts, but its disk may be failing, and an older
+// release may have applied the corrupt entry before it took the snapshot.
 func TestCoveredCorruptionIsReported(t *testing.T) {
 	t.Parallel()
 	config, whole, _ := stoppedMember(t)
@@ -438,8 +445,8 @@ func wantDamagedLog(t *testing.T, n *node.Node, want float64) {
 	}
 }
 
-// TestCrashInTheFirstStart: Raft creates a test file among the snapshots before the log exists. Neither that file nor the
-// lost+found of a separate volume shows that a log was lost.
+// TestCrashInTheFirstStart: Raft creates a test file among the snapshots before the log exists.
+// Neither that file nor the lost+found of a separate volume shows that a log was lost.
 func TestCrashInTheFirstStart(t *testing.T) {
 	t.Parallel()
 	for _, left := range []string{"snapshots/permTest", "snapshots/lost+found/#12"} {
@@ -449,8 +456,8 @@ func TestCrashInTheFirstStart(t *testing.T) {
 	}
 }
 
-// TestBackupOfAFormerMemberWithoutAMark: a node of an older release has left a cluster of two. Its log ends with the other
-// node as the sole member, and it has heard of that node's later changes.
+// TestBackupOfAFormerMemberWithoutAMark: a node of an older release has left a cluster of two. Its
+// log ends with the other node as the sole member, and it has heard of that node's later changes.
 func TestBackupOfAFormerMemberWithoutAMark(t *testing.T) {
 	t.Parallel()
 	left, keys := clustertest.StartSeed(t), written{}
@@ -469,8 +476,9 @@ func TestBackupOfAFormerMemberWithoutAMark(t *testing.T) {
 	}
 }
 
-// TestBackupOfALogTruncatedBeforeItsNodeJoined: such a log also lists another node as the sole member, but it has lost
-// acknowledged writes. In a directory of release 0.7, only the published revision shows that.
+// TestBackupOfALogTruncatedBeforeItsNodeJoined: such a log also lists another node as the sole
+// member, but it has lost acknowledged writes. In a directory of release 0.7, only the published
+// revision shows that.
 func TestBackupOfALogTruncatedBeforeItsNodeJoined(t *testing.T) {
 	t.Parallel()
 	seed, keys := clustertest.StartSeed(t), written{}

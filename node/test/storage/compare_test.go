@@ -36,8 +36,8 @@ func compare(t *testing.T, through *node.Node) map[string][]string {
 	return ids
 }
 
-// TestCompareFindsTheNodeThatDiffers: every member reports it, even if it is the leader. Two members cannot tell which
-// of them is right.
+// TestCompareFindsTheNodeThatDiffers: every member reports it, even if it is the leader. Two
+// members cannot tell which of them is right.
 func TestCompareFindsTheNodeThatDiffers(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.WithHTTP)

@@ -43,8 +43,8 @@ func wantAll(t *testing.T, n *node.Node, revisions [corruptKeys]uint64) {
 	}
 }
 
-// TestCorruptLog: a node whose log has lost entries reports the corruption. It changes nothing, so that the log can
-// still be repaired.
+// TestCorruptLog: a node whose log has lost entries reports the corruption. It changes nothing, so
+// that the log can still be repaired.
 func TestCorruptLog(t *testing.T) {
 	t.Parallel()
 	whole, revisions := populatedImage(t, func(*node.Node) {})

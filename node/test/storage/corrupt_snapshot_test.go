@@ -97,8 +97,8 @@ func newestDir(t *testing.T, n *node.Node) string {
 	return filepath.Join(clustertest.Inside(n).Dir.Snapshots(), list[0].ID)
 }
 
-// twoSnapshots makes a node take two snapshots, with writes in between. The log starts after the second
-// one.
+// twoSnapshots makes a node take two snapshots, with writes in between. The log starts after the
+// second one.
 func twoSnapshots(t *testing.T, n *node.Node) (last uint64) {
 	t.Helper()
 	for i := range 2 {
@@ -112,8 +112,8 @@ func twoSnapshots(t *testing.T, n *node.Node) (last uint64) {
 	return last
 }
 
-// TestLeaderReplacesCorruptSnapshot: the leader's newest snapshot is corrupt, and a follower needs one. The
-// leader logs it once and takes a new snapshot, and the follower catches up.
+// TestLeaderReplacesCorruptSnapshot: the leader's newest snapshot is corrupt, and a follower needs
+// one. The leader logs it once and takes a new snapshot, and the follower catches up.
 func TestLeaderReplacesCorruptSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, d := range longtest.Some(2, damages) {
@@ -147,8 +147,8 @@ func TestLeaderReplacesCorruptSnapshot(t *testing.T) {
 	}
 }
 
-// TestSnapshotReplacementIsRetried: for a while, the disk also fails to store a new snapshot. The leader keeps
-// retrying, stays ready, and can take backups.
+// TestSnapshotReplacementIsRetried: for a while, the disk also fails to store a new snapshot. The
+// leader keeps retrying, stays ready, and can take backups.
 func TestSnapshotReplacementIsRetried(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
@@ -194,7 +194,8 @@ func TestSnapshotReplacementIsRetried(t *testing.T) {
 	}
 }
 
-// TestSnapshotReplacementIsRateLimited: on a disk that corrupts every snapshot, the node pauses between replacements.
+// TestSnapshotReplacementIsRateLimited: on a disk that corrupts every snapshot, the node pauses
+// between replacements.
 func TestSnapshotReplacementIsRateLimited(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
@@ -222,8 +223,9 @@ func TestSnapshotReplacementIsRateLimited(t *testing.T) {
 	}
 }
 
-// TestStartFromOlderSnapshot: the newest snapshot is corrupt, but the log reaches back to the previous one. The node
-// starts with everything that was acknowledged, logs the corruption, and takes a new snapshot.
+// TestStartFromOlderSnapshot: the newest snapshot is corrupt, but the log reaches back to the
+// previous one. The node starts with everything that was acknowledged, logs the corruption, and
+// takes a new snapshot.
 func TestStartFromOlderSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, d := range longtest.Some(3, append([]damage{{"another state", garble}}, damages...)) {
@@ -267,9 +269,9 @@ func TestStartFromOlderSnapshot(t *testing.T) {
 	}
 }
 
-// TestStartFailsWithGapAfterSnapshot: the newest snapshot is corrupt, and the log does not reach back to the
-// previous one. The node does not start with less than it has acknowledged, even if no log entry is
-// left that shows the gap.
+// TestStartFailsWithGapAfterSnapshot: the newest snapshot is corrupt, and the log does not reach
+// back to the previous one. The node does not start with less than it has acknowledged, even if no
+// log entry is left that shows the gap.
 func TestStartFailsWithGapAfterSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -315,8 +317,8 @@ func TestStartFailsWithGapAfterSnapshot(t *testing.T) {
 	}
 }
 
-// dropLog removes a log that a received snapshot has replaced, as Raft does before it acknowledges the
-// snapshot.
+// dropLog removes a log that a received snapshot has replaced, as Raft does before it acknowledges
+// the snapshot.
 func dropLog(t *testing.T, config node.Config, first, last uint64) {
 	t.Helper()
 	log, err := wal.Open(filepath.Join(config.DataDir, "raft"))
@@ -328,8 +330,8 @@ func dropLog(t *testing.T, config node.Config, first, last uint64) {
 	}
 }
 
-// TestSnapshotCorruptedInTransitIsRejected: a node rejects a snapshot that was corrupted in transit, keeps none of its
-// files, and restarts with its old state.
+// TestSnapshotCorruptedInTransitIsRejected: a node rejects a snapshot that was corrupted in
+// transit, keeps none of its files, and restarts with its old state.
 func TestSnapshotCorruptedInTransitIsRejected(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)

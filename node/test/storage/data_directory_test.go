@@ -32,8 +32,8 @@ func TestOneNodePerDirectory(t *testing.T) {
 	clustertest.WantValue(t, clustertest.StartReady(t, config), "k", "v", revision)
 }
 
-// TestDirectoryNameWithGlobCharacters: glob characters in the directory's name have no effect, and files left by a
-// crash are still removed.
+// TestDirectoryNameWithGlobCharacters: glob characters in the directory's name have no effect, and
+// files left by a crash are still removed.
 func TestDirectoryNameWithGlobCharacters(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"a[b", "a[b]", "*?"} {
@@ -122,9 +122,10 @@ func TestInMemory(t *testing.T) {
 	}
 }
 
-// TestNoNextSegment: the log cannot create its next segment because files are in the way. The log store then accepts no
-// entries, and the node shuts down. In-flight writes have an unknown outcome, later ones are rejected, and stale reads
-// and watchers still work. After a restart, the node has everything that was acknowledged.
+// TestNoNextSegment: the log cannot create its next segment because files are in the way. The log
+// store then accepts no entries, and the node shuts down. In-flight writes have an unknown outcome,
+// later ones are rejected, and stale reads and watchers still work. After a restart, the node has
+// everything that was acknowledged.
 func TestNoNextSegment(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20 * 9 / 10

@@ -15,7 +15,8 @@ import (
 
 const backupAdvice = "watchcast backup --stale"
 
-// TestDeletedDataDirectory: the node advises a backup and keeps serving, because its memory may hold the only copy.
+// TestDeletedDataDirectory: the node advises a backup and keeps serving, because its memory may
+// hold the only copy.
 func TestDeletedDataDirectory(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(dir string) error{
@@ -48,7 +49,8 @@ func TestDeletedDataDirectory(t *testing.T) {
 	}
 }
 
-// TestMovedDataDirectory: the advised backup works without a quorum, and the problem ends when the directory is back.
+// TestMovedDataDirectory: the advised backup works without a quorum, and the problem ends when the
+// directory is back.
 func TestMovedDataDirectory(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 2, clustertest.ShortElectionTimeout, clustertest.NoWaitForRecord)

@@ -1,3 +1,3 @@
-// Package storage tests the data directory: log compaction, snapshots, corruption, full disks, format
-// versions and startup.
+// Package storage tests the data directory: log compaction, snapshots, corruption, full disks,
+// format versions and startup.
 package storage

@@ -28,15 +28,15 @@ import (
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
-// wantFree waits until this many bytes are free. A process forked by another test inherits this one's open files until
-// it calls exec, which delays freeing the space of removed files.
+// wantFree waits until this many bytes are free. A process forked by another test inherits this
+// one's open files until it calls exec, which delays freeing the space of removed files.
 func wantFree(t *testing.T, disk *smalldisk.Disk, bytes int64) {
 	t.Helper()
 	wait.Eventually(t, fmt.Sprint(bytes, " bytes are free"), func() bool { return disk.Free() >= bytes })
 }
 
-// TestSnapshotOnFullDisk: if a snapshot does not fit, no part of it is left, the log is kept, and the
-// node continues. With free space the next snapshot succeeds.
+// TestSnapshotOnFullDisk: if a snapshot does not fit, no part of it is left, the log is kept, and
+// the node continues. With free space the next snapshot succeeds.
 func TestSnapshotOnFullDisk(t *testing.T) {
 	t.Parallel()
 	c, disk := clustertest.OnSmallDisk(t)
@@ -72,9 +72,9 @@ func TestSnapshotOnFullDisk(t *testing.T) {
 	}
 }
 
-// TestFailedSnapshotCleanup: if only the last part of a snapshot does not fit, its space is freed immediately. A
-// snapshot that cannot be started leaves the others alone. Once a snapshot has its final name, a later error does not
-// remove it.
+// TestFailedSnapshotCleanup: if only the last part of a snapshot does not fit, its space is freed
+// immediately. A snapshot that cannot be started leaves the others alone. Once a snapshot has its
+// final name, a later error does not remove it.
 func TestFailedSnapshotCleanup(t *testing.T) {
 	t.Parallel()
 	disk := smalldisk.New(t, 8*clustertest.MiB)
@@ -146,8 +146,8 @@ type failingSink struct {
 
 func (c failingSink) Close() error { return errors.Join(c.SnapshotSink.Close(), c.err) }
 
-// TestRestoreOnFullDisk: a backup that does not fit is rejected. Nothing is changed, no file is left, and the node
-// continues.
+// TestRestoreOnFullDisk: a backup that does not fit is rejected. Nothing is changed, no file is
+// left, and the node continues.
 func TestRestoreOnFullDisk(t *testing.T) {
 	t.Parallel()
 	c, disk := clustertest.OnSmallDisk(t)
@@ -174,8 +174,8 @@ func TestRestoreOnFullDisk(t *testing.T) {
 	clustertest.RestoreInto(t, n, backup)
 }
 
-// TestNoRoomForLogAfterRestore: a backup fits, but the first segment of the new log does not. The node shuts down and
-// reports why. Once space is freed, it starts with the backup's state.
+// TestNoRoomForLogAfterRestore: a backup fits, but the first segment of the new log does not. The
+// node shuts down and reports why. Once space is freed, it starts with the backup's state.
 func TestNoRoomForLogAfterRestore(t *testing.T) {
 	t.Parallel()
 	c, disk := clustertest.OnSmallDisk(t)

@@ -81,8 +81,8 @@ func awaitInFlight(t *testing.T, n *node.Node, writes, bodies int) {
 	})
 }
 
-// TestLargeWritesAreBoundedByMemory: behind a hung disk, the excess gets 429 over NATS without waiting for the disk, and otherwise
-// waits. Small writes and renewals are still accepted.
+// TestLargeWritesAreBoundedByMemory: behind a hung disk, the excess gets 429 over NATS without
+// waiting for the disk, and otherwise waits. Small writes and renewals are still accepted.
 func TestLargeWritesAreBoundedByMemory(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
@@ -116,7 +116,8 @@ func TestLargeWritesAreBoundedByMemory(t *testing.T) {
 	awaitInFlight(t, n, 0, 0)
 }
 
-// TestPutWithoutReplyIsNotRejected: its publisher would not see a 429, so it waits, and keeps its place.
+// TestPutWithoutReplyIsNotRejected: its publisher would not see a 429, so it waits, and keeps its
+// place.
 func TestPutWithoutReplyIsNotRejected(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
@@ -142,8 +143,8 @@ func TestPutWithoutReplyIsNotRejected(t *testing.T) {
 	}
 }
 
-// TestRetrySharesItsAttempt: retries over NATS and HTTP get the first attempt's revision, and take neither log entries nor memory.
-// A different write with the same ID is still rejected.
+// TestRetrySharesItsAttempt: retries over NATS and HTTP get the first attempt's revision, and take
+// neither log entries nor memory. A different write with the same ID is still rejected.
 func TestRetrySharesItsAttempt(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
@@ -176,7 +177,8 @@ func TestRetrySharesItsAttempt(t *testing.T) {
 	}
 }
 
-// TestMemoryCountersReturnToZero: nothing stays counted after rejections, timeouts and a lost leadership.
+// TestMemoryCountersReturnToZero: nothing stays counted after rejections, timeouts and a lost
+// leadership.
 func TestMemoryCountersReturnToZero(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, roomForTwo, clustertest.ShortElectionTimeout, clustertest.QuickClose, clustertest.KeepDeadLeader,
@@ -235,7 +237,8 @@ func putOver(ctx context.Context, client *http.Client, url string) error {
 	return nil
 }
 
-// TestUploadsOverHTTP2DoNotWait: a body that waited would fill the window of its connection, and block the other requests.
+// TestUploadsOverHTTP2DoNotWait: a body that waited would fill the window of its connection, and
+// block the other requests.
 func TestUploadsOverHTTP2DoNotWait(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleInMemory(t)
@@ -256,7 +259,8 @@ func TestUploadsOverHTTP2DoNotWait(t *testing.T) {
 	}
 }
 
-// TestStartAppliesAChunkAtATime: Raft passes 256 entries to the state machine at a time, whatever their size.
+// TestStartAppliesAChunkAtATime: Raft passes 256 entries to the state machine at a time, whatever
+// their size.
 func TestStartAppliesAChunkAtATime(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)

@@ -28,7 +28,8 @@ func fillSearch(t *testing.T, n *node.Node) {
 	}
 }
 
-// wantSearchFull checks that n rejects a new key under search, over NATS and HTTP, but accepts one elsewhere.
+// wantSearchFull checks that n rejects a new key under search, over NATS and HTTP, but accepts one
+// elsewhere.
 func wantSearchFull(t *testing.T, n *node.Node) {
 	t.Helper()
 	const message = "the prefix is full: search uses 20000 of 20000 bytes, and the write needs 210 more; delete keys under it, or raise --max-prefix-bytes"

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestFormerLeaderRejoinsInFewRequests: the leader finds the end of the common log with a logarithmic number of requests, and the
-// former leader ends with exactly the cluster's keys.
+// TestFormerLeaderRejoinsInFewRequests: the leader finds the end of the common log with a
+// logarithmic number of requests, and the former leader ends with exactly the cluster's keys.
 func TestFormerLeaderRejoinsInFewRequests(t *testing.T) {
 	t.Parallel()
 	const uncommitted = 300
@@ -115,8 +115,9 @@ func compactTo(t *testing.T, n *node.Node, trailing uint64) {
 	}
 }
 
-// TestSnapshotWithinTheLog: a search that overshoots can make the leader send a snapshot whose entries the node has, without
-// knowing that they are committed. The node keeps its log, because it may be part of the quorum for the later ones.
+// TestSnapshotWithinTheLog: a search that overshoots can make the leader send a snapshot whose
+// entries the node has, without knowing that they are committed. The node keeps its log, because it
+// may be part of the quorum for the later ones.
 func TestSnapshotWithinTheLog(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.KeepDeadLeader)
@@ -140,8 +141,8 @@ func TestSnapshotWithinTheLog(t *testing.T) {
 	from.Append(n, term, raft.Log{Index: snapshot.Index, Term: term}, 31)
 }
 
-// TestRejoinInAnIdleCluster: after a snapshot that ends before its own log, a former leader needs one more entry to be ready and
-// to vote. It gets one although nobody writes.
+// TestRejoinInAnIdleCluster: after a snapshot that ends before its own log, a former leader needs
+// one more entry to be ready and to vote. It gets one although nobody writes.
 func TestRejoinInAnIdleCluster(t *testing.T) {
 	t.Parallel()
 	const uncommitted = 300
@@ -182,8 +183,8 @@ func TestRejoinInAnIdleCluster(t *testing.T) {
 	}
 }
 
-// TestUnloadedSnapshotIsNotAcknowledged: a node whose log a snapshot has replaced stores a second one, but cannot load it. It
-// does not have that state, however often the leader sends it.
+// TestUnloadedSnapshotIsNotAcknowledged: a node whose log a snapshot has replaced stores a second
+// one, but cannot load it. It does not have that state, however often the leader sends it.
 func TestUnloadedSnapshotIsNotAcknowledged(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.KeepDeadLeader)

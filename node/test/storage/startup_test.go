@@ -40,8 +40,8 @@ type heldLog struct {
 	lines *strings.Builder
 }
 
-// holdAt returns a logger that blocks the start when Raft logs message. It also returns a channel that
-// is closed then, and a function that releases the start.
+// holdAt returns a logger that blocks the start when Raft logs message. It also returns a channel
+// that is closed then, and a function that releases the start.
 func holdAt(t *testing.T, message string) (log *heldLog, reached <-chan struct{}, release func()) {
 	at, let := make(chan struct{}), make(chan struct{})
 	release = sync.OnceFunc(func() { close(let) })
@@ -78,8 +78,8 @@ func (h *heldLog) WithAttrs(attrs []slog.Attr) slog.Handler {
 	return &with
 }
 
-// TestStartupReportsProgress: a node that is reading a long log is healthy, and reports its progress over HTTP and
-// in its log.
+// TestStartupReportsProgress: a node that is reading a long log is healthy, and reports its
+// progress over HTTP and in its log.
 func TestStartupReportsProgress(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -132,8 +132,8 @@ func TestStartupReportsProgress(t *testing.T) {
 	}
 }
 
-// TestStartupCanBeCancelled: if the context of Start ends while the node reads its log, Start returns, and the
-// next start succeeds.
+// TestStartupCanBeCancelled: if the context of Start ends while the node reads its log, Start
+// returns, and the next start succeeds.
 func TestStartupCanBeCancelled(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ during, next string }{ // messages of Raft's log
@@ -180,7 +180,8 @@ func TestStartupCanBeCancelled(t *testing.T) {
 	}
 }
 
-// TestUnreadyReasonChangesConcurrently: the reason why a node is not ready may be cleared while it is being read.
+// TestUnreadyReasonChangesConcurrently: the reason why a node is not ready may be cleared while it
+// is being read.
 func TestUnreadyReasonChangesConcurrently(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -208,8 +209,9 @@ func TestUnreadyReasonChangesConcurrently(t *testing.T) {
 	wg.Wait()
 }
 
-// TestFailedStartReturnsWithHungPeerDisk: Start fails after the node was elected. The only other node's disk hangs, but
-// it still responds to heartbeats, so this node remains the leader. Start must still return.
+// TestFailedStartReturnsWithHungPeerDisk: Start fails after the node was elected. The only other
+// node's disk hangs, but it still responds to heartbeats, so this node remains the leader. Start
+// must still return.
 func TestFailedStartReturnsWithHungPeerDisk(t *testing.T) {
 	t.Parallel()
 	other := clustertest.StartSeed(t)
@@ -227,8 +229,8 @@ func TestFailedStartReturnsWithHungPeerDisk(t *testing.T) {
 	}
 	wait.Eventually(t, "n2 catches up", level)
 	clustertest.Stop(t, n)
-	// Restart the other node so that it steps down. Otherwise it would remain the leader for nearly an election
-	// timeout.
+	// Restart the other node so that it steps down. Otherwise it would remain the leader for nearly
+	// an election timeout.
 	clustertest.Shutdown(t, other)
 	other = clustertest.Start(t, clustertest.ConfigOf(other))
 	disk := hungDisk{of: clustertest.Inside(other).Consensus.Store.Writing()}
@@ -308,8 +310,8 @@ func statusOf(r *http.Request, addr string) (s node.Status) {
 	return s
 }
 
-// TestPortInUse: the error for an address in use names the field. The failed start leaves nothing running or locked, so
-// the node starts immediately on a free address.
+// TestPortInUse: the error for an address in use names the field. The failed start leaves nothing
+// running or locked, so the node starts immediately on a free address.
 func TestPortInUse(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -342,7 +344,8 @@ func TestPortInUse(t *testing.T) {
 	}
 }
 
-// TestNonLocalListenAddressIsRejected: a node cannot listen on an address that this host does not have.
+// TestNonLocalListenAddressIsRejected: a node cannot listen on an address that this host does not
+// have.
 func TestNonLocalListenAddressIsRejected(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -351,8 +354,8 @@ func TestNonLocalListenAddressIsRejected(t *testing.T) {
 	errstest.OneLine(t, err, node.ErrListen, "NATS", "192.0.2.1:4222")
 }
 
-// TestTooManyOpenFilesAdvice: if the log's next segment cannot be opened for lack of file descriptors, the error
-// advises raising the limit, not checking the disk.
+// TestTooManyOpenFilesAdvice: if the log's next segment cannot be opened for lack of file
+// descriptors, the error advises raising the limit, not checking the disk.
 func TestTooManyOpenFilesAdvice(t *testing.T) {
 	err := (&datadir.Dir{Path: "d"}).WriteFailed(&fs.PathError{Op: "open", Path: "d/raft/1.wal", Err: syscall.EMFILE})
 	if want := "too many open files; raise the open-file limit (ulimit -n)"; !errors.Is(err, node.ErrStorage) || !strings.Contains(err.Error(), want) {

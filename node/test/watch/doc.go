@@ -1,3 +1,3 @@
-// Package watch tests what watchers and subscribers receive: every change in order, no delay caused by
-// a slow consumer, and recovery from lost messages and network faults.
+// Package watch tests what watchers and subscribers receive: every change in order, no delay caused
+// by a slow consumer, and recovery from lost messages and network faults.
 package watch

@@ -16,7 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestSettingsOutliveAnExpiredCertificate: a service starts from its file, warns once, and catches up once it is valid.
+// TestSettingsOutliveAnExpiredCertificate: a service starts from its file, warns once, and catches
+// up once it is valid.
 func TestSettingsOutliveAnExpiredCertificate(t *testing.T) {
 	t.Parallel()
 	a, files, config := newApp(t), clustertest.NewAuthority(t).Issue(), clustertest.SingleInMemory(t)

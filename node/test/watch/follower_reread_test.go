@@ -11,7 +11,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestReadAfterLaggedOnEveryNode: the read that docs/in-process.md shows for Lagged also works on followers.
+// TestReadAfterLaggedOnEveryNode: the read that docs/in-process.md shows for Lagged also works on
+// followers.
 func TestReadAfterLaggedOnEveryNode(t *testing.T) {
 	t.Parallel()
 	documented.Open(t, "../../../docs/in-process.md").Says(`n.List(ctx, "app.>", node.Stale(0))`, 0, 0)

@@ -35,7 +35,8 @@ func withSlowBeacons(c *node.Config) { c.BeaconPeriod = slowPeriod }
 
 func verifyOften(o *nats.ClientOptions) { o.Verify = slowPeriod }
 
-// awaitBeacons waits until a connection subscribes to exactly these subjects of beacons, at the server of one of the nodes.
+// awaitBeacons waits until a connection subscribes to exactly these subjects of beacons, at the
+// server of one of the nodes.
 func awaitBeacons(t *testing.T, nodes []*node.Node, conn *natsgo.Conn, want ...string) {
 	t.Helper()
 	wait.Eventually(t, fmt.Sprintf("the client subscribes to %q", want), func() bool {
@@ -52,8 +53,9 @@ func awaitBeacons(t *testing.T, nodes []*node.Node, conn *natsgo.Conn, want ...s
 	})
 }
 
-// TestIdleMirrorSendsNoRequests: while other keys change, a mirror keeps up with the store's revision without a request. It
-// still finds a lost last change, from any node that has the published revision.
+// TestIdleMirrorSendsNoRequests: while other keys change, a mirror keeps up with the store's
+// revision without a request. It still finds a lost last change, from any node that has the
+// published revision.
 func TestIdleMirrorSendsNoRequests(t *testing.T) {
 	t.Parallel()
 	for name, period := range map[string]time.Duration{"default": 0, "slow beacons": slowPeriod} {
@@ -98,7 +100,8 @@ func TestIdleMirrorSendsNoRequests(t *testing.T) {
 	}
 }
 
-// TestSummariesHideNoLostChange: a mirror that receives no events finds every kind of change, of a key that needs escaping.
+// TestSummariesHideNoLostChange: a mirror that receives no events finds every kind of change, of a
+// key that needs escaping.
 func TestSummariesHideNoLostChange(t *testing.T) {
 	t.Parallel()
 	const key = "a b.*.é\u00a0"
@@ -142,7 +145,8 @@ func TestSummariesHideNoLostChange(t *testing.T) {
 	}
 }
 
-// TestSlowBeacons: a client changes to slow beacons, and still learns of a restore, a lost connection and a silent node.
+// TestSlowBeacons: a client changes to slow beacons, and still learns of a restore, a lost
+// connection and a silent node.
 func TestSlowBeacons(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
@@ -180,8 +184,8 @@ func TestSlowBeacons(t *testing.T) {
 	awaitBeacons(t, nodes, conn, slowBeacons)
 }
 
-// TestLeaderWithoutBeaconPeriod: a new leader that has the default period calls the clients back to ordinary beacons, without
-// the loss that they would report after a silence.
+// TestLeaderWithoutBeaconPeriod: a new leader that has the default period calls the clients back to
+// ordinary beacons, without the loss that they would report after a silence.
 func TestLeaderWithoutBeaconPeriod(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3, clustertest.InMemory, func(c *node.Config) {
@@ -212,7 +216,8 @@ func TestLeaderWithoutBeaconPeriod(t *testing.T) {
 	m.Equals("with the new leader", map[string]string{"k": "v"})
 }
 
-// TestSlowBeaconsUnavailable: a client keeps its ordinary beacons if the slow ones cannot reach it, or are of no use to it.
+// TestSlowBeaconsUnavailable: a client keeps its ordinary beacons if the slow ones cannot reach it,
+// or are of no use to it.
 func TestSlowBeaconsUnavailable(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -267,7 +272,8 @@ func TestSlowBeaconsUnavailable(t *testing.T) {
 	}
 }
 
-// TestSlowBeaconsStop: if slow beacons no longer arrive, as from a leader of an older release, the client returns to ordinary ones.
+// TestSlowBeaconsStop: if slow beacons no longer arrive, as from a leader of an older release, the
+// client returns to ordinary ones.
 func TestSlowBeaconsStop(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)

@@ -152,8 +152,9 @@ func TestExternalNATSIsLostInsideALargeBatch(t *testing.T) {
 	wantWhole(t, "WatchFrom", changesOf(t, w), append(batch, nats.Operation{Key: "app.last"}))
 }
 
-// largeBatchFaults cuts the clients' connections, resets a route, and kills the leader, each while a large batch is on its
-// way. The batches are under once.>, whose mirrors and replays the trial compares with the log.
+// largeBatchFaults cuts the clients' connections, resets a route, and kills the leader, each while
+// a large batch is on its way. The batches are under once.>, whose mirrors and replays the trial
+// compares with the log.
 func (r *trial) largeBatchFaults() {
 	for i, name := range []string{"cut clients", "reset route", "killed leader"} {
 		leader, others := r.leader()

@@ -56,8 +56,8 @@ func keysIn(state *fanout.State) map[string]string {
 	return keys
 }
 
-// TestMirrorPassesNoLossWhileBeaconsAreLate: the mirror is stale when an event arrives that does not follow its state. Whenever it
-// shows that event, it must show the store's other keys too.
+// TestMirrorPassesNoLossWhileBeaconsAreLate: the mirror is stale when an event arrives that does
+// not follow its state. Whenever it shows that event, it must show the store's other keys too.
 func TestMirrorPassesNoLossWhileBeaconsAreLate(t *testing.T) {
 	t.Parallel()
 	type scene struct {
@@ -140,8 +140,8 @@ func TestMirrorPassesNoLossWhileBeaconsAreLate(t *testing.T) {
 	}
 }
 
-// TestWatchFromOfOneKeyPassesNoRestore: the restore brings back the revision that the watch has delivered last, so the next event's
-// previous revision hides both the restore and a lost change.
+// TestWatchFromOfOneKeyPassesNoRestore: the restore brings back the revision that the watch has
+// delivered last, so the next event's previous revision hides both the restore and a lost change.
 func TestWatchFromOfOneKeyPassesNoRestore(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

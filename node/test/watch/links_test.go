@@ -14,8 +14,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestMirrorWaitsForWhatItMissed: a change is lost without any other sign, or a backup is restored. The mirror must not show the
-// next change on top of its old state.
+// TestMirrorWaitsForWhatItMissed: a change is lost without any other sign, or a backup is restored.
+// The mirror must not show the next change on top of its old state.
 func TestMirrorWaitsForWhatItMissed(t *testing.T) {
 	t.Parallel()
 	for _, external := range []bool{false, true} {
@@ -74,7 +74,8 @@ func TestMirrorWaitsForWhatItMissed(t *testing.T) {
 	}
 }
 
-// TestLinksSurviveFailover: a new leader continues the links where its predecessor stopped, so a watch sees no gap.
+// TestLinksSurviveFailover: a new leader continues the links where its predecessor stopped, so a
+// watch sees no gap.
 func TestLinksSurviveFailover(t *testing.T) {
 	t.Parallel()
 	conn := clustertest.ExternalBroker(t)

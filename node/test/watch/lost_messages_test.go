@@ -65,8 +65,8 @@ func hasEvents(subject string) bool {
 	return strings.HasPrefix(subject, "watch.") || strings.HasPrefix(subject, "_watch_bundles")
 }
 
-// TestClientWatchLossy: the network loses one event in ten. The watch finds a lost event with the next
-// change of its key, and the others by verification.
+// TestClientWatchLossy: the network loses one event in ten. The watch finds a lost event with the
+// next change of its key, and the others by verification.
 func TestClientWatchLossy(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -89,8 +89,8 @@ func TestClientWatchLossy(t *testing.T) {
 	}
 }
 
-// TestClientWatchFindsLostLastChange: the last change to a key is lost. Only a verification can detect that,
-// and the next one does.
+// TestClientWatchFindsLostLastChange: the last change to a key is lost. Only a verification can
+// detect that, and the next one does.
 func TestClientWatchFindsLostLastChange(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -121,8 +121,8 @@ func TestClientWatchFindsLostLastChange(t *testing.T) {
 	})
 }
 
-// TestClientWatchGap: an event refers to a previous revision that the watch has not received. The watch then
-// also checks for other losses.
+// TestClientWatchGap: an event refers to a previous revision that the watch has not received. The
+// watch then also checks for other losses.
 func TestClientWatchGap(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -151,8 +151,8 @@ func TestClientWatchGap(t *testing.T) {
 	}
 }
 
-// TestClientWatchRaw: the network loses one event in ten. A raw watch reports each loss at the next event, and
-// exactly the keys for which it missed an event, provided that the key changes again.
+// TestClientWatchRaw: the network loses one event in ten. A raw watch reports each loss at the next
+// event, and exactly the keys for which it missed an event, provided that the key changes again.
 func TestClientWatchRaw(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -248,8 +248,8 @@ func TestClientWatchRaw(t *testing.T) {
 	}
 }
 
-// TestWriteOnReplacedConnection: a write was sent on a connection that the client has since replaced. If its
-// context ends, the error says that the write may have taken effect.
+// TestWriteOnReplacedConnection: a write was sent on a connection that the client has since
+// replaced. If its context ends, the error says that the write may have taken effect.
 func TestWriteOnReplacedConnection(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -273,8 +273,8 @@ func TestWriteOnReplacedConnection(t *testing.T) {
 	clustertest.WantCode(t, "the write", wait.Within(t, "Put", func() error { return <-done }), nats.CodeUnknown)
 }
 
-// TestClientWatchStartsDuringDisconnect: the connection breaks while a watch starts. The watch starts on the
-// next connection.
+// TestClientWatchStartsDuringDisconnect: the connection breaks while a watch starts. The watch
+// starts on the next connection.
 func TestClientWatchStartsDuringDisconnect(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))

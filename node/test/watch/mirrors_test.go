@@ -21,9 +21,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestMirrorsShowWholeRevisions: while batches are written and the leader dies, no reader of a mirror ever sees
-// part of a batch, whether or not the pattern matches all of it. In the end each mirror equals the store. This
-// holds for mirrors over NATS and in-process.
+// TestMirrorsShowWholeRevisions: while batches are written and the leader dies, no reader of a
+// mirror ever sees part of a batch, whether or not the pattern matches all of it. In the end each
+// mirror equals the store. This holds for mirrors over NATS and in-process.
 func TestMirrorsShowWholeRevisions(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -94,8 +94,8 @@ func TestMirrorsShowWholeRevisions(t *testing.T) {
 	t.Logf("checked %d states of %d mirrors", looks.Load(), len(mirrors))
 }
 
-// TestMirrorIsCurrentSoon: a change reaches the mirror without a later write or a verification, even a batch of which
-// the pattern matches only a part.
+// TestMirrorIsCurrentSoon: a change reaches the mirror without a later write or a verification,
+// even a batch of which the pattern matches only a part.
 func TestMirrorIsCurrentSoon(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -125,8 +125,9 @@ func TestMirrorIsCurrentSoon(t *testing.T) {
 	}
 }
 
-// TestMirrorReportsStaleness: without its node, a mirror keeps its keys and reports that they may be stale.
-// When the node returns, the mirror is current again, and drops the keys that were deleted in the meantime.
+// TestMirrorReportsStaleness: without its node, a mirror keeps its keys and reports that they may
+// be stale. When the node returns, the mirror is current again, and drops the keys that were
+// deleted in the meantime.
 func TestMirrorReportsStaleness(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -164,8 +165,9 @@ func TestMirrorReportsStaleness(t *testing.T) {
 	wait.Eventually(t, "the last key is gone", func() bool { return m.State().Len() == 0 && m.Stale() == nil })
 }
 
-// TestMirrorOfAnotherCluster: if a node returns with another data directory and no keys, a mirror keeps its
-// keys and reports that. Once the new cluster has more keys than it is missing, they replace the old cluster's.
+// TestMirrorOfAnotherCluster: if a node returns with another data directory and no keys, a mirror
+// keeps its keys and reports that. Once the new cluster has more keys than it is missing, they
+// replace the old cluster's.
 func TestMirrorOfAnotherCluster(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
@@ -214,8 +216,8 @@ func TestMirrorOfAnotherCluster(t *testing.T) {
 	wait.Eventually(t, "the keys are deleted", func() bool { return m.State().Len() == 0 })
 }
 
-// TestMirrorLeavesWrongNode: a client is connected to a node that was started with the wrong data directory, and finds one
-// that has its keys.
+// TestMirrorLeavesWrongNode: a client is connected to a node that was started with the wrong data
+// directory, and finds one that has its keys.
 func TestMirrorLeavesWrongNode(t *testing.T) {
 	t.Parallel()
 	right, wrong := clustertest.Single(t), clustertest.SingleInMemory(t)
@@ -242,8 +244,8 @@ func TestMirrorLeavesWrongNode(t *testing.T) {
 	})
 }
 
-// TestMirrorWaitsForRejectedWrites: a mirror reaches the revision of a write that changed nothing, in-process
-// and over NATS.
+// TestMirrorWaitsForRejectedWrites: a mirror reaches the revision of a write that changed nothing,
+// in-process and over NATS.
 func TestMirrorWaitsForRejectedWrites(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -263,8 +265,8 @@ func TestMirrorWaitsForRejectedWrites(t *testing.T) {
 	}
 }
 
-// TestMirrorWaitsForNodeToStart: a mirror that is requested before any node runs waits for one, for longer than
-// the request timeout. If its context ends, the error says what is missing.
+// TestMirrorWaitsForNodeToStart: a mirror that is requested before any node runs waits for one, for
+// longer than the request timeout. If its context ends, the error says what is missing.
 func TestMirrorWaitsForNodeToStart(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)

@@ -22,8 +22,8 @@ const (
 	openingBalance = 1000
 )
 
-// bank moves money between accounts in batches, so the balances have the same sum at every revision. Auditors check that
-// sum in the states that mirrors show.
+// bank moves money between accounts in batches, so the balances have the same sum at every
+// revision. Auditors check that sum in the states that mirrors show.
 type bank struct {
 	t       *testing.T
 	client  *nats.Client
@@ -60,8 +60,8 @@ func openBank(t *testing.T, seed uint64, client *nats.Client) *bank {
 	return b
 }
 
-// transfer moves an amount, unless a fault prevents it. The batch is conditional, so the sum also holds if an earlier
-// transfer with an unknown outcome takes effect late.
+// transfer moves an amount, unless a fault prevents it. The batch is conditional, so the sum also
+// holds if an earlier transfer with an unknown outcome takes effect late.
 func (b *bank) transfer(ctx context.Context, from, to string, amount int) {
 	var batch []nats.Operation
 	for i, key := range []string{from, to} {
@@ -83,7 +83,8 @@ func (b *bank) balance(value []byte) int {
 	return n
 }
 
-// audit mirrors the accounts from a source at a node, and checks the sum after every change until the test ends.
+// audit mirrors the accounts from a source at a node, and checks the sum after every change until
+// the test ends.
 func (b *bank) audit(nodeID string, source fanout.Source) {
 	b.t.Helper()
 	m, err := source.Mirror(wait.Bounded(b.t), "bank.*")

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// replayer consumes [nats.Client.WatchFrom], and records what it gets. The rings hold all changes of a trial, so no fault may
-// end its watch.
+// replayer consumes [nats.Client.WatchFrom], and records what it gets. The rings hold all changes
+// of a trial, so no fault may end its watch.
 type replayer struct {
 	pattern string
 	options nats.WatchOptions
@@ -36,7 +36,8 @@ type replayer struct {
 	err     error
 }
 
-// startReplayers starts a replayer for each kind of link between events, one that overflows, and one that keeps restarting.
+// startReplayers starts a replayer for each kind of link between events, one that overflows, and
+// one that keeps restarting.
 func startReplayers(t *testing.T, where string, client *nats.Client) []*replayer {
 	t.Helper()
 	start, err := client.Revision(wait.Bounded(t))
@@ -70,7 +71,8 @@ func startReplayers(t *testing.T, where string, client *nats.Client) []*replayer
 	return all
 }
 
-// follow runs one watch, and returns its last position. It keeps only the changes that the position covers.
+// follow runs one watch, and returns its last position. It keeps only the changes that the position
+// covers.
 func (r *replayer) follow(ctx context.Context, client *nats.Client, at clusterid.Position) (clusterid.Position, error) {
 	began := time.Now()
 	w, err := client.WatchFrom(ctx, r.pattern, at.String(), r.options)
@@ -104,7 +106,8 @@ func (r *replayer) follow(ctx context.Context, client *nats.Client, at clusterid
 	return at, nil
 }
 
-// check requires exactly the committed changes, in their order. If the replayer's node was killed, that holds up to its position.
+// check requires exactly the committed changes, in their order. If the replayer's node was killed,
+// that holds up to its position.
 func (r *replayer) check(committed []*fanout.Event, killed bool) {
 	r.t.Helper()
 	want := matching(r.t, committed, r.pattern)

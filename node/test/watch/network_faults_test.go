@@ -47,9 +47,10 @@ func kindsOfFault() []fault {
 	}
 }
 
-// TestFaults disturbs every kind of connection while clients write, and checks what each watcher receives:
-// first with one fault at a time, then with random pairs. It also kills the leader while one of its routes is
-// stalled, and interrupts large batches. By default only two random faults precede the kill; the long run includes all of them.
+// TestFaults disturbs every kind of connection while clients write, and checks what each watcher
+// receives: first with one fault at a time, then with random pairs. It also kills the leader while
+// one of its routes is stalled, and interrupts large batches. By default only two random faults
+// precede the kill; the long run includes all of them.
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	seed := *faultSeed
@@ -85,8 +86,8 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// killedLeaders kills leaders until one attempt is fast enough to give a valid result. It calls before ahead of
-// each kill.
+// killedLeaders kills leaders until one attempt is fast enough to give a valid result. It calls
+// before ahead of each kill.
 func killedLeaders(t *testing.T, seed uint64, before func(*trial)) {
 	for i := range clustertest.Attempts {
 		told := false
@@ -102,7 +103,8 @@ func killedLeaders(t *testing.T, seed uint64, before func(*trial)) {
 	t.Errorf("the host was too slow for a valid result in all %d attempts", clustertest.Attempts)
 }
 
-// raftFaults disturbs the connection between the leader and one follower. The cluster must continue.
+// raftFaults disturbs the connection between the leader and one follower. The cluster must
+// continue.
 func (r *trial) raftFaults() {
 	for _, f := range kindsOfFault() {
 		r.underLeader(func(leader, other *node.Node) bool {
@@ -133,7 +135,8 @@ func (r *trial) routeFaults() {
 	}
 }
 
-// routeResets breaks a route between two beacons. No beacon is lost, so events resume before any sign of the loss.
+// routeResets breaks a route between two beacons. No beacon is lost, so events resume before any
+// sign of the loss.
 func (r *trial) routeResets() {
 	for range 8 {
 		leader, others := r.leader()
@@ -167,8 +170,8 @@ func (r *trial) clientFaults() {
 	r.amid = r.Clients[r.Nodes[0].ID()].Cut
 }
 
-// quickCut disconnects clients directly after a beacon. They reconnect before the next one, so only the
-// reconnect tells them that they may have missed something.
+// quickCut disconnects clients directly after a beacon. They reconnect before the next one, so only
+// the reconnect tells them that they may have missed something.
 func (r *trial) quickCut(n *node.Node) {
 	r.t.Helper()
 	a := r.audience(n)
@@ -222,10 +225,10 @@ func (r *trial) anyFaults(pairs int) {
 	}
 }
 
-// killedLeader kills the leader while its route to one follower is stalled, and has the other follower elected.
-// The new leader knows what was published and what was not yet safe, so it should announce no loss. It returns
-// false if the host was so slow that a loss would be correct: the far node was silent for too long, another
-// route broke, or the leader had already lost leadership.
+// killedLeader kills the leader while its route to one follower is stalled, and has the other
+// follower elected. The new leader knows what was published and what was not yet safe, so it should
+// announce no loss. It returns false if the host was so slow that a loss would be correct: the far
+// node was silent for too long, another route broke, or the leader had already lost leadership.
 func (r *trial) killedLeader() (told bool) {
 	leader, others := r.leader()
 	far, near := others[0], others[1]

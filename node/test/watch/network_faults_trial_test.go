@@ -142,9 +142,9 @@ func (r *trial) stale(n *node.Node) {
 	wait.Eventually(r.t, "a watch at "+n.ID()+" is stale", func() bool { return m.Told(nats.Stale) > m.Told(nats.Fresh) })
 }
 
-// cutOff returns a function that waits until the NATS server has disconnected the subscriber at a node. It
-// queries the server, because the subscriber finds out much later: a slow link first delivers what was in
-// flight.
+// cutOff returns a function that waits until the NATS server has disconnected the subscriber at a
+// node. It queries the server, because the subscriber finds out much later: a slow link first
+// delivers what was in flight.
 func (r *trial) cutOff(n *node.Node) func() {
 	r.t.Helper()
 	id, err := r.audience(n).conn.GetClientID()
@@ -182,8 +182,9 @@ func (r *trial) brokenRoute(leader, to *node.Node) func() (seen bool) {
 	}
 }
 
-// whileLeads waits until a condition holds, and returns true. It returns false if the leader changes first,
-// because a pause on the host can cause an election, which removes the cause of the condition.
+// whileLeads waits until a condition holds, and returns true. It returns false if the leader
+// changes first, because a pause on the host can cause an election, which removes the cause of the
+// condition.
 func (r *trial) whileLeads(leader *node.Node, what string, condition func() bool) (seen bool) {
 	r.t.Helper()
 	wait.Eventually(r.t, what+", or "+leader.ID()+" does not lead any more", func() bool {
@@ -193,8 +194,8 @@ func (r *trial) whileLeads(leader *node.Node, what string, condition func() bool
 	return seen
 }
 
-// underLeader calls do with the leader and another node. If the leader changes before do has seen its
-// effect, it calls do again with the next leader.
+// underLeader calls do with the leader and another node. If the leader changes before do has seen
+// its effect, it calls do again with the next leader.
 func (r *trial) underLeader(do func(leader, other *node.Node) (seen bool)) {
 	r.t.Helper()
 	for range clustertest.Attempts {
@@ -217,8 +218,8 @@ func (r *trial) newLeader(old *node.Node) {
 	})
 }
 
-// told waits until every node reports that it has all events up to a revision, or was notified of their loss. It
-// returns the revision of the last write after that.
+// told waits until every node reports that it has all events up to a revision, or was notified of
+// their loss. It returns the revision of the last write after that.
 func (r *trial) told(last uint64) uint64 {
 	r.t.Helper()
 	ctx := wait.Bounded(r.t)
@@ -245,9 +246,9 @@ func (r *trial) told(last uint64) uint64 {
 
 func nothing() {}
 
-// lastWrites changes each repeatedly changed key once more, and returns the last revision. A raw watch detects
-// a loss from the key's next event. If a connection breaks at that moment and loses this event too, the key is
-// written again.
+// lastWrites changes each repeatedly changed key once more, and returns the last revision. A raw
+// watch detects a loss from the key's next event. If a connection breaks at that moment and loses
+// this event too, the key is written again.
 func (r *trial) lastWrites() (last uint64) {
 	r.t.Helper()
 	var keys []string

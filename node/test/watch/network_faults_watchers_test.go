@@ -19,7 +19,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// audience is a set of watchers at one node: one in-process, and several clients of its NATS server.
+// audience is a set of watchers at one node: one in-process, and several clients of its NATS
+// server.
 type audience struct {
 	t    *testing.T
 	node *node.Node
@@ -82,8 +83,8 @@ func (a *audience) got(last uint64, want map[string]string) {
 	a.once.Equals("at "+a.node.ID()+", of keys that change once", once)
 }
 
-// check compares what each watcher received with what was committed. Everything after start and up to
-// last must be there.
+// check compares what each watcher received with what was committed. Everything after start and up
+// to last must be there.
 func (a *audience) check(log *fanouttest.Log, start, last uint64) {
 	a.t.Helper()
 	a.within.check(log, last, a.gone)
@@ -145,8 +146,8 @@ func (i *localWatcher) reached(revision uint64) bool {
 	return len(i.events) > 0 && i.events[len(i.events)-1].Revision >= revision
 }
 
-// check compares what the watcher received with what was committed. For a killed node it checks only
-// what had arrived.
+// check compares what the watcher received with what was committed. For a killed node it checks
+// only what had arrived.
 func (i *localWatcher) check(log *fanouttest.Log, last uint64, gone bool) {
 	i.t.Helper()
 	r := log.Receiver("within "+i.node.ID(), clustertest.FilterOf(i.t, ">"), 0)

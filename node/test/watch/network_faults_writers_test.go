@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// load is a set of clients that write continuously, each through one NATS server, and a record of the
-// acknowledged writes.
+// load is a set of clients that write continuously, each through one NATS server, and a record of
+// the acknowledged writes.
 type load struct {
 	t      *testing.T
 	cancel context.CancelFunc

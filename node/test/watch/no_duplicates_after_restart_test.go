@@ -176,8 +176,8 @@ func testWithoutRecord(t *testing.T, tamper func(*testing.T, node.Config)) {
 	}
 }
 
-// TestOlderRecord: after a crash, the record is behind what was published. The node republishes the events
-// after the record, once and in order.
+// TestOlderRecord: after a crash, the record is behind what was published. The node republishes the
+// events after the record, once and in order.
 func TestOlderRecord(t *testing.T) {
 	t.Parallel()
 	const recorded, more = 50, 100
@@ -222,8 +222,8 @@ func TestOlderRecord(t *testing.T) {
 	}
 }
 
-// TestRecordOlderThanRing: the ring no longer holds all events after the record. The node announces the missing
-// ones as lost.
+// TestRecordOlderThanRing: the ring no longer holds all events after the record. The node announces
+// the missing ones as lost.
 func TestRecordOlderThanRing(t *testing.T) {
 	t.Parallel()
 	const slots, more = 16, 100
@@ -256,8 +256,8 @@ func TestRecordOlderThanRing(t *testing.T) {
 	}
 }
 
-// TestRecordStaysCurrent: the record is at most about a second old, so a crash duplicates few events. Once
-// there has been a leader, a crash causes no reset.
+// TestRecordStaysCurrent: the record is at most about a second old, so a crash duplicates few
+// events. Once there has been a leader, a crash causes no reset.
 func TestRecordStaysCurrent(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)
@@ -270,8 +270,8 @@ func TestRecordStaysCurrent(t *testing.T) {
 	wait.Eventually(t, "the revision is recorded", func() bool { return clustertest.ReadRecord(t, config).Revision == revision })
 }
 
-// TestRecordBetweenBeacons: the nodes learn between beacons which events have reached all of them. If the
-// leader dies, the next one republishes only the most recent events.
+// TestRecordBetweenBeacons: the nodes learn between beacons which events have reached all of them.
+// If the leader dies, the next one republishes only the most recent events.
 func TestRecordBetweenBeacons(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)

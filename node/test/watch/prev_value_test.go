@@ -9,7 +9,8 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestMirrorsAgreeOnPrevValue: code that passes a unit test with a Bus gets the same events from a cluster.
+// TestMirrorsAgreeOnPrevValue: code that passes a unit test with a Bus gets the same events from a
+// cluster.
 func TestMirrorsAgreeOnPrevValue(t *testing.T) {
 	t.Parallel()
 	ctx, n := wait.Bounded(t), nodetest.Start(t)

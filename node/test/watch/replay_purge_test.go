@@ -41,7 +41,8 @@ func putAndDelete(t *testing.T, n *node.Node, keys ...string) {
 	}
 }
 
-// clientWithHook returns a client whose link calls due before it passes on a message, and do the first time that returns true.
+// clientWithHook returns a client whose link calls due before it passes on a message, and do the
+// first time that returns true.
 func clientWithHook(t *testing.T, n *node.Node, due func() bool, do func()) *nats.Client {
 	t.Helper()
 	once := sync.OnceFunc(do)
@@ -54,7 +55,8 @@ func clientWithHook(t *testing.T, n *node.Node, due func() bool, do func()) *nat
 	return clustertest.NewClient(t, link.URL())
 }
 
-// TestPurgeAllEndsReplaysOfExpiredValues: keys with a TTL have no history, and no key has while history is off.
+// TestPurgeAllEndsReplaysOfExpiredValues: keys with a TTL have no history, and no key has while
+// history is off.
 func TestPurgeAllEndsReplaysOfExpiredValues(t *testing.T) {
 	t.Parallel()
 	for _, history := range []bool{true, false} {
@@ -81,7 +83,8 @@ func TestPurgeAllEndsReplaysOfExpiredValues(t *testing.T) {
 	}
 }
 
-// TestPurgeAllMissesNoKeyThatVanishes: a key is deleted after each of the purge's requests in turn, so it falls between any two.
+// TestPurgeAllMissesNoKeyThatVanishes: a key is deleted after each of the purge's requests in turn,
+// so it falls between any two.
 func TestPurgeAllMissesNoKeyThatVanishes(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -104,7 +107,8 @@ func TestPurgeAllMissesNoKeyThatVanishes(t *testing.T) {
 	}
 }
 
-// wantPurgeWarning purges token.> as the user ops, who lacks a permission for subject. That succeeded in 0.13, so it only warns.
+// wantPurgeWarning purges token.> as the user ops, who lacks a permission for subject. That
+// succeeded in 0.13, so it only warns.
 func wantPurgeWarning(t *testing.T, n *node.Node, subject string) *nats.Client {
 	t.Helper()
 	log := new(clustertest.Log)
@@ -123,7 +127,8 @@ func wantPurgeWarning(t *testing.T, n *node.Node, subject string) *nats.Client {
 	return c
 }
 
-// TestPurgeAllWithoutAcknowledgements: the live keys fit in a reply that needs none, but the remembered deletes do not.
+// TestPurgeAllWithoutAcknowledgements: the live keys fit in a reply that needs none, but the
+// remembered deletes do not.
 func TestPurgeAllWithoutAcknowledgements(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
@@ -142,7 +147,8 @@ func TestPurgeAllWithoutAcknowledgements(t *testing.T) {
 	wantNext(t, startFrom(t, c, "token.live", from, nats.WatchOptions{}), "gone")
 }
 
-// TestPurgeAllContinuesPastForbiddenKeys: more keys are forbidden than requests can be in flight, so others follow a rejection.
+// TestPurgeAllContinuesPastForbiddenKeys: more keys are forbidden than requests can be in flight,
+// so others follow a rejection.
 func TestPurgeAllContinuesPastForbiddenKeys(t *testing.T) {
 	t.Parallel()
 	config := clustertest.SingleInMemory(t)
@@ -167,7 +173,8 @@ func TestPurgeAllContinuesPastForbiddenKeys(t *testing.T) {
 	}
 }
 
-// TestPurgeAllSparesRecreatedKeys: the owner of an expired key puts it again once the live keys are gone.
+// TestPurgeAllSparesRecreatedKeys: the owner of an expired key puts it again once the live keys are
+// gone.
 func TestPurgeAllSparesRecreatedKeys(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))

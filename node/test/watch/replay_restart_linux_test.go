@@ -12,7 +12,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// TestFullDiskCostsOnlyTheSavedEvents: the stop succeeds, leaves no part of the file, and still records what was published.
+// TestFullDiskCostsOnlyTheSavedEvents: the stop succeeds, leaves no part of the file, and still
+// records what was published.
 func TestFullDiskCostsOnlyTheSavedEvents(t *testing.T) {
 	t.Parallel()
 	config, disk := clustertest.OnSmallDisk(t)
@@ -36,7 +37,8 @@ func TestFullDiskCostsOnlyTheSavedEvents(t *testing.T) {
 	wantReplay(t, n, "a.>", from, "gone")
 }
 
-// TestHungDiskCostsOnlyTheSavedEvents uses a named pipe, which blocks its writer until it has a reader.
+// TestHungDiskCostsOnlyTheSavedEvents uses a named pipe, which blocks its writer until it has a
+// reader.
 func TestHungDiskCostsOnlyTheSavedEvents(t *testing.T) {
 	t.Parallel()
 	config := clustertest.Single(t)

@@ -19,7 +19,8 @@ import (
 
 func eventsFile(n *node.Node) string { return clustertest.Inside(n).Dir.Events() }
 
-// overwriteBeforeSnapshot sets a.k to 1 and 2, which only the ring remembers. It returns the position before them.
+// overwriteBeforeSnapshot sets a.k to 1 and 2, which only the ring remembers. It returns the
+// position before them.
 func overwriteBeforeSnapshot(t *testing.T, n *node.Node) (from uint64) {
 	t.Helper()
 	from = n.Revision()
@@ -41,7 +42,8 @@ func wantNoEventsFile(t *testing.T, n *node.Node) {
 	}
 }
 
-// TestSavedEventsAreOnlyACache: whatever is wrong with the file, the node starts as after a crash, and deletes it.
+// TestSavedEventsAreOnlyACache: whatever is wrong with the file, the node starts as after a crash,
+// and deletes it.
 func TestSavedEventsAreOnlyACache(t *testing.T) {
 	t.Parallel()
 	for name, tamper := range map[string]func(c *node.Config, path string, earlier []byte) error{
@@ -98,8 +100,8 @@ func TestForeignFileNamedEventsStays(t *testing.T) {
 	}
 }
 
-// TestRestartKeepsNoPurgedValue: snapshots omit purges, so a purged value must not be saved, not even as the previous value of
-// a later event.
+// TestRestartKeepsNoPurgedValue: snapshots omit purges, so a purged value must not be saved, not
+// even as the previous value of a later event.
 func TestRestartKeepsNoPurgedValue(t *testing.T) {
 	t.Parallel()
 	for _, purgeFirst := range []bool{true, false} {
@@ -136,7 +138,8 @@ func TestRestartKeepsNoPurgedValue(t *testing.T) {
 	}
 }
 
-// TestSavedEventsAreNotNews: after a restart, only a watcher that asks for them receives the saved events.
+// TestSavedEventsAreNotNews: after a restart, only a watcher that asks for them receives the saved
+// events.
 func TestSavedEventsAreNotNews(t *testing.T) {
 	t.Parallel()
 	conn := clustertest.ExternalBroker(t)
@@ -167,8 +170,8 @@ func TestSavedEventsAreNotNews(t *testing.T) {
 	}
 }
 
-// TestSavedEventsStayWithTheirCluster: a cluster that starts from a backup does not adopt a leftover file, and a restart does
-// not let a watch pass that restore.
+// TestSavedEventsStayWithTheirCluster: a cluster that starts from a backup does not adopt a
+// leftover file, and a restart does not let a watch pass that restore.
 func TestSavedEventsStayWithTheirCluster(t *testing.T) {
 	t.Parallel()
 	old := clustertest.StartReady(t, clustertest.Single(t))
@@ -193,7 +196,8 @@ func TestSavedEventsStayWithTheirCluster(t *testing.T) {
 	wantReplay(t, n, "a.>", restored, "a.k=1", "a.k=2", "synced")
 }
 
-// TestWatchFromTriesOtherNodes: the leader has lost its ring in a crash, but its followers have the changes.
+// TestWatchFromTriesOtherNodes: the leader has lost its ring in a crash, but its followers have the
+// changes.
 func TestWatchFromTriesOtherNodes(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)

@@ -29,7 +29,8 @@ func startFrom(t *testing.T, c *nats.Client, pattern string, position any, o nat
 	return w
 }
 
-// wantNext checks the next updates, apart from Stale and Fresh. Each is key=value, "synced" or "gone".
+// wantNext checks the next updates, apart from Stale and Fresh. Each is key=value, "synced" or
+// "gone".
 func wantNext(t *testing.T, w *nats.Watch, want ...string) {
 	t.Helper()
 	for ctx, got := wait.Bounded(t), []string{}; len(got) < len(want); {
@@ -49,8 +50,8 @@ func wantNext(t *testing.T, w *nats.Watch, want ...string) {
 	}
 }
 
-// TestWatchFromSkipsNothing: overwritten values arrive in order, whether they precede the watch, are lost silently, or follow
-// its saved position.
+// TestWatchFromSkipsNothing: overwritten values arrive in order, whether they precede the watch,
+// are lost silently, or follow its saved position.
 func TestWatchFromSkipsNothing(t *testing.T) {
 	t.Parallel()
 	const key = "a.b.c.d.e.f"

@@ -41,8 +41,8 @@ func TestClientWatchState(t *testing.T) {
 	}
 }
 
-// TestClientWatchDisconnect: while a client is disconnected, keys are created, changed and deleted. The watch
-// reports within two beacons that it is stale, and later has every change.
+// TestClientWatchDisconnect: while a client is disconnected, keys are created, changed and deleted.
+// The watch reports within two beacons that it is stale, and later has every change.
 func TestClientWatchDisconnect(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests
@@ -79,8 +79,8 @@ func TestClientWatchDisconnect(t *testing.T) {
 	}
 }
 
-// TestClientWatchReconnects: after a reconnect, the watch requests what was published in the meantime. It does
-// not wait for a beacon, another change or a verification.
+// TestClientWatchReconnects: after a reconnect, the watch requests what was published in the
+// meantime. It does not wait for a beacon, another change or a verification.
 func TestClientWatchReconnects(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -99,8 +99,8 @@ func TestClientWatchReconnects(t *testing.T) {
 	m.Equals("after the reconnect", clustertest.KeysOf(t, n, ">"))
 }
 
-// TestClientWatchSlow: a slow consumer loses buffered updates, but in the end gets the current state.
-// The buffer stays within its limits.
+// TestClientWatchSlow: a slow consumer loses buffered updates, but in the end gets the current
+// state. The buffer stays within its limits.
 func TestClientWatchSlow(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -132,8 +132,8 @@ func TestClientWatchLarge(t *testing.T) {
 	m.Equals("in the end", clustertest.KeysOf(t, n, ">"))
 }
 
-// TestClientWatchFailover: the leader fails during changes. Watches on all NATS servers end up with the correct
-// state.
+// TestClientWatchFailover: the leader fails during changes. Watches on all NATS servers end up with
+// the correct state.
 func TestClientWatchFailover(t *testing.T) {
 	t.Parallel()
 	nodes := clustertest.StartCluster(t, 3)
@@ -183,8 +183,8 @@ func TestClientWatchRestore(t *testing.T) {
 	m.Equals("after the restore", old)
 }
 
-// TestRestoreAfterFirstWatch: a backup is restored before a new client has received its first beacon. A raw
-// watch reports the loss, and a later one does not.
+// TestRestoreAfterFirstWatch: a backup is restored before a new client has received its first
+// beacon. A raw watch reports the loss, and a later one does not.
 func TestRestoreAfterFirstWatch(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -234,8 +234,8 @@ func TestRestoreAfterFirstWatch(t *testing.T) {
 	}
 }
 
-// TestClientWatchRestoreFromOtherCluster: a backup of another cluster is restored, in which keys have the same
-// revisions as here but other values.
+// TestClientWatchRestoreFromOtherCluster: a backup of another cluster is restored, in which keys
+// have the same revisions as here but other values.
 func TestClientWatchRestoreFromOtherCluster(t *testing.T) {
 	t.Parallel()
 	other, n := clustertest.StartReady(t, clustertest.Single(t)), clustertest.StartReady(t, clustertest.Single(t))
@@ -253,9 +253,9 @@ func TestClientWatchRestoreFromOtherCluster(t *testing.T) {
 	m.Equals("after the restore", map[string]string{"k": "theirs"})
 }
 
-// TestClientWatchAfterDataDirRollback: an operator replaces the node's files with an older copy. The new leader
-// may have a lower, equal or higher term. A watch returns to the old state, and a raw watch reports that it may
-// have missed anything.
+// TestClientWatchAfterDataDirRollback: an operator replaces the node's files with an older copy.
+// The new leader may have a lower, equal or higher term. A watch returns to the old state, and a
+// raw watch reports that it may have missed anything.
 func TestClientWatchAfterDataDirRollback(t *testing.T) {
 	t.Parallel()
 	var cases longtest.Subtests

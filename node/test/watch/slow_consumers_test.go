@@ -26,8 +26,8 @@ const (
 	stuckValue = 24 << 10 // value size; in total they exceed the server's and the kernel's buffers for a connection
 )
 
-// TestStuckWatchers writes to a node with a watcher and a subscriber that never read. A write that waited for the
-// watcher would never return. The healthy watchers miss nothing.
+// TestStuckWatchers writes to a node with a watcher and a subscriber that never read. A write that
+// waited for the watcher would never return. The healthy watchers miss nothing.
 func TestStuckWatchers(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -83,12 +83,13 @@ func TestStuckWatchers(t *testing.T) {
 
 const (
 	stuckClogs = 3
-	// clogged is each stuck subscriber's backlog in bytes. It is below the server's limit, with a margin for
-	// differences in kernel buffers.
+	// clogged is each stuck subscriber's backlog in bytes. It is below the server's limit, with a
+	// margin for differences in kernel buffers.
 	clogged = 8 << 20
 )
 
-// startWithoutWriteDeadline starts a node that disconnects clients only for their backlog, however slow the host is.
+// startWithoutWriteDeadline starts a node that disconnects clients only for their backlog, however
+// slow the host is.
 func startWithoutWriteDeadline(t *testing.T) *node.Node {
 	t.Helper()
 	c := clustertest.SingleInMemory(t)
@@ -102,8 +103,8 @@ func awaitPublished(t *testing.T, n *node.Node, revision uint64) {
 	wait.Eventually(t, "the events are published", func() bool { return n.Status().Publish.Confirmed >= revision })
 }
 
-// TestStuckSubscribersDelayNoOther: three subscribers stop reading, each with a backlog of half the limit. A
-// healthy subscriber receives every event, and the NATS server never stalls the publisher.
+// TestStuckSubscribersDelayNoOther: three subscribers stop reading, each with a backlog of half the
+// limit. A healthy subscriber receives every event, and the NATS server never stalls the publisher.
 func TestStuckSubscribersDelayNoOther(t *testing.T) {
 	t.Parallel()
 	n := startWithoutWriteDeadline(t)
@@ -152,8 +153,8 @@ func waitingFor(t *testing.T, n *node.Node) (stuck []uint64) {
 
 const stalledPuts = 1000
 
-// TestStalledBrokerDelaysNoWrite: while the NATS server accepts nothing from the publisher, writes and
-// in-process watchers continue. Afterwards no event is missing.
+// TestStalledBrokerDelaysNoWrite: while the NATS server accepts nothing from the publisher, writes
+// and in-process watchers continue. Afterwards no event is missing.
 func TestStalledBrokerDelaysNoWrite(t *testing.T) {
 	n := clustertest.StartReady(t, clustertest.Single(t))
 	remote := clustertest.Subscribe(t, clustertest.Connect(t, n.NATSURL()), "k")
@@ -189,9 +190,9 @@ func TestStalledBrokerDelaysNoWrite(t *testing.T) {
 	remote.NoResets()
 }
 
-// TestSlowSubscriberIsDisconnected: a subscriber reads continuously, but slower than events are published. It
-// receives every event until the node closes its connection. nats-server alone would not close it before its
-// backlog reached 128 MiB, and would stall the publisher from 96 MiB.
+// TestSlowSubscriberIsDisconnected: a subscriber reads continuously, but slower than events are
+// published. It receives every event until the node closes its connection. nats-server alone would
+// not close it before its backlog reached 128 MiB, and would stall the publisher from 96 MiB.
 func TestSlowSubscriberIsDisconnected(t *testing.T) {
 	t.Parallel()
 	const (
@@ -209,7 +210,8 @@ func TestSlowSubscriberIsDisconnected(t *testing.T) {
 	}
 	published := 0
 	for n.Status().Slow == 0 && published*size <= most {
-		// The subscriber reads an eighth of what is published. At a fixed rate, it would keep up with a busy host.
+		// The subscriber reads an eighth of what is published. At a fixed rate, it would keep up
+		// with a busy host.
 		k.StallAfter(faultnet.ToClient, int64((published+batch)*size/8))
 		revision, err := n.Batch(wait.Bounded(t), ops)
 		if err != nil {
@@ -235,8 +237,8 @@ func TestSlowSubscriberIsDisconnected(t *testing.T) {
 	t.Logf("%d of %d events arrived", len(events), published)
 }
 
-// TestStalledClientIsLogged: nats-server disconnects a subscriber that stops reading before its backlog is large enough
-// for the node to do so. The log has the line that the runbook describes.
+// TestStalledClientIsLogged: nats-server disconnects a subscriber that stops reading before its
+// backlog is large enough for the node to do so. The log has the line that the runbook describes.
 func TestStalledClientIsLogged(t *testing.T) {
 	t.Parallel()
 	c, log := clustertest.SingleInMemory(t), new(clustertest.Log)

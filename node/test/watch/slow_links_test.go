@@ -17,8 +17,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/consensus"
 )
 
-// TestLargeValuesOverSlowLink: followers behind slow links store values that take more than two seconds to
-// send. One of the followers is stopped during the writes.
+// TestLargeValuesOverSlowLink: followers behind slow links store values that take more than two
+// seconds to send. One of the followers is stopped during the writes.
 func TestLargeValuesOverSlowLink(t *testing.T) {
 	t.Parallel()
 	const (
@@ -73,8 +73,8 @@ func putAnywhere(t *testing.T, nodes []*node.Node, key string, value []byte) (re
 	return 0
 }
 
-// TestClientOverASlowLink: a request or reply may take longer than the client waits before it retries. The late
-// reply still counts.
+// TestClientOverASlowLink: a request or reply may take longer than the client waits before it
+// retries. The late reply still counts.
 func TestClientOverASlowLink(t *testing.T) {
 	t.Parallel()
 	const size, rate = 300 << 10, 100 << 10 // takes 3 s; the longest delay before a retry is 2 s
@@ -120,8 +120,8 @@ func TestClientOverASlowLink(t *testing.T) {
 	}
 }
 
-// TestClientWatchOverASlowLink: a long list delays the leader's beacons on a slow link. The client does
-// not keep replacing the connection for that.
+// TestClientWatchOverASlowLink: a long list delays the leader's beacons on a slow link. The client
+// does not keep replacing the connection for that.
 func TestClientWatchOverASlowLink(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.Single(t))
@@ -135,8 +135,8 @@ func TestClientWatchOverASlowLink(t *testing.T) {
 	m.Equals("over a slow link", clustertest.KeysOf(t, n, ">"))
 }
 
-// TestClientWatchOfLargeValues: a watch over a slow link receives values that take longer than the timeout for
-// the server's reply.
+// TestClientWatchOfLargeValues: a watch over a slow link receives values that take longer than the
+// timeout for the server's reply.
 func TestClientWatchOfLargeValues(t *testing.T) {
 	t.Parallel()
 	type load struct{ values, size, rate int }
@@ -183,13 +183,13 @@ func TestClientSendsLargeValueOnce(t *testing.T) {
 	}
 }
 
-// TestManyWatchesOverASlowLink: many watches of one client request long lists simultaneously over a slow link.
-// The server must not disconnect the client for its backlog, because all watches would then request their lists
-// again.
+// TestManyWatchesOverASlowLink: many watches of one client request long lists simultaneously over a
+// slow link. The server must not disconnect the client for its backlog, because all watches would
+// then request their lists again.
 func TestManyWatchesOverASlowLink(t *testing.T) {
 	t.Parallel()
-	// 38 MiB in total, which takes 2.4 s. A client is disconnected if its backlog exceeds 32 MiB, or 16 MiB for
-	// a second.
+	// 38 MiB in total, which takes 2.4 s. A client is disconnected if its backlog exceeds 32 MiB,
+	// or 16 MiB for a second.
 	const watches, size, rate = 60, 650 << 10, 16 << 20
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
 	revision := clustertest.Put(t, n, "k", strings.Repeat("x", size))
@@ -199,8 +199,8 @@ func TestManyWatchesOverASlowLink(t *testing.T) {
 	c := clustertest.ClientOn(t, clustertest.LinkConn(t, k))
 	k.Slow(0, rate)
 	ctx := wait.Bounded(t)
-	// Start the watches concurrently. Otherwise each would start only when the lists of the earlier ones
-	// have arrived.
+	// Start the watches concurrently. Otherwise each would start only when the lists of the earlier
+	// ones have arrived.
 	var all sync.WaitGroup
 	for range watches {
 		all.Go(func() {
@@ -219,8 +219,8 @@ func TestManyWatchesOverASlowLink(t *testing.T) {
 	}
 }
 
-// TestSlowLinkStaysConnected: a client on a slow link has time to receive its events as long as its backlog is
-// below the limit.
+// TestSlowLinkStaysConnected: a client on a slow link has time to receive its events as long as its
+// backlog is below the limit.
 func TestSlowLinkStaysConnected(t *testing.T) {
 	t.Parallel()
 	const events, size, rate = 10, 1000 << 10, 2 << 20 // takes 5 s, of which the kernel's buffers hide 2 s

@@ -16,7 +16,8 @@ type simSocket interface {
 	Shutdown(how int) error
 }
 
-// simOpen dials or listens. It fails until package kernel replaces it, because a dependency opens a socket in its init.
+// simOpen dials or listens. It fails until package kernel replaces it, because a dependency opens a
+// socket in its init.
 //
 //go:linkname simOpen
 var simOpen = func(ctx context.Context, local, remote Addr) (any, error) { return nil, ErrClosed }

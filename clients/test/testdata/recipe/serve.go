@@ -1,5 +1,6 @@
-// This file is compiled together with the cache invalidation recipe. It serves the recipe over HTTP, and prints its port.
-// The arguments are the URLs of the nodes and of a database. GET /ID returns a row, and POST /ID invalidates it.
+// This file is compiled together with the cache invalidation recipe. It serves the recipe over
+// HTTP, and prints its port. The arguments are the URLs of the nodes and of a database. GET /ID
+// returns a row, and POST /ID invalidates it.
 package main
 
 import (

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// OneLine fails the test unless err wraps want, has one line, and mentions each of the given strings.
+// OneLine fails the test unless err wraps want, has one line, and mentions each of the given
+// strings.
 func OneLine(t *testing.T, err, want error, mentions ...string) {
 	t.Helper()
 	if !errors.Is(err, want) {
