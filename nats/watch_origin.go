@@ -58,6 +58,16 @@ func (w *Watch) storeReplaced(before, cluster string) {
 	}
 }
 
+// checkCluster resyncs if the client's first beacon is from another cluster than the watch's state.
+// No earlier beacon can show that the store was replaced. It locks w.mu.
+func (w *Watch) checkCluster(cluster string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if clusterid.Differ(w.origin.cluster, cluster) {
+		w.scheduleResync(leaderChanged)
+	}
+}
+
 // switchCluster restarts the watch with another cluster. The caller must hold w.mu.
 func (w *Watch) switchCluster(cluster string) {
 	o := &w.origin

@@ -22,14 +22,18 @@ type deafLink struct {
 	*faultnet.Link
 	noBeacons, noEvents atomic.Bool
 	dropped, passed     atomic.Int64 // events
+	heard               atomic.Bool  // a beacon has passed
 }
 
 func newDeafLink(t *testing.T, url string) *deafLink {
 	k := new(deafLink)
 	k.Link = faultnet.NewLossyLink(t, strings.TrimPrefix(url, "nats://"), func(subject string) bool {
 		switch {
+		case strings.HasPrefix(subject, "_watch.") && k.noBeacons.Load():
+			return true
 		case !hasEvents(subject):
-			return k.noBeacons.Load() && strings.HasPrefix(subject, "_watch.")
+			k.heard.CompareAndSwap(false, subject == "_watch.beacon")
+			return false
 		case k.noEvents.Load():
 			k.dropped.Add(1)
 			return true
@@ -68,6 +72,19 @@ func TestMirrorPassesNoLossWhileBeaconsAreLate(t *testing.T) {
 	lose := func(t *testing.T, s *scene) {
 		s.link.lose(t, func() { clustertest.PutAtLeader(t, s.nodes, "app.lost", "x") })
 	}
+	rebuild := func(t *testing.T, s *scene) {
+		config := clustertest.ConfigOf(s.nodes[0])
+		clustertest.Stop(t, s.nodes[0])
+		config.DataDir, config.InMemory, config.FromBackup = t.TempDir(), false, filepath.Join(t.TempDir(), "state.backup")
+		if err := os.WriteFile(config.FromBackup, s.backup, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		s.nodes[0] = clustertest.StartReady(t, config)
+		for i := range 20 { // until its revisions continue the mirror's
+			clustertest.Put(t, s.nodes[0], "other", fmt.Sprint(i))
+		}
+	}
+	const unheard = "rebuild before the client's first beacon"
 	for name, c := range map[string]struct {
 		nodes    int
 		external bool
@@ -81,18 +98,8 @@ func TestMirrorPassesNoLossWhileBeaconsAreLate(t *testing.T) {
 			clustertest.Stop(t, leader)
 			s.nodes = others
 		}},
-		"rebuild": {1, true, func(t *testing.T, s *scene) {
-			config := clustertest.ConfigOf(s.nodes[0])
-			clustertest.Stop(t, s.nodes[0])
-			config.DataDir, config.InMemory, config.FromBackup = t.TempDir(), false, filepath.Join(t.TempDir(), "state.backup")
-			if err := os.WriteFile(config.FromBackup, s.backup, 0o600); err != nil {
-				t.Fatal(err)
-			}
-			s.nodes[0] = clustertest.StartReady(t, config)
-			for i := range 20 { // until its revisions continue the mirror's
-				clustertest.Put(t, s.nodes[0], "other", fmt.Sprint(i))
-			}
-		}},
+		"rebuild": {1, true, rebuild},
+		unheard:   {1, true, rebuild},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -106,7 +113,13 @@ func TestMirrorPassesNoLossWhileBeaconsAreLate(t *testing.T) {
 				leader, others := clustertest.Split(t, s.nodes)
 				url = append(others, leader)[0].NATSURL() // of a node that stays
 			}
+			clustertest.PutAtLeader(t, s.nodes, "app.first", "x")
+			s.backup, _ = clustertest.BackupOf(t, s.nodes[0])
+			for i := range 10 { // so that a rebuilt cluster starts below the mirror's revision
+				clustertest.PutAtLeader(t, s.nodes, "app.second", fmt.Sprint(i))
+			}
 			s.link = newDeafLink(t, url)
+			s.link.noBeacons.Store(name == unheard)
 			m, err := clustertest.NewClient(t, s.link.URL(), noVerify).Mirror(wait.Bounded(t), "app.>")
 			if err != nil {
 				t.Fatal(err)
@@ -116,13 +129,9 @@ func TestMirrorPassesNoLossWhileBeaconsAreLate(t *testing.T) {
 				wait.Eventually(t, "the mirror shows "+key, func() bool { keys = keysIn(m.State()); return keys[key] != "" })
 				return keys
 			}
-			clustertest.PutAtLeader(t, s.nodes, "app.first", "x")
-			firstShowing("app.first")
-			s.backup, _ = clustertest.BackupOf(t, s.nodes[0])
-			for i := range 10 { // so that a rebuilt cluster starts below the mirror's revision
-				clustertest.PutAtLeader(t, s.nodes, "app.second", fmt.Sprint(i))
-			}
-			wait.Eventually(t, "the mirror is current", func() bool { return keysIn(m.State())["app.second"] == "9" })
+			clustertest.PutAtLeader(t, s.nodes, "app.third", "x") // the first event costs a catch-up in any case
+			firstShowing("app.third")
+			wait.Eventually(t, "a beacon passes", func() bool { return name == unheard || s.link.heard.Load() })
 
 			s.link.noBeacons.Store(true)
 			wait.Eventually(t, "the mirror is stale", func() bool { return m.Stale() != nil })
