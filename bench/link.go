@@ -25,8 +25,7 @@ const (
 	lastKey     = "last" // ends each load; changes arrive in order, so a consumer that has it is current
 )
 
-// fullLink compares three servers while changes fill the one link that each has for its peers and
-// its consumers.
+// fullLink compares three servers while changes fill the links that peers and consumers share.
 func fullLink() *measure {
 	ours, theirs := *watchcast, *etcd // copies, because their servers are moved to other hosts
 	theirs.term = etcdTerm
@@ -40,8 +39,7 @@ func fullLink() *measure {
 	}
 	m := c.measure()
 	m.group = ""
-	// The watchers are per server, count is the import's size in bytes, and duration is that of the
-	// overload.
+	// The watchers are per server, count is the import's bytes, and duration is the overload's.
 	m.full = size{samples: 3, watchers: 20, count: 1_000_000, duration: 15 * time.Second}
 	m.tiny = size{samples: 1, watchers: 1, count: 10_000, duration: 150 * time.Millisecond}
 	m.run = func(ctx context.Context, e env, s size) ([]finding, error) {
@@ -106,8 +104,7 @@ func moveBehindLinks(stores []*store) error {
 type linkLoad struct {
 	name, title string
 	plain       bool // the consumers are plain subscribers instead of mirrors
-	// write changes keys under the prefix, of which lastKey is the last. It returns the total size
-	// of the values.
+	// write changes keys under the prefix, ending with lastKey, and returns the values' total size.
 	write func(ctx context.Context, c linkClient, failed *failures, prefix string, s size) (bytes int)
 }
 
@@ -254,8 +251,7 @@ func writeImport(ctx context.Context, c linkClient, failed *failures, prefix str
 	return s.count
 }
 
-// writeOverload puts values 1.5 times as fast as the link can deliver them, without waiting for the
-// earlier ones.
+// writeOverload starts puts 1.5 times as fast as the link can deliver their values.
 func writeOverload(ctx context.Context, c linkClient, failed *failures, prefix string, s size) (bytes int) {
 	const valueBytes = 20_000
 	interval, began := linkNeeds(valueBytes, s)*2/3, time.Now()

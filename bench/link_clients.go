@@ -21,18 +21,13 @@ type linkClient interface {
 	client
 	// importKeys puts the keys in batches, one batch at a time.
 	importKeys(ctx context.Context, keys []string, value func() []byte) error
-	// mirrorUntil mirrors a prefix, and returns a function that reports whether the key has
-	// arrived.
+	// mirrorUntil mirrors a prefix. Its result reports whether the key has arrived.
 	mirrorUntil(ctx context.Context, prefix, key string) (arrived func() bool, err error)
-	// lockAndHold acquires a lock and holds a key, and returns a function that reports whether they
-	// were lost since.
+	// lockAndHold acquires a lock and holds a key. Its result reports whether they were lost since.
 	lockAndHold(ctx context.Context, name, key string) (lost func() (lock, key bool), err error)
 }
 
-var (
-	_ linkClient = watchcastClient{}
-	_ linkClient = (*etcdClient)(nil)
-)
+var _, _ linkClient = watchcastClient{}, (*etcdClient)(nil)
 
 // failures counts failed puts.
 type failures struct{ atomic.Int64 }
