@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/extension"
 	"github.com/watchcast/watchcast/nats/protocol"
 )
 
@@ -99,7 +100,8 @@ type oneList struct {
 	listing Listing
 }
 
-func (l oneList) List(fanout.Filter) (Listing, error) { return l.listing, nil }
+func (l oneList) List(fanout.Filter) (Listing, error)          { return l.listing, nil }
+func (l oneList) Since(fanout.Filter, uint64) (Listing, error) { return l.listing, nil }
 
 // mutedListings returns listings whose messages nobody receives, with some slots taken. Call it in
 // a synctest bubble.
@@ -126,21 +128,55 @@ func TestWindowShrinksWithManyLists(t *testing.T) {
 	t.Parallel()
 	for open, want := range map[int]uint64{1: protocol.MaxOpenChunks, MaxListings: 4} {
 		synctest.Test(t, func(t *testing.T) {
-			l, keys := mutedListings(t, open), 0
-			endless := Listing{Revision: 1, Next: func() (protocol.Change, bool) {
-				keys++
-				return protocol.Change{Op: fanout.Put, Key: fmt.Sprint(keys), Value: make([]byte, 1000), Revision: 1}, true
-			}}
-			go l.serve(t.Context(), oneList{listing: endless}, &listingRequest{caller: caller{reply: "r"}, list: true})
-			synctest.Wait()
-			l.mu.Lock()
-			defer l.mu.Unlock()
-			var sent uint64
-			for _, reply := range l.open {
-				sent += reply.sent.Load()
-			}
-			if sent != want {
+			if sent := unacknowledgedChunks(t, mutedListings(t, open), listingRequest{list: true}); sent != want {
 				t.Errorf("with %d open lists, %d chunks were sent without an acknowledgement, want %d", open, sent, want)
+			}
+		})
+	}
+}
+
+// unacknowledgedChunks returns how many chunks of an endless reply are sent to a silent client.
+func unacknowledgedChunks(t *testing.T, l *listings, q listingRequest) (sent uint64) {
+	keys := 0
+	endless := Listing{Revision: 1, Next: func() (protocol.Change, bool) {
+		keys++
+		return protocol.Change{Op: fanout.Put, Key: fmt.Sprint(keys), Value: make([]byte, 1000), Revision: 1}, true
+	}}
+	q.reply = "r"
+	go l.serve(t.Context(), oneList{listing: endless}, &q)
+	synctest.Wait()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, reply := range l.open {
+		sent += reply.sent.Load()
+	}
+	return sent
+}
+
+type linkState struct {
+	extension.Defaults
+	full bool
+}
+
+func (s linkState) LinkIsFull() bool { return s.full }
+
+func TestCatchUpYieldsAFullLink(t *testing.T) {
+	t.Parallel()
+	catchUp, list := listingRequest{since: new(uint64)}, listingRequest{list: true}
+	for name, c := range map[string]struct {
+		request listingRequest
+		full    bool
+		want    uint64
+	}{
+		"catch-up on a full link": {catchUp, true, 1},
+		"catch-up on a free link": {catchUp, false, protocol.MaxOpenChunks},
+		"list on a full link":     {list, true, protocol.MaxOpenChunks},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			l := mutedListings(t, 1)
+			l.extension = linkState{full: c.full}
+			if sent := unacknowledgedChunks(t, l, c.request); sent != c.want {
+				t.Errorf("%s: %d chunks were sent without an acknowledgement, want %d", name, sent, c.want)
 			}
 		})
 	}
