@@ -3,12 +3,16 @@
 // return zeros.
 package tcpsock
 
-import "net"
+import (
+	"net"
+	"time"
+)
 
 // State is the sending side of a connection. All sizes are bytes.
 type State struct {
 	Acknowledged int64 // by the other end's host, since the connection was opened
 	Window       int64 // the most that the kernel sends without waiting for an acknowledgement
+	Timeouts     int   // retransmission timeouts since anything was last acknowledged
 	// Waiting means that data waits for the network, and not for the other end to read. It needs
 	// Linux 5.4.
 	Waiting bool
@@ -16,6 +20,9 @@ type State struct {
 
 // Unlimited is the rate with which [LimitRate] lifts a limit.
 const Unlimited = 0
+
+// DefaultBackoff is the time with which [LimitBackoff] lifts a limit.
+const DefaultBackoff = 2 * time.Minute
 
 // Under returns the connection under a TLS connection, and any other connection unchanged.
 func Under(conn net.Conn) net.Conn {

@@ -19,6 +19,7 @@ func StateOf(conn net.Conn) (s State) {
 			s = State{
 				Acknowledged: int64(info.Bytes_acked),
 				Window:       int64(info.Snd_cwnd) * int64(info.Snd_mss),
+				Timeouts:     int(info.Retransmits),
 				Waiting:      info.Notsent_bytes > 0 && info.Snd_wnd > info.Snd_mss,
 			}
 		}
@@ -53,6 +54,12 @@ func LimitRate(conn net.Conn, bytesPerSecond float64) {
 func ResendAfter(conn net.Conn, d time.Duration) {
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MIN_US, int(d.Microseconds()))
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_THIN_LINEAR_TIMEOUTS, 1)
+}
+
+// LimitBackoff limits the pause between retransmissions, which otherwise keeps doubling. The kernel
+// then also gives up sooner, because it counts attempts. That needs Linux 6.15.
+func LimitBackoff(conn net.Conn, d time.Duration) {
+	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, int(d.Milliseconds()))
 }
 
 // setOption ignores errors, because a connection also works without these options.

@@ -21,3 +21,6 @@ func LimitRate(net.Conn, float64) {}
 
 // ResendAfter does nothing.
 func ResendAfter(net.Conn, time.Duration) {}
+
+// LimitBackoff does nothing.
+func LimitBackoff(net.Conn, time.Duration) {}
