@@ -19,8 +19,10 @@ func StateOf(conn net.Conn) (s State) {
 			s = State{
 				Acknowledged: int64(info.Bytes_acked),
 				Window:       int64(info.Snd_cwnd) * int64(info.Snd_mss),
-				Timeouts:     int(info.Retransmits),
 				Waiting:      info.Notsent_bytes > 0 && info.Snd_wnd > info.Snd_mss,
+			}
+			if info.Retransmits > 0 && info.Snd_wnd > 0 {
+				s.Backoff = time.Duration(info.Rto) * time.Microsecond
 			}
 		}
 	})
@@ -57,7 +59,7 @@ func ResendAfter(conn net.Conn, d time.Duration) {
 }
 
 // LimitBackoff limits the pause between retransmissions, which otherwise keeps doubling. The kernel
-// then also gives up sooner, because it counts attempts. That needs Linux 6.15.
+// then also gives up sooner, because it derives its timeout from that pause. It needs Linux 6.15.
 func LimitBackoff(conn net.Conn, d time.Duration) {
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, int(d.Milliseconds()))
 }

@@ -11,12 +11,12 @@ const (
 	// maxBackoff is the lowest limit that Linux accepts for the pause between retransmissions.
 	maxBackoff = time.Second
 
-	// With that limit, the kernel would close a connection after 14 s without an acknowledgement.
-	// So it is lifted after this many timeouts in a row, and an outage has its usual effect.
-	maxTimeouts = 10
+	// With that limit, the kernel closes a connection 14 s after its first retransmission. So only
+	// a stall that has just begun gets the limit, and only for hurryTime.
+	hurryTime = 8 * time.Second
 
 	// searchPeriod is the time between searches for stragglers. They begin after a large Raft
-	// message, and end once no client has a backlog.
+	// message or a peer's backlog, and end once no client has a backlog.
 	searchPeriod = time.Second
 )
 
@@ -25,35 +25,52 @@ const (
 type stragglers struct {
 	clients *group
 	limit   func(conn net.Conn, backoff time.Duration)
-	limited map[net.Conn]bool
-	due     time.Time // of the next search; zero if there is none
+	found   map[net.Conn]time.Time // when each one's stall was first seen
+	due     time.Time              // of the next search; zero if there is none
 }
 
-// expect schedules a search, unless one is due already.
+// expect schedules a search, unless one is scheduled already.
 func (s *stragglers) expect(now time.Time) {
 	if s.due.IsZero() {
 		s.due = now.Add(searchPeriod)
 	}
 }
 
-// search limits the backoff of new stragglers, and lifts it for former ones, if that is due.
-func (s *stragglers) search(now time.Time) {
+// searchIfDue limits the backoff of new stragglers, and lifts that limit for former ones.
+func (s *stragglers) searchIfDue(now time.Time) {
 	if s.due.IsZero() || now.Before(s.due) {
 		return
 	}
 	s.due = time.Time{}
-	limited := make(map[net.Conn]bool)
+	found := make(map[net.Conn]time.Time)
 	for _, conn := range s.clients.list() {
 		state := s.clients.read(conn)
-		if state.Timeouts > 0 && state.Timeouts < maxTimeouts {
-			limited[conn] = true
-			s.limit(conn, maxBackoff)
-		} else if s.limited[conn] {
+		since, known := s.found[conn]
+		if !known {
+			since = now
+		}
+		stalled := state.Backoff > 0
+		if stalled && state.Backoff <= 2*maxBackoff {
+			found[conn] = since
+			if now.Sub(since) < hurryTime {
+				s.limit(conn, maxBackoff)
+				s.expect(now)
+				continue
+			}
+		}
+		if known {
 			s.limit(conn, tcpsock.DefaultBackoff)
 		}
-		if state.Waiting || limited[conn] {
+		if state.Waiting && !stalled {
 			s.expect(now)
 		}
 	}
-	s.limited = limited
+	s.found = found
+}
+
+// release lifts all limits.
+func (s *stragglers) release() {
+	for conn := range s.found {
+		s.limit(conn, tcpsock.DefaultBackoff)
+	}
 }

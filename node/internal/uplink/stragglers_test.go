@@ -9,32 +9,40 @@ import (
 )
 
 func TestStragglersBackoffIsLimited(t *testing.T) {
+	const unlimited = tcpsock.DefaultBackoff
 	var state tcpsock.State
-	var reads int
-	backoff, now := tcpsock.DefaultBackoff, time.Now()
+	backoff, now := unlimited, time.Now()
 	s := stragglers{
-		clients: &group{list: only(new(flow)), read: func(net.Conn) tcpsock.State { reads++; return state }},
+		clients: &group{list: only(new(flow)), read: func(net.Conn) tcpsock.State { return state }},
 		limit:   func(_ net.Conn, d time.Duration) { backoff = d },
 	}
-	s.expect(now)
+	stalled := func(backoff time.Duration) tcpsock.State { return tcpsock.State{Waiting: true, Backoff: backoff} }
 	for _, step := range []struct {
-		client string
-		state  tcpsock.State
-		want   time.Duration
+		client      string
+		after       time.Duration
+		state       tcpsock.State
+		want        time.Duration
+		searchAgain bool
 	}{
-		{"has a backlog", tcpsock.State{Waiting: true}, tcpsock.DefaultBackoff},
-		{"loses packets", tcpsock.State{Waiting: true, Timeouts: 1}, maxBackoff},
-		{"is unreachable", tcpsock.State{Waiting: true, Timeouts: maxTimeouts}, tcpsock.DefaultBackoff},
-		{"loses its last packets", tcpsock.State{Timeouts: 2}, maxBackoff},
-		{"has caught up", tcpsock.State{}, tcpsock.DefaultBackoff},
+		{"has been unreachable for long", searchPeriod, stalled(6400 * time.Millisecond), unlimited, false},
+		{"has a backlog", searchPeriod, tcpsock.State{Waiting: true}, unlimited, true},
+		{"loses packets", searchPeriod, stalled(400 * time.Millisecond), maxBackoff, true},
+		{"has become unreachable", hurryTime, stalled(maxBackoff), unlimited, false},
+		{"stays unreachable", searchPeriod, stalled(2 * maxBackoff), unlimited, false},
+		{"is back", searchPeriod, tcpsock.State{Waiting: true}, unlimited, true},
+		{"loses its last packets", searchPeriod, tcpsock.State{Backoff: maxBackoff}, maxBackoff, true},
+		{"has caught up", searchPeriod, tcpsock.State{}, unlimited, false},
+		{"loses packets again", searchPeriod, stalled(maxBackoff), maxBackoff, true},
 	} {
-		state, now = step.state, now.Add(searchPeriod)
-		if s.search(now); backoff != step.want {
-			t.Errorf("the backoff of a client that %s is up to %v; want %v", step.client, backoff, step.want)
+		s.expect(now)
+		state, now = step.state, now.Add(step.after)
+		s.searchIfDue(now)
+		if again := !s.due.IsZero(); backoff != step.want || again != step.searchAgain {
+			t.Errorf("for a client that %s, the backoff is up to %v, and another search follows: %v; want %v and %v",
+				step.client, backoff, again, step.want, step.searchAgain)
 		}
 	}
-	reads = 0
-	if s.search(now.Add(time.Hour)); reads > 0 {
-		t.Error("the searches continue although no client has a backlog")
+	if s.release(); backoff != unlimited {
+		t.Errorf("after a stop, the backoff is up to %v; want %v", backoff, unlimited)
 	}
 }
