@@ -166,17 +166,24 @@ func TestCatchUpYieldsAFullLink(t *testing.T) {
 	for name, c := range map[string]struct {
 		request listingRequest
 		full    bool
+		others  int32
 		want    uint64
 	}{
-		"catch-up on a full link": {catchUp, true, 1},
-		"catch-up on a free link": {catchUp, false, protocol.MaxOpenChunks},
-		"list on a full link":     {list, true, protocol.MaxOpenChunks},
+		"one of many catch-ups on a full link": {catchUp, true, fewCatchUps, 1},
+		"one of a few":                         {catchUp, true, fewCatchUps - 1, protocol.MaxOpenChunks},
+		"free link":                            {catchUp, false, fewCatchUps, protocol.MaxOpenChunks},
+		"list":                                 {list, true, fewCatchUps + 1, protocol.MaxOpenChunks},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l := mutedListings(t, 1)
 			l.extension = linkState{full: c.full}
+			l.catchUps.Store(c.others)
 			if sent := unacknowledgedChunks(t, l, c.request); sent != c.want {
 				t.Errorf("%s: %d chunks were sent without an acknowledgement, want %d", name, sent, c.want)
+			}
+			time.Sleep(2 * (protocol.AckTime + inTransit))
+			if n := l.catchUps.Load(); n != c.others {
+				t.Errorf("%s: long after the reply, %d catch-ups are counted, want %d", name, n, c.others)
 			}
 		})
 	}
