@@ -12,8 +12,8 @@ import (
 type State struct {
 	Acknowledged int64 // by the other end's host, since the connection was opened
 	Window       int64 // the most that the kernel sends without waiting for an acknowledgement
-	// Backoff is the pause before the next retransmission. It is 0 unless one has timed out, nothing
-	// was acknowledged since, and the other end's window is open.
+	// Backoff is the pause before the next retransmission. It is 0 unless one has timed out,
+	// nothing was acknowledged since, and the other end's window is open.
 	Backoff time.Duration
 	// Waiting means that data waits for the network, and not for the other end to read. It needs
 	// Linux 5.4.

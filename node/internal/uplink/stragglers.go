@@ -16,7 +16,8 @@ const (
 	hurryTime = 8 * time.Second
 
 	// searchPeriod is the time between searches for stragglers. They begin after a large Raft
-	// message or a peer's backlog, and end once no client has a backlog.
+	// message or a peer's backlog, and end once no client has a backlog, apart from those whose
+	// stall is too old for the limit.
 	searchPeriod = time.Second
 )
 
