@@ -23,9 +23,6 @@ type State struct {
 // Unlimited is the rate with which [LimitRate] lifts a limit.
 const Unlimited = 0
 
-// DefaultBackoff is the time with which [LimitBackoff] lifts a limit.
-const DefaultBackoff = 2 * time.Minute
-
 // Under returns the connection under a TLS connection, and any other connection unchanged.
 func Under(conn net.Conn) net.Conn {
 	if secure, ok := conn.(interface{ NetConn() net.Conn }); ok {

@@ -58,10 +58,35 @@ func ResendAfter(conn net.Conn, d time.Duration) {
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_THIN_LINEAR_TIMEOUTS, 1)
 }
 
-// LimitBackoff limits the pause between retransmissions, which otherwise keeps doubling. The kernel
-// then also gives up sooner, because it derives its timeout from that pause. It needs Linux 6.15.
-func LimitBackoff(conn net.Conn, d time.Duration) {
+// patience replaces the kernel's timeout for a silent connection while its backoff is limited. The
+// kernel derives its own from the longest pause, and would give up after 14 s, or after 6 s with
+// net.ipv4.tcp_retries2=5. This is about how long it keeps sending for a closed socket.
+const patience = 100 * time.Second
+
+// LimitBackoff limits the pause between retransmissions, which otherwise keeps doubling, until lift
+// restores the connection's settings. It needs Linux 6.15.
+func LimitBackoff(conn net.Conn, d time.Duration) (lift func()) {
+	longest, ok := tcpOption(conn, unix.TCP_RTO_MAX_MS)
+	if !ok {
+		return func() {}
+	}
+	timeout, _ := tcpOption(conn, unix.TCP_USER_TIMEOUT)
+	setOption(conn, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(patience.Milliseconds()))
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, int(d.Milliseconds()))
+	return func() {
+		setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, longest)
+		setOption(conn, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, timeout)
+	}
+}
+
+// tcpOption returns an option's value, unless the kernel lacks it or conn is no open socket.
+func tcpOption(conn net.Conn, option int) (value int, ok bool) {
+	control(conn, func(fd int) {
+		var err error
+		value, err = unix.GetsockoptInt(fd, unix.IPPROTO_TCP, option)
+		ok = err == nil
+	})
+	return value, ok
 }
 
 // setOption ignores errors, because a connection also works without these options.

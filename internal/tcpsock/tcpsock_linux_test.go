@@ -1,7 +1,6 @@
 package tcpsock
 
 import (
-	"errors"
 	"io"
 	"net"
 	"testing"
@@ -51,30 +50,36 @@ func TestOnlyTheNetworkCountsAsWaiting(t *testing.T) {
 	wait.Eventually(t, "all data has arrived", func() bool { return StateOf(sender).Acknowledged >= 64<<20 })
 }
 
-// TestKernelAcceptsRetransmissionTimes reads the options back, because the functions ignore errors.
-// A limit that could not be lifted would close a connection after a stall of 14 s.
-func TestKernelAcceptsRetransmissionTimes(t *testing.T) {
-	conn, _ := connect(t)
-	read := func(option int, unit time.Duration) time.Duration {
-		var value int
-		var err error
-		control(conn, func(fd int) { value, err = unix.GetsockoptInt(fd, unix.IPPROTO_TCP, option) })
-		if errors.Is(err, unix.ENOPROTOOPT) {
-			t.Skip("these options need Linux 6.15")
-		} else if err != nil {
-			t.Fatal(err)
-		}
-		return time.Duration(value) * unit
+// wantTime reads an option back, because the functions ignore errors.
+func wantTime(t *testing.T, conn net.Conn, what string, option int, unit, want time.Duration) {
+	t.Helper()
+	value, ok := tcpOption(conn, option)
+	if !ok {
+		t.Skip("this needs Linux 6.15")
 	}
-	for _, want := range []time.Duration{time.Second, DefaultBackoff} {
-		LimitBackoff(conn, want)
-		if got := read(unix.TCP_RTO_MAX_MS, time.Millisecond); got != want {
-			t.Errorf("the longest backoff is %v, want %v", got, want)
-		}
+	if got := time.Duration(value) * unit; got != want {
+		t.Errorf("%s is %v, want %v", what, got, want)
 	}
+}
+
+func TestKernelAcceptsTheTimeToResend(t *testing.T) {
 	const want = 20 * time.Millisecond // a multiple of every kernel's tick
+	conn, _ := connect(t)
 	ResendAfter(conn, want)
-	if got := read(unix.TCP_RTO_MIN_US, time.Microsecond); got != want {
-		t.Errorf("the shortest retransmission timeout is %v, want %v", got, want)
-	}
+	wantTime(t, conn, "the shortest retransmission timeout", unix.TCP_RTO_MIN_US, time.Microsecond, want)
+}
+
+// TestLimitedBackoffKeepsAConnectionOpen: without a timeout of its own, the connection would be
+// closed after a few of the short pauses. Afterwards, the operator's settings apply again.
+func TestLimitedBackoffKeepsAConnectionOpen(t *testing.T) {
+	const configured = 30 * time.Second // as with net.ipv4.tcp_rto_max_ms
+	conn, _ := connect(t)
+	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, int(configured.Milliseconds()))
+
+	lift := LimitBackoff(conn, time.Second)
+	wantTime(t, conn, "the limited backoff", unix.TCP_RTO_MAX_MS, time.Millisecond, time.Second)
+	wantTime(t, conn, "the timeout during the limit", unix.TCP_USER_TIMEOUT, time.Millisecond, patience)
+	lift()
+	wantTime(t, conn, "the backoff after the limit", unix.TCP_RTO_MAX_MS, time.Millisecond, configured)
+	wantTime(t, conn, "the timeout after the limit", unix.TCP_USER_TIMEOUT, time.Millisecond, 0)
 }

@@ -23,4 +23,4 @@ func LimitRate(net.Conn, float64) {}
 func ResendAfter(net.Conn, time.Duration) {}
 
 // LimitBackoff does nothing.
-func LimitBackoff(net.Conn, time.Duration) {}
+func LimitBackoff(net.Conn, time.Duration) (lift func()) { return func() {} }

@@ -3,16 +3,14 @@ package uplink
 import (
 	"net"
 	"time"
-
-	"github.com/watchcast/watchcast/internal/tcpsock"
 )
 
 const (
 	// maxBackoff is the lowest limit that Linux accepts for the pause between retransmissions.
 	maxBackoff = time.Second
 
-	// With that limit, the kernel closes a connection 14 s after its first retransmission. So only
-	// a stall that has just begun gets the limit, and only for hurryTime.
+	// Only a stall that has just begun gets that limit, and only for hurryTime. A client that stays
+	// silent for longer has probably vanished, and is left to the kernel's own timeouts.
 	hurryTime = 8 * time.Second
 
 	// searchPeriod is the time between searches for stragglers. They begin after a large Raft
@@ -25,9 +23,16 @@ const (
 // loss, so on a full link a few of them would sleep for seconds after all others have finished.
 type stragglers struct {
 	clients *group
-	limit   func(conn net.Conn, backoff time.Duration)
-	found   map[net.Conn]time.Time // when each one's stall was first seen
-	due     time.Time              // of the next search; zero if there is none
+	limit   func(conn net.Conn, backoff time.Duration) (lift func())
+	found   map[net.Conn]stall
+	due     time.Time // of the next search; zero if there is none
+}
+
+// stall is a time in which a client acknowledges nothing.
+type stall struct {
+	since        time.Time // when it was first seen
+	acknowledged int64     // bytes before it
+	lift         func()    // ends the limit; nil if there is none
 }
 
 // expect schedules a search, unless one is scheduled already.
@@ -43,26 +48,26 @@ func (s *stragglers) searchIfDue(now time.Time) {
 		return
 	}
 	s.due = time.Time{}
-	found := make(map[net.Conn]time.Time)
+	found := make(map[net.Conn]stall)
 	for _, conn := range s.clients.list() {
 		state := s.clients.read(conn)
-		since, known := s.found[conn]
-		if !known {
-			since = now
+		current, known := s.found[conn]
+		if !known || state.Acknowledged > current.acknowledged {
+			current.since, current.acknowledged = now, state.Acknowledged
 		}
 		stalled := state.Backoff > 0
-		if stalled && state.Backoff <= 2*maxBackoff {
-			found[conn] = since
-			if now.Sub(since) < hurryTime {
-				s.limit(conn, maxBackoff)
-				s.expect(now)
-				continue
-			}
+		recent := stalled && state.Backoff <= 2*maxBackoff && now.Sub(current.since) < hurryTime
+		switch {
+		case recent && current.lift == nil:
+			current.lift = s.limit(conn, maxBackoff)
+		case !recent && current.lift != nil:
+			current.lift()
+			current.lift = nil
 		}
-		if known {
-			s.limit(conn, tcpsock.DefaultBackoff)
+		if stalled {
+			found[conn] = current
 		}
-		if state.Waiting && !stalled {
+		if recent || state.Waiting && !stalled {
 			s.expect(now)
 		}
 	}
@@ -71,7 +76,9 @@ func (s *stragglers) searchIfDue(now time.Time) {
 
 // release lifts all limits.
 func (s *stragglers) release() {
-	for conn := range s.found {
-		s.limit(conn, tcpsock.DefaultBackoff)
+	for _, current := range s.found {
+		if current.lift != nil {
+			current.lift()
+		}
 	}
 }

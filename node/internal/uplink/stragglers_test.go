@@ -9,12 +9,16 @@ import (
 )
 
 func TestStragglersBackoffIsLimited(t *testing.T) {
-	const unlimited = tcpsock.DefaultBackoff
+	const unlimited = 2 * time.Minute
 	var state tcpsock.State
 	backoff, now := unlimited, time.Now()
 	s := stragglers{
 		clients: &group{list: only(new(flow)), read: func(net.Conn) tcpsock.State { return state }},
-		limit:   func(_ net.Conn, d time.Duration) { backoff = d },
+		limit: func(_ net.Conn, d time.Duration) (lift func()) {
+			before := backoff
+			backoff = d
+			return func() { backoff = before }
+		},
 	}
 	stalled := func(backoff time.Duration) tcpsock.State { return tcpsock.State{Waiting: true, Backoff: backoff} }
 	for _, step := range []struct {
@@ -33,6 +37,9 @@ func TestStragglersBackoffIsLimited(t *testing.T) {
 		{"loses its last packets", searchPeriod, tcpsock.State{Backoff: maxBackoff}, maxBackoff, true},
 		{"has caught up", searchPeriod, tcpsock.State{}, unlimited, false},
 		{"loses packets again", searchPeriod, stalled(maxBackoff), maxBackoff, true},
+		{"has made progress between two stalls", hurryTime, tcpsock.State{Acknowledged: 1, Backoff: maxBackoff}, maxBackoff, true},
+		{"has made none since", hurryTime, tcpsock.State{Acknowledged: 1, Backoff: maxBackoff}, unlimited, false},
+		{"stalls again long after the last search", time.Hour, tcpsock.State{Acknowledged: 2, Backoff: maxBackoff}, maxBackoff, true},
 	} {
 		s.expect(now)
 		state, now = step.state, now.Add(step.after)
