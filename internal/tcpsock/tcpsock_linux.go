@@ -64,7 +64,8 @@ func ResendAfter(conn net.Conn, d time.Duration) {
 const patience = 100 * time.Second
 
 // LimitBackoff limits the pause between retransmissions, which otherwise keeps doubling, until lift
-// restores the connection's settings. It needs Linux 6.15.
+// restores the connection's settings. If it is closed before that, the kernel discards its unsent
+// data once the other end stops reading for a few seconds. It needs Linux 6.15.
 func LimitBackoff(conn net.Conn, d time.Duration) (lift func()) {
 	longest, ok := tcpOption(conn, unix.TCP_RTO_MAX_MS)
 	if !ok {

@@ -1,6 +1,7 @@
 package tcpsock
 
 import (
+	"errors"
 	"io"
 	"net"
 	"testing"
@@ -53,9 +54,13 @@ func TestOnlyTheNetworkCountsAsWaiting(t *testing.T) {
 // wantTime reads an option back, because the functions ignore errors.
 func wantTime(t *testing.T, conn net.Conn, what string, option int, unit, want time.Duration) {
 	t.Helper()
-	value, ok := tcpOption(conn, option)
-	if !ok {
+	var value int
+	var err error
+	control(conn, func(fd int) { value, err = unix.GetsockoptInt(fd, unix.IPPROTO_TCP, option) })
+	if errors.Is(err, unix.ENOPROTOOPT) {
 		t.Skip("this needs Linux 6.15")
+	} else if err != nil {
+		t.Fatal(err)
 	}
 	if got := time.Duration(value) * unit; got != want {
 		t.Errorf("%s is %v, want %v", what, got, want)
@@ -69,17 +74,18 @@ func TestKernelAcceptsTheTimeToResend(t *testing.T) {
 	wantTime(t, conn, "the shortest retransmission timeout", unix.TCP_RTO_MIN_US, time.Microsecond, want)
 }
 
-// TestLimitedBackoffKeepsAConnectionOpen: without a timeout of its own, the connection would be
-// closed after a few of the short pauses. Afterwards, the operator's settings apply again.
-func TestLimitedBackoffKeepsAConnectionOpen(t *testing.T) {
-	const configured = 30 * time.Second // as with net.ipv4.tcp_rto_max_ms
+// TestLimitedBackoffComesWithATimeout: otherwise the kernel would close a connection after a few of
+// the short pauses. Afterwards, the earlier settings apply again.
+func TestLimitedBackoffComesWithATimeout(t *testing.T) {
+	const configured = 30 * time.Second
 	conn, _ := connect(t)
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, int(configured.Milliseconds()))
+	setOption(conn, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(configured.Milliseconds()))
 
 	lift := LimitBackoff(conn, time.Second)
 	wantTime(t, conn, "the limited backoff", unix.TCP_RTO_MAX_MS, time.Millisecond, time.Second)
-	wantTime(t, conn, "the timeout during the limit", unix.TCP_USER_TIMEOUT, time.Millisecond, patience)
+	wantTime(t, conn, "the timeout during the limit", unix.TCP_USER_TIMEOUT, time.Millisecond, 100*time.Second)
 	lift()
 	wantTime(t, conn, "the backoff after the limit", unix.TCP_RTO_MAX_MS, time.Millisecond, configured)
-	wantTime(t, conn, "the timeout after the limit", unix.TCP_USER_TIMEOUT, time.Millisecond, 0)
+	wantTime(t, conn, "the timeout after the limit", unix.TCP_USER_TIMEOUT, time.Millisecond, configured)
 }

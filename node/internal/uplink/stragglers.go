@@ -9,8 +9,8 @@ const (
 	// maxBackoff is the lowest limit that Linux accepts for the pause between retransmissions.
 	maxBackoff = time.Second
 
-	// Only a stall that has just begun gets that limit, and only for hurryTime. A client that stays
-	// silent for longer has probably vanished, and is left to the kernel's own timeouts.
+	// Only a stall that has just begun gets that limit, until hurryTime passes without progress. A
+	// client that stays silent for longer has probably vanished, and is left to the kernel.
 	hurryTime = 8 * time.Second
 
 	// searchPeriod is the time between searches for stragglers. They begin after a large Raft
@@ -52,6 +52,7 @@ func (s *stragglers) searchIfDue(now time.Time) {
 	for _, conn := range s.clients.list() {
 		state := s.clients.read(conn)
 		current, known := s.found[conn]
+		delete(s.found, conn)
 		if !known || state.Acknowledged > current.acknowledged {
 			current.since, current.acknowledged = now, state.Acknowledged
 		}
@@ -71,6 +72,7 @@ func (s *stragglers) searchIfDue(now time.Time) {
 			s.expect(now)
 		}
 	}
+	s.release() // a client that is being disconnected is no longer listed, but still gets its backlog
 	s.found = found
 }
 

@@ -8,18 +8,24 @@ import (
 	"github.com/watchcast/watchcast/internal/tcpsock"
 )
 
-func TestStragglersBackoffIsLimited(t *testing.T) {
-	const unlimited = 2 * time.Minute
-	var state tcpsock.State
-	backoff, now := unlimited, time.Now()
-	s := stragglers{
-		clients: &group{list: only(new(flow)), read: func(net.Conn) tcpsock.State { return state }},
+const unlimited = 2 * time.Minute
+
+// oneClient returns stragglers whose only client has the given state and longest backoff.
+func oneClient(state *tcpsock.State, backoff *time.Duration) *stragglers {
+	return &stragglers{
+		clients: &group{list: only(new(flow)), read: func(net.Conn) tcpsock.State { return *state }},
 		limit: func(_ net.Conn, d time.Duration) (lift func()) {
-			before := backoff
-			backoff = d
-			return func() { backoff = before }
+			before := *backoff
+			*backoff = d
+			return func() { *backoff = before }
 		},
 	}
+}
+
+func TestStragglersBackoffIsLimited(t *testing.T) {
+	var state tcpsock.State
+	backoff, now := unlimited, time.Now()
+	s := oneClient(&state, &backoff)
 	stalled := func(backoff time.Duration) tcpsock.State { return tcpsock.State{Waiting: true, Backoff: backoff} }
 	for _, step := range []struct {
 		client      string
@@ -51,5 +57,23 @@ func TestStragglersBackoffIsLimited(t *testing.T) {
 	}
 	if s.release(); backoff != unlimited {
 		t.Errorf("after a stop, the backoff is up to %v; want %v", backoff, unlimited)
+	}
+}
+
+// TestUnlistedStragglerLosesItsLimit: the NATS server keeps sending to a client that it no longer
+// lists, and then closes the socket. The second stall is too old to have had a limit.
+func TestUnlistedStragglerLosesItsLimit(t *testing.T) {
+	for _, pause := range []time.Duration{maxBackoff, time.Minute} {
+		backoff, now := unlimited, time.Now()
+		s := oneClient(&tcpsock.State{Backoff: pause}, &backoff)
+		for range 2 {
+			s.expect(now)
+			now = now.Add(searchPeriod)
+			s.searchIfDue(now)
+			s.clients.list = only()
+		}
+		if backoff != unlimited {
+			t.Errorf("after a stall with pauses of %v, the backoff is up to %v; want %v", pause, backoff, unlimited)
+		}
 	}
 }
