@@ -58,13 +58,13 @@ func ResendAfter(conn net.Conn, d time.Duration) {
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_THIN_LINEAR_TIMEOUTS, 1)
 }
 
-// patience replaces the kernel's timeout for a silent connection while its backoff is limited. The
-// kernel derives its own from the longest pause, and would give up after 14 s, or after 6 s with
-// net.ipv4.tcp_retries2=5. This is about how long it keeps sending for a closed socket.
-const patience = 100 * time.Second
+// userTimeout is a connection's TCP_USER_TIMEOUT while its backoff is limited. The kernel otherwise
+// derives a timeout from the longest pause, and would give up after 14 s, or after 6 s with
+// net.ipv4.tcp_retries2=5. The value is about how long it retransmits for a closed socket.
+const userTimeout = 100 * time.Second
 
 // LimitBackoff limits the pause between retransmissions, which otherwise keeps doubling, until lift
-// restores the connection's settings. If it is closed before that, the kernel discards its unsent
+// restores the connection's settings. If conn is closed before that, the kernel discards its unsent
 // data once the other end stops reading for a few seconds. It needs Linux 6.15.
 func LimitBackoff(conn net.Conn, d time.Duration) (lift func()) {
 	longest, ok := tcpOption(conn, unix.TCP_RTO_MAX_MS)
@@ -72,7 +72,7 @@ func LimitBackoff(conn net.Conn, d time.Duration) (lift func()) {
 		return func() {}
 	}
 	timeout, _ := tcpOption(conn, unix.TCP_USER_TIMEOUT)
-	setOption(conn, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(patience.Milliseconds()))
+	setOption(conn, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds()))
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, int(d.Milliseconds()))
 	return func() {
 		setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, longest)
