@@ -51,7 +51,7 @@ func TestHasWrongDates(t *testing.T) {
 			t.Fatal(err)
 		}
 		s, stop := natstest.StartBroker(t, func(o *server.Options) {
-			o.TLSConfig, o.TLSTimeout = &tls.Config{Certificates: []tls.Certificate{cert}}, natstest.Timeout.Seconds()
+			o.TLSConfig = &tls.Config{Certificates: []tls.Certificate{cert}}
 		})
 		roots := x509.NewCertPool()
 		if c.trusted {

@@ -100,7 +100,7 @@ func TestTLSFirst(t *testing.T) {
 // that has handshake_first.
 func TestTLSFirstFromContext(t *testing.T) {
 	config, ca := localhostTLS(t)
-	s, _ := natstest.Serve(t, &server.Options{Port: -1, TLSConfig: config, TLSHandshakeFirst: true, TLSTimeout: clitest.Timeout.Seconds()})
+	s, _ := natstest.Serve(t, &server.Options{Port: -1, TLSConfig: config, TLSHandshakeFirst: true})
 	_, port, _ := net.SplitHostPort(s.Addr().String())
 	home := t.TempDir()
 	t.Setenv("XDG_CONFIG_HOME", home)

@@ -1,6 +1,7 @@
 package natstest
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"sync"
@@ -15,7 +16,7 @@ import (
 func StartBroker(t testing.TB, change ...func(*server.Options)) (s *server.Server, stop func()) {
 	t.Helper()
 	o := &server.Options{MaxPending: 256 << 20, WriteDeadline: Timeout}
-	onLoopback(o) // change may copy o for a reload
+	setDefaults(o) // change may copy o for a reload
 	for _, f := range change {
 		f(o)
 	}
@@ -23,10 +24,10 @@ func StartBroker(t testing.TB, change ...func(*server.Options)) (s *server.Serve
 }
 
 // Serve runs a nats-server on a loopback port until the test ends or stop is called. It chooses a
-// free port if o has none.
+// free port if o has none, and allows [Timeout] for a login unless o sets a limit.
 func Serve(t testing.TB, o *server.Options) (s *server.Server, stop func()) {
 	t.Helper()
-	onLoopback(o)
+	setDefaults(o)
 	for deadline := time.Now().Add(Timeout); ; {
 		s, stop, fatal := serve(t, o)
 		if fatal == "" {
@@ -41,8 +42,10 @@ func Serve(t testing.TB, o *server.Options) (s *server.Server, stop func()) {
 	}
 }
 
-func onLoopback(o *server.Options) {
+func setDefaults(o *server.Options) {
 	o.NoSigs, o.NoLog = true, true
+	// nats-server allows 2 s for each, which a busy host can exceed.
+	o.AuthTimeout, o.TLSTimeout = cmp.Or(o.AuthTimeout, Timeout.Seconds()), cmp.Or(o.TLSTimeout, Timeout.Seconds())
 	if o.Host == "" {
 		o.Host = "127.0.0.1"
 	}

@@ -10,7 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"go.uber.org/goleak"
 
@@ -107,7 +106,7 @@ func TestHandshakeTimeout(t *testing.T) {
 func TestBusyServerCompletesHandshake(t *testing.T) {
 	t.Parallel()
 	const timeout = time.Second
-	broker, _ := natstest.StartBroker(t, func(o *server.Options) { o.AuthTimeout = natstest.Timeout.Seconds() })
+	broker, _ := natstest.StartBroker(t)
 	frozen, busy := faultnet.NewLink(t, broker.Addr().String()), faultnet.NewLink(t, broker.Addr().String())
 	frozen.Stall(faultnet.ToClient)
 	busy.Delay(2*timeout, 0)

@@ -75,7 +75,7 @@ func TestOnlyTheGuardsReadIsNotAnError(t *testing.T) {
 func TestExpectedErrorsAreNotLogged(t *testing.T) {
 	t.Parallel()
 	s, _ := natstest.Serve(t, &server.Options{
-		Port: server.RANDOM_PORT, AllowNonTLS: true, TLSConfig: &tls.Config{}, TLSTimeout: wait.Timeout.Seconds(),
+		Port: server.RANDOM_PORT, AllowNonTLS: true, TLSConfig: &tls.Config{},
 		Users: []*server.User{{Username: "u", Password: "p", Permissions: &server.Permissions{Subscribe: &server.SubjectPermission{Deny: []string{">"}}}}},
 	})
 	var out natstest.LogBuffer

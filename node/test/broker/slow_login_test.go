@@ -87,7 +87,7 @@ func (slowCheck) Check(server.ClientAuthentication) bool {
 // their credentials.
 func TestPingDuringLogin(t *testing.T) {
 	t.Parallel()
-	s, _ := natstest.Serve(t, &server.Options{CustomClientAuthentication: slowCheck{}, AuthTimeout: wait.Timeout.Seconds()})
+	s, _ := natstest.Serve(t, &server.Options{CustomClientAuthentication: slowCheck{}})
 	config := clustertest.Single(t)
 	config.NATS, config.NATSURL = "", s.ClientURL()
 	n := clustertest.StartReady(t, config)
