@@ -24,6 +24,13 @@ func IsTLSRejection(err error) bool {
 		errors.Is(err, nats.ErrTLS) && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF)
 }
 
+// errLoginTimeout matches the server's error, which nats.go compares by its text in lower case.
+var errLoginTimeout = errors.New("nats: authentication timeout")
+
+// IsLoginTimeout reports whether the server has dropped a client because its login came too late.
+// That is no verdict on the credentials: a busy host on either side can cause it.
+func IsLoginTimeout(err error) bool { return errors.Is(err, errLoginTimeout) }
+
 // Action is what a user may do with a subject, in the words of the NATS server.
 type Action string
 

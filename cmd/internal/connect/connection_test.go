@@ -10,8 +10,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -81,5 +84,22 @@ func TestHTTPPortIsDiagnosed(t *testing.T) {
 		if got := new(ServerFlags).hint(nats.RedactError(at, err)); !strings.Contains(got, "it is not a NATS server") {
 			t.Errorf("advice for %v = %q, want it to report that this is not a NATS server", err, got)
 		}
+	}
+}
+
+// TestLateLoginIsDiagnosed: a server that drops a late login is running, and has not rejected the
+// credentials.
+func TestLateLoginIsDiagnosed(t *testing.T) {
+	t.Parallel()
+	strict, _ := natstest.Serve(t, &server.Options{Authorization: "right", AuthTimeout: 0.05})
+	late := faultnet.NewLink(t, strict.Addr().String())
+	late.Stall(faultnet.ToServer)
+	flags := &ServerFlags{Server: late.URL(), User: "right"}
+	_, err := natsgo.Connect(flags.Server, natsgo.Token(flags.User), natsgo.Timeout(natstest.Timeout))
+	if err == nil {
+		t.Fatal("a login that never arrived succeeded")
+	}
+	if got := flags.hint(nats.RedactError(flags.Server, err)); !strings.Contains(got, "authorization.timeout") {
+		t.Errorf("advice for %v = %q, want it to mention authorization.timeout", err, got)
 	}
 }

@@ -1,13 +1,17 @@
 package dial
 
 import (
+	"crypto/tls"
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
@@ -30,5 +34,55 @@ func TestRejectedLoginCallsItsHandlerOnce(t *testing.T) {
 		if !errors.Is(err, nats.ErrAuthorization) || !strings.Contains(err.Error(), "ends with a newline") || calls != 1 {
 			t.Errorf("%s: %v after %d calls; want a hint after 1", name, err, calls)
 		}
+	}
+}
+
+// TestLateLoginIsRetried: nats-server drops a client that has not logged in after 2 s, which a busy
+// host can cause on either side. A login that is always too late is not retried for long.
+func TestLateLoginIsRetried(t *testing.T) {
+	t.Parallel()
+	ca, err := certs.OpenAuthority(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert, err := ca.Issue("server", "127.0.0.1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, secure := range map[string]*tls.Config{"token": nil, "TLS": {Certificates: []tls.Certificate{cert}}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			good, _ := natstest.Serve(t, &server.Options{Authorization: "right", TLSConfig: secure})
+			strict, _ := natstest.Serve(t, &server.Options{Authorization: "right", TLSConfig: secure, AuthTimeout: 0.05, TLSTimeout: 0.05})
+			late := faultnet.NewLink(t, strict.Addr().String())
+			late.Stall(faultnet.ToServer)
+			connect := func(url func() string) error {
+				options := append(Options(), nats.Token("right"), nats.Timeout(time.Second), func(o *nats.Options) error {
+					o.Servers = []string{url()}
+					if secure != nil {
+						o.TLSConfig = &tls.Config{InsecureSkipVerify: true}
+					}
+					return nil
+				})
+				conn, err := ConnectWhile(natstest.Context(t), "", options, func(time.Duration) bool { return true })
+				conn.Close() // accepts nil
+				return err
+			}
+
+			attempts := 0
+			if err := connect(func() string {
+				if attempts++; attempts == 1 {
+					return late.URL()
+				}
+				return "nats://" + good.Addr().String()
+			}); err != nil {
+				t.Errorf("after one late login: %v; want a connection", err)
+			}
+
+			attempts = 0
+			if err := connect(func() string { attempts++; return late.URL() }); err == nil || attempts > 10 {
+				t.Errorf("if every login is late: %v after %d attempts; want an error after a few", err, attempts)
+			}
+		})
 	}
 }
