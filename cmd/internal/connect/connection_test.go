@@ -13,7 +13,6 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -87,15 +86,27 @@ func TestHTTPPortIsDiagnosed(t *testing.T) {
 	}
 }
 
+// muteClient dials connections that discard what is written. A write cannot fail because the server
+// has already hung up, so the client always reads the server's reason.
+type muteClient struct{ net.Conn }
+
+func (muteClient) Dial(network, address string) (net.Conn, error) {
+	conn, err := net.Dial(network, address)
+	if err != nil {
+		return nil, err
+	}
+	return muteClient{conn}, nil
+}
+
+func (muteClient) Write(p []byte) (int, error) { return len(p), nil }
+
 // TestLateLoginIsDiagnosed: a server that drops a late login is running, and has not rejected the
 // credentials.
 func TestLateLoginIsDiagnosed(t *testing.T) {
 	t.Parallel()
 	strict, _ := natstest.Serve(t, &server.Options{Authorization: "right", AuthTimeout: 0.05})
-	late := faultnet.NewLink(t, strict.Addr().String())
-	late.Stall(faultnet.ToServer)
-	flags := &ServerFlags{Server: late.URL(), User: "right"}
-	_, err := natsgo.Connect(flags.Server, natsgo.Token(flags.User), natsgo.Timeout(natstest.Timeout))
+	flags := &ServerFlags{Server: strict.ClientURL(), User: "right"}
+	_, err := natsgo.Connect(flags.Server, natsgo.Token(flags.User), natsgo.Timeout(natstest.Timeout), natsgo.SetCustomDialer(muteClient{}))
 	if err == nil {
 		t.Fatal("a login that never arrived succeeded")
 	}

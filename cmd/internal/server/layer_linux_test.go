@@ -26,7 +26,7 @@ done
 [ -z "$RUNTIME" ] || mount --bind hosts root/etc/hosts
 mount --bind "$1" root/program
 shift
-TMPDIR=/tmp exec unshare --root root /program "$@"`
+GORACE= TMPDIR=/tmp exec unshare --root root /program "$@"`
 
 // TestWarnsAboutDataOutsideAVolume: only data that goes with its container gets the warning, and
 // not data on any overlay.

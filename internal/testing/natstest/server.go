@@ -24,7 +24,7 @@ func StartBroker(t testing.TB, change ...func(*server.Options)) (s *server.Serve
 }
 
 // Serve runs a nats-server on a loopback port until the test ends or stop is called. It chooses a
-// free port if o has none, and allows [Timeout] for a login unless o sets a limit.
+// free port if o has none, and applies [AllowSlowLogins].
 func Serve(t testing.TB, o *server.Options) (s *server.Server, stop func()) {
 	t.Helper()
 	setDefaults(o)
@@ -42,10 +42,16 @@ func Serve(t testing.TB, o *server.Options) (s *server.Server, stop func()) {
 	}
 }
 
+// AllowSlowLogins gives clients [Timeout] for the TLS handshake and for the login, unless o sets a
+// limit. nats-server's default is 2 s, which a busy host can exceed.
+func AllowSlowLogins(o *server.Options) {
+	o.AuthTimeout = cmp.Or(o.AuthTimeout, Timeout.Seconds())
+	o.TLSTimeout = cmp.Or(o.TLSTimeout, Timeout.Seconds())
+}
+
 func setDefaults(o *server.Options) {
 	o.NoSigs, o.NoLog = true, true
-	// nats-server allows 2 s for each, which a busy host can exceed.
-	o.AuthTimeout, o.TLSTimeout = cmp.Or(o.AuthTimeout, Timeout.Seconds()), cmp.Or(o.TLSTimeout, Timeout.Seconds())
+	AllowSlowLogins(o)
 	if o.Host == "" {
 		o.Host = "127.0.0.1"
 	}

@@ -49,7 +49,7 @@ func TestLateLoginIsRetried(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, secure := range map[string]*tls.Config{"token": nil, "TLS": {Certificates: []tls.Certificate{cert}}} {
+	for name, secure := range map[string]*tls.Config{"login": nil, "TLS handshake": {Certificates: []tls.Certificate{cert}}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			good, _ := natstest.Serve(t, &server.Options{Authorization: "right", TLSConfig: secure})

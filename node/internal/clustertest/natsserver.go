@@ -30,6 +30,7 @@ func runNATSServer(file string) error {
 	if err != nil {
 		return err
 	}
+	natstest.AllowSlowLogins(o)
 	s, err := server.NewServer(o)
 	if err != nil {
 		return err

@@ -37,7 +37,12 @@ func reloadable(t *testing.T, conf string) (addr string, reload func(conf string
 		if err := os.WriteFile(file, []byte(listen+conf), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.Reload(); err != nil {
+		o, err := server.ProcessConfigFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		natstest.AllowSlowLogins(o)
+		if err := s.ReloadOptions(o); err != nil {
 			t.Fatal(err)
 		}
 	}
