@@ -63,7 +63,7 @@ func ClusterConfigs(t testing.TB, size int, adjust ...func(*node.Config)) (confi
 		c := Single(t)
 		c.ID = fmt.Sprintf("n%d", i+1)
 		c.Peers, c.Raft = peers, peers[c.ID]
-		c.ElectionTimeout, Tuning(&c).RoutePing = ElectionTimeout, routePing
+		c.ElectionTimeout = ElectionTimeout
 		c.Routes, c.JoinRoutes, c.ClusterSecret = routes[i], routes, "not a secret"
 		for _, f := range adjust {
 			f(&c)
@@ -206,11 +206,11 @@ func BootstrapConfigs(t *testing.T, size int) []node.Config {
 // JoinConfig returns the configuration of a node that joins through another node's HTTP URL.
 func JoinConfig(t *testing.T, through *node.Node, id string) node.Config {
 	t.Helper()
-	c := SingleWithHTTP(t)
+	c, member := SingleWithHTTP(t), ConfigOf(through)
 	c.ID, c.Raft, c.Join = id, freeport.Address(t), through.HTTPURL()
-	c.ElectionTimeout = ConfigOf(through).ElectionTimeout
-	if ConfigOf(through).Routes != "" {
-		c.Routes, c.JoinRoutes, c.ClusterSecret = freeport.Address(t), ConfigOf(through).JoinRoutes, ConfigOf(through).ClusterSecret
+	c.ElectionTimeout, Tuning(&c).RoutePing = member.ElectionTimeout, Tuning(&member).RoutePing
+	if member.Routes != "" {
+		c.Routes, c.JoinRoutes, c.ClusterSecret = freeport.Address(t), member.JoinRoutes, member.ClusterSecret
 	}
 	return c
 }
