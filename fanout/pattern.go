@@ -63,6 +63,48 @@ func CheckPattern(pattern string) error {
 	return nil
 }
 
+// maxPatterns is the number of patterns that one watch or one layered consumer accepts.
+const maxPatterns = 16
+
+// CheckPatterns returns an error that wraps [ErrBadPattern] unless there are 1 to 16 valid patterns
+// (see [CheckPattern]), and no key matches two of them.
+func CheckPatterns(patterns ...string) error {
+	switch {
+	case len(patterns) == 0:
+		return fmt.Errorf("%w: no pattern was given; use > to match every key", ErrBadPattern)
+	case len(patterns) > maxPatterns:
+		return fmt.Errorf("%w: there are %d patterns, and the limit is %d; combine some with a wildcard", ErrBadPattern, len(patterns), maxPatterns)
+	}
+	for i, pattern := range patterns {
+		if err := CheckPattern(pattern); err != nil {
+			return err
+		}
+		for _, earlier := range patterns[:i] {
+			if overlap(PlainBlanks(earlier), PlainBlanks(pattern)) {
+				return fmt.Errorf("%w: %q and %q overlap; drop or narrow one, so that no key matches both", ErrBadPattern, earlier, pattern)
+			}
+		}
+	}
+	return nil
+}
+
+// overlap reports whether a subject can match both of two valid patterns.
+func overlap(a, b string) bool {
+	for {
+		x, restA, moreA := strings.Cut(a, ".")
+		y, restB, moreB := strings.Cut(b, ".")
+		switch {
+		case x == ">" || y == ">":
+			return true
+		case x != y && x != "*" && y != "*":
+			return false
+		case !moreA || !moreB:
+			return moreA == moreB
+		}
+		a, b = restA, restB
+	}
+}
+
 // shortestMatch returns the length of the shortest key that a valid pattern can match. Each escape
 // and each wildcard stands for at least one byte.
 func shortestMatch(pattern string) int {

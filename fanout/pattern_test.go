@@ -212,3 +212,33 @@ func TestUnionFilter(t *testing.T) {
 		}
 	}
 }
+
+// TestCheckPatterns: a set of patterns is valid if each one is, no key matches two, and there are at
+// most 16.
+func TestCheckPatterns(t *testing.T) {
+	const sixteen = "a b c d e f g h i j k l m n o p"
+	for patterns, want := range map[string]string{
+		"a.>":                      "",
+		"a.> b.> ab.> a":           "",
+		"a.* a.*.* a.*.*.>":        "",
+		"*.a *.b":                  "",
+		sixteen:                    "",
+		sixteen + " q":             "there are 17 patterns, and the limit is 16",
+		"":                         "no pattern",
+		"a.> b.":                   `"b.>"`,
+		"a a":                      `"a" and "a" overlap`,
+		"a.> b.> a.b.>":            `"a.>" and "a.b.>" overlap`,
+		"a.b a.>":                  "overlap",
+		"a.* *.b":                  "overlap",
+		"a >":                      "overlap",
+		"a%C2%A0.> a%C2%A0.%2Eb.*": "overlap",
+	} {
+		err := CheckPatterns(strings.Fields(patterns)...)
+		if want == "" && err != nil || want != "" && (!errors.Is(err, ErrBadPattern) || !strings.Contains(err.Error(), want)) {
+			t.Errorf("CheckPatterns(%s) = %v, want %q", patterns, err, want)
+		}
+	}
+	if CheckPatterns("a%C2%A0.>", "a\u00a0.>") == nil {
+		t.Error("two spellings of one pattern do not overlap")
+	}
+}
