@@ -90,9 +90,10 @@ func TestPrefixRevertSkipsKeysWithATTL(t *testing.T) {
 	visit(t, ctx, "#history/shop.>")
 	awaitText(t, ctx, "#timeline article", "bad")
 	do(t, ctx, click("#timeline article:first-child button"))
-	awaitText(t, ctx, "#plan-note", "Skipped because of a TTL: shop.held, shop.notice.")
+	awaitText(t, ctx, "#plan-note", "Skipped because of a TTL: shop.held. Cannot revert shop.notice, ")
 	do(t, ctx, click("#plan-apply"))
 	awaitText(t, ctx, "#timeline-note", "Reverted 1 key")
+	awaitText(t, ctx, "#timeline-note", "Cannot revert shop.notice, ")
 	wantStored(t, n, "shop.a", "good")
 }
 

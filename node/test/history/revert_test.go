@@ -98,6 +98,24 @@ func TestRevertNamesMissingVersions(t *testing.T) {
 	}
 }
 
+// TestRevertFailsForAKeyThatBecamePermanent: it would keep the value that the revert should remove.
+func TestRevertFailsForAKeyThatBecamePermanent(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	ctx, c := wait.Bounded(t), clientOf(t, n, "ann")
+	clustertest.Put(t, n, "notice", "none")
+	must(c.Put(ctx, "notice", []byte("brief"), nats.TTL(time.Hour)))(t)
+	good := clustertest.Put(t, n, "host", "good")
+	clustertest.Put(t, n, "host", "bad")
+	clustertest.Put(t, n, "notice", "bad")
+	plan, err := c.PlanRevert(ctx, ">", good)
+	if missing, ok := errors.AsType[*nats.MissingVersionsError](err); !ok || !slices.Equal(missing.Keys, []string{"notice"}) {
+		t.Errorf("PlanRevert returns %v, want an error about the key notice", err)
+	}
+	must(c.Revert(ctx, plan))(t)
+	wantKeys(t, n, map[string]string{"host": "good", "notice": "bad"})
+}
+
 func TestRevertLeavesPurgedKeysAlone(t *testing.T) {
 	t.Parallel()
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))

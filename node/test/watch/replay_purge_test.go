@@ -3,7 +3,6 @@ package watch_test
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"strings"
 	"sync"
 	"testing"
@@ -107,22 +106,17 @@ func TestPurgeAllMissesNoKeyThatVanishes(t *testing.T) {
 	}
 }
 
-// wantPurgeWarning purges token.> as the user ops, who lacks a permission for subject. The
-// requested keys are purged all the same, so it only warns.
-func wantPurgeWarning(t *testing.T, n *node.Node, subject string) *nats.Client {
+// wantReplayable purges token.> as the user ops, who lacks a permission for subject.
+func wantReplayable(t *testing.T, n *node.Node, subject string) *nats.Client {
 	t.Helper()
-	log := new(clustertest.Log)
 	conn := clustertest.Connect(t, n.NATSURL(), append(nats.ClientConn(), natsgo.UserInfo("ops", "secret"))...)
-	c, err := nats.NewClient(nats.ClientOptions{Conn: conn, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	c, err := nats.NewClient(nats.ClientOptions{Conn: conn})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	if _, err := c.PurgeAll(wait.Bounded(t), "token.>"); err != nil {
-		t.Errorf("PurgeAll returns %v, want only a warning", err)
-	}
-	if lines := log.Lines("can still be replayed"); len(lines) != 1 || !strings.Contains(lines[0], subject) {
-		t.Errorf("the warnings are %q, want one about %s", lines, subject)
+	if _, err := c.PurgeAll(wait.Bounded(t), "token.>"); !errors.Is(err, nats.ErrReplayable) || !strings.Contains(err.Error(), subject) {
+		t.Errorf("PurgeAll returns %v, want ErrReplayable about %s", err, subject)
 	}
 	return c
 }
@@ -143,7 +137,7 @@ func TestPurgeAllWithoutAcknowledgements(t *testing.T) {
 		putAndDelete(t, n, fmt.Sprintf("token.x.%0500d", i))
 	}
 	from := clustertest.Put(t, n, "token.live", "secret") - 1
-	c := wantPurgeWarning(t, n, "kv.ack.")
+	c := wantReplayable(t, n, "kv.ack.")
 	wantNext(t, startFrom(t, c, "token.live", from, nats.WatchOptions{}), "gone")
 }
 
@@ -167,7 +161,7 @@ func TestPurgeAllContinuesPastForbiddenKeys(t *testing.T) {
 		}
 	}
 	putAndDelete(t, n, allowed...)
-	c := wantPurgeWarning(t, n, "kv.delete.token.root.")
+	c := wantReplayable(t, n, "kv.delete.token.root.")
 	for _, key := range allowed {
 		wantNext(t, startFrom(t, c, key, from, nats.WatchOptions{}), "gone")
 	}
