@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"math/bits"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -313,7 +314,7 @@ type patternIndex struct {
 		Count() uint32
 		collect(subject string, buf []*watcher) []*watcher
 	}
-	count atomic.Int64 // number of watchers in matcher
+	count atomic.Int64 // number of patterns in matcher
 
 	mu         sync.Mutex
 	everything atomic.Pointer[watcher] // first watcher of >; written with mu held
@@ -331,10 +332,12 @@ const everyKey = ">"
 
 func (x *patternIndex) add(w *watcher) {
 	if w.filter != everyKey {
-		if err := x.matcher.Insert(w.filter, w); err != nil {
-			panic(fmt.Sprintf("fanout: bug: the matcher rejects the valid pattern %q: %v", w.filter, err))
+		for pattern := range strings.SplitSeq(w.filter, " ") {
+			if err := x.matcher.Insert(pattern, w); err != nil {
+				panic(fmt.Sprintf("fanout: bug: the matcher rejects the valid pattern %q: %v", pattern, err))
+			}
+			x.count.Add(1)
 		}
-		x.count.Add(1)
 		return
 	}
 	x.mu.Lock()
@@ -344,8 +347,10 @@ func (x *patternIndex) add(w *watcher) {
 
 func (x *patternIndex) remove(w *watcher) {
 	if w.filter != everyKey {
-		if err := x.matcher.Remove(w.filter, w); err == nil {
-			x.count.Add(-1)
+		for pattern := range strings.SplitSeq(w.filter, " ") {
+			if err := x.matcher.Remove(pattern, w); err == nil {
+				x.count.Add(-1)
+			}
 		}
 		return
 	}

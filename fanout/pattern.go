@@ -49,6 +49,8 @@ func CheckPattern(pattern string) error {
 			}
 		case token == "":
 			return fmt.Errorf("%w: %q has an empty token; dots separate tokens, so write %%2E for a literal dot there", ErrBadPattern, pattern)
+		case strings.HasPrefix(token, "*,"), strings.HasPrefix(token, ">,"):
+			return fmt.Errorf("%w: %q: a comma does not separate patterns; pass each one separately", ErrBadPattern, pattern)
 		case strings.ContainsAny(token, "*>"):
 			return fmt.Errorf("%w: %q: * and > match whole tokens; write %%2A or %%3E for the character itself", ErrBadPattern, pattern)
 		default:

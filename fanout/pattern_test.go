@@ -28,6 +28,8 @@ var patterns = []struct {
 	{"*.%2E%2E", ""},
 	{"*.%2Ea%2E", ""},
 	{"a%20b.*", ""},
+	{"cn=a,dc=b.*", ""},
+	{"a.>,b.>", "a comma does not separate patterns"},
 	{"é.*", ""},
 	{strings.Repeat("%FF", MaxKeyBytes), ""},
 	{strings.Repeat("a", MaxKeyBytes-2) + ".*", ""},

@@ -86,6 +86,8 @@ func TestPermissionsOverHTTP(t *testing.T) {
 		{"app", "GET /v1/kv?match=*.k", "publish on kv.list"},
 		{"app", "HEAD /v1/watch?match=app.>&initial", ""},
 		{"app", "HEAD /v1/watch?match=app.k", ""},
+		{"app", "HEAD /v1/watch?match=app.k&match=app.l.>&initial", ""},
+		{"app", "HEAD /v1/watch?match=app.k&match=other.k", "subscribe on watch.other.k"},
 		{"app", "HEAD /v1/watch?match=*.k", "subscribe on watch.*.k"},
 		{"app", "HEAD /v1/watch?match=>", "subscribe on watch.>"},
 		{"app", "GET /metrics", "publish on kv.node.metrics"},
@@ -259,6 +261,25 @@ func TestHTTPWatchFollowsUserPermissions(t *testing.T) {
 	if got := next(admin); !strings.Contains(got, "last.k") {
 		t.Errorf("the watch of a remaining user received %q, want last.k", got)
 	}
+}
+
+// TestHTTPWatchChecksEachPattern: a pattern gains no right from the one before it.
+func TestHTTPWatchChecksEachPattern(t *testing.T) {
+	t.Parallel()
+	config := clustertest.SingleWithHTTP(t)
+	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(
+		`{user: app, password: secret, permissions: {publish: ["kv.list.app", "kv.since.app"], subscribe: {allow: "watch.>", deny: "watch.live.secret"}}}`))
+	n := clustertest.StartReady(t, config)
+	url := strings.Replace(n.HTTPURL(), "://", "://app:secret@", 1) + "/v1/watch?match=app.>&match=live.>"
+	if got := clustertest.Do(t, "HEAD", url+"&initial", ""); got.Code != http.StatusForbidden {
+		t.Errorf("initial values without the right to list one pattern: %+v, want 403", got)
+	}
+	position := clustertest.Put(t, n, "app.k", "v")
+	clustertest.Put(t, n, "live.past", "v")
+	s := clustertest.WatchHTTP(t, url, fmt.Sprint(position))
+	clustertest.Put(t, n, "live.secret", "v")
+	clustertest.Put(t, n, "live.k", "v")
+	s.Wants("reset", "put live.k v")
 }
 
 // TestHTTPPermissionsMatchNATS compares HTTP's decisions with the NATS server's, for permissions of
