@@ -244,17 +244,6 @@ func TestRunOnceStartsItsProgramOnce(t *testing.T) {
 	}
 }
 
-func TestProbationWithoutCacheWarns(t *testing.T) {
-	t.Parallel()
-	url := clitest.StartNode(t).NATSURL()
-	for flags, warns := range map[string]bool{"": false, "--probation 20s": true, "--probation=1s --cache " + t.TempDir() + "/keys": false} {
-		code, _, stderr := clitest.Run(t, append([]string{"run", "app.>", "-s", url, "--once", "--allow-empty"}, clitest.Fields(flags)...)...)
-		if code != cli.OK || strings.Contains(stderr, "--probation has no effect") != warns {
-			t.Errorf("%q: exit code %d, stderr %q; want a warning: %v", flags, code, stderr, warns)
-		}
-	}
-}
-
 // TestRunDoesNotBlameKeysForSignal: if a forwarded signal kills the program during its probation,
 // run exits as it does without a cache.
 func TestRunDoesNotBlameKeysForSignal(t *testing.T) {

@@ -20,6 +20,9 @@ func (c Codec) envEntry(name string, e Entry) ([]byte, error) {
 	value := string(e.Value)
 	switch {
 	case plainEnv.MatchString(value):
+	case !c.ShellQuoting && !isPortable(value):
+		return nil, fmt.Errorf("no quoting of the value of %s suits all readers of .env files; pass --shell-quoting if a shell or watchcast import reads it, "+
+			"or else use a .json file, or start the program with watchcast run", fanout.SubjectForm(e.Key))
 	case !strings.Contains(value, "'"):
 		value = "'" + value + "'"
 	default:
@@ -33,21 +36,13 @@ var (
 	envEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `$`, `\$`, "`", "\\`")
 )
 
-// misreadEnv returns the common reader of .env files that gets a value wrong as [Codec.envEntry]
-// quotes it, or "". No quoting of these values suits all readers, so the shell's wins.
-func misreadEnv(value []byte) string {
-	doubleQuoted := bytes.ContainsRune(value, '\'')
-	switch {
-	case bytes.ContainsRune(value, '\r'), doubleQuoted && bytes.ContainsAny(value, "\\\"$`"):
-		return "node --env-file"
-	case bytes.Contains(value, []byte("${")), bytes.Contains(value, []byte(`\\`)), bytes.HasSuffix(value, []byte(`\`)):
-		return "python-dotenv"
-	}
-	return ""
-}
-
-func misreadWarning(e Entry) string {
-	return fmt.Sprintf("the value of %s is quoted for a shell, and %s would misread it; for that reader use watchcast run, or a .json file", fanout.SubjectForm(e.Key), misreadEnv(e.Value))
+// isPortable reports whether the common readers of .env files also get a value right as
+// [Codec.envEntry] quotes it. No quoting of the other values suits all of them.
+func isPortable(value string) bool {
+	doubleQuoted := strings.Contains(value, "'")
+	nodeMisreads := strings.Contains(value, "\r") || doubleQuoted && strings.ContainsAny(value, "\\\"$`")
+	pythonMisreads := strings.Contains(value, "${") || strings.Contains(value, `\\`) || strings.HasSuffix(value, `\`)
+	return !nodeMisreads && !pythonMisreads
 }
 
 func notText(e Entry, where string) error {

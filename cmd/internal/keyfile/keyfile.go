@@ -68,12 +68,13 @@ type Codec struct {
 	Typed bool
 	// KeepCase does not convert the names in a .env file to upper case.
 	KeepCase bool
+	// ShellQuoting allows values in a .env file that a shell reads correctly, but other parsers do not.
+	ShellQuoting bool
 }
 
-// Encode returns a file that contains the entries in their order, and warnings about values that
-// other programs may misread. If two keys have the same name in the file, the error is a
-// [*SameNameError].
-func (c Codec) Encode(entries []Entry) (data []byte, warnings []string, err error) {
+// Encode returns a file that contains the entries in their order. If two keys have the same name in
+// the file, the error is a [*SameNameError].
+func (c Codec) Encode(entries []Entry) (data []byte, err error) {
 	if c.Format == Env || c.Format == Properties {
 		return c.encodeLines(entries)
 	}
@@ -84,7 +85,7 @@ func (c Codec) Encode(entries []Entry) (data []byte, warnings []string, err erro
 		root.Children = nested(entries)
 	}
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	switch c.Format {
 	case JSON:
@@ -98,7 +99,7 @@ func (c Codec) Encode(entries []Entry) (data []byte, warnings []string, err erro
 	default:
 		_, err = ParseFormat(string(c.Format))
 	}
-	return data, nil, err
+	return data, err
 }
 
 func checkDistinct(entries []Entry) error {
@@ -112,28 +113,25 @@ func checkDistinct(entries []Entry) error {
 }
 
 // encodeLines encodes the formats that have one assignment per key, and no types.
-func (c Codec) encodeLines(entries []Entry) (data []byte, warnings []string, err error) {
+func (c Codec) encodeLines(entries []Entry) (data []byte, err error) {
 	taken := make(names, len(entries))
 	for _, e := range entries {
 		name, line := c.propertyName(e.Key), c.propertiesEntry
 		e.Value = c.Text(e.Value)
 		if c.Format == Env {
 			if name, err = c.EnvName(e.Key); err != nil {
-				return nil, nil, err
+				return nil, err
 			}
 			line = c.envEntry
-			if misreadEnv(e.Value) != "" {
-				warnings = append(warnings, misreadWarning(e))
-			}
 		}
 		if err := taken.add(name, e.Key); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		text, err := line(name, e)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		data = append(data, text...)
 	}
-	return data, warnings, nil
+	return data, nil
 }

@@ -67,7 +67,7 @@ func TestTypedRoundTrip(t *testing.T) {
 		marshal   func(any) ([]byte, error)
 		unmarshal func([]byte, any) error
 	}{JSON: {json.Marshal, json.Unmarshal}, YAML: {yaml.Marshal, yaml.Unmarshal}, TOML: {toml.Marshal, toml.Unmarshal}} {
-		c, checked := Codec{Format: format, Typed: true}, 0
+		c, checked := Codec{Format: format, Typed: true, ShellQuoting: true}, 0
 		for seed := range uint64(2000) {
 			in, err := library.marshal(randomDocument{rand.New(rand.NewPCG(seed, 1)), format != TOML}.object(4))
 			want, got := map[string]any{}, map[string]any{}
@@ -82,7 +82,7 @@ func TestTypedRoundTrip(t *testing.T) {
 				t.Fatalf("%s, seed %d: %v in\n%s", format, seed, err, in)
 			}
 			slices.SortFunc(file.Entries, func(a, b Entry) int { return strings.Compare(a.Key, b.Key) }) // as the store does
-			out, _, err := c.Encode(file.Entries)
+			out, err := c.Encode(file.Entries)
 			if err == nil {
 				err = library.unmarshal(out, &got)
 			}
@@ -150,7 +150,7 @@ func TestTypedExport(t *testing.T) {
 			key, value, _ := strings.Cut(pair, "=")
 			entries = append(entries, Entry{Key: key, Value: []byte(value)})
 		}
-		data, _, err := Codec{Format: c.format, Typed: true}.Encode(entries)
+		data, err := Codec{Format: c.format, Typed: true}.Encode(entries)
 		if err != nil {
 			data = []byte("error: " + err.Error())
 		}
@@ -170,8 +170,8 @@ func TestTypedFlatFilesKeepTheirKeys(t *testing.T) {
 		{Key: "y%2F", Value: []byte("text")},
 	}
 	for _, format := range []Format{Env, Properties} {
-		c := Codec{Format: format, Typed: true}
-		data, _, err := c.Encode(entries)
+		c := Codec{Format: format, Typed: true, ShellQuoting: true}
+		data, err := c.Encode(entries)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -157,12 +157,9 @@ func (f *exportFlags) write(stdout io.Writer, reporter *connect.Reporter, format
 	if format == directory {
 		return asUsageError(keyfile.WriteDir(f.To, entries))
 	}
-	data, warnings, err := f.Codec(format).Encode(entries)
+	data, err := f.Codec(format).Encode(entries)
 	if err != nil {
 		return asUsageError(err)
-	}
-	for _, warning := range warnings {
-		reporter.Printf("%s", warning)
 	}
 	if f.To == "" {
 		_, err = stdout.Write(data)

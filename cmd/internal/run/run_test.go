@@ -73,16 +73,28 @@ func TestRunPrints(t *testing.T) {
 	}
 }
 
-// TestRunWarnsAboutPath: a key that replaces PATH takes precedence, but causes a warning.
-func TestRunWarnsAboutPath(t *testing.T) {
+// TestRunReplacesPathOnlyOnPurpose: app.path is rarely meant as the list of program directories.
+func TestRunReplacesPathOnlyOnPurpose(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
-	clitest.Put(t, n, "app.path", "/none")
-	clitest.Put(t, n, "app.db.path", "/data")
-	var stdout, stderr bytes.Buffer
-	code := Run(t.Context(), []string{"-s", n.NATSURL(), "app.>", "--", "sh", "-c", "echo $PATH $DB_PATH"}, nil, &stdout, &stderr)
-	if code != cli.OK || stdout.String() != "/none /data\n" || !strings.Contains(stderr.String(), "the key app.path replaces PATH") || strings.Count(stderr.String(), "\n") != 1 {
-		t.Errorf("exit code %d, printed %q, stderr %q", code, &stdout, &stderr)
+	clitest.Put(t, n, "app.path", "/data")
+	clitest.Put(t, n, "meant.PATH", "/none")
+	clitest.Put(t, n, "meant.db.path", "/data")
+	for _, c := range []struct {
+		flags       string
+		code        int
+		out, stderr string
+	}{
+		{"app.>", cli.Failed, "", "the key app.path would replace PATH"},
+		{"meant.>", cli.OK, "/none /data\n", ""},
+		{"meant.> --probation 1s", cli.Usage, "", "--probation needs --cache"},
+	} {
+		var stdout, stderr bytes.Buffer
+		args := append(strings.Fields(c.flags), "-s", n.NATSURL(), "--", "sh", "-c", "echo $PATH $DB_PATH")
+		code := Run(t.Context(), args, nil, &stdout, &stderr)
+		if code != c.code || stdout.String() != c.out || !strings.Contains(stderr.String(), c.stderr) {
+			t.Errorf("%s: exit code %d, printed %q, stderr %q", c.flags, code, &stdout, &stderr)
+		}
 	}
 }
 
