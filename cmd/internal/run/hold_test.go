@@ -16,7 +16,10 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -125,6 +128,29 @@ func TestHoldWaitsForRoom(t *testing.T) {
 	}
 	c.Cancel()
 	c.Wait()
+}
+
+// TestHoldAfterTheClusterIsRebuilt: another client's key is also gone if the whole cluster is.
+func TestHoldAfterTheClusterIsRebuilt(t *testing.T) {
+	t.Parallel()
+	at := freeport.Address(t)
+	start := func() *node.Node { return nodetest.Start(t, func(c *node.Config) { c.NATS = at }) }
+	n := start()
+	clitest.Put(t, n, "svc.web", "another client")
+	c := clitest.StartReading(t, Hold, nil, n.NATSURL(), "svc.web", "here", "--ttl", "1h")
+	c.AwaitStderr("another client changed svc.web")
+	conn := natstest.Dial(t, n.NATSURL())
+	beacons, err := conn.SubscribeSync(nats.Subjects{Watch: "watch"}.Beacon())
+	for range 2 { // the watch has started by then
+		if err == nil {
+			_, err = beacons.NextMsgWithContext(wait.Bounded(t))
+		}
+	}
+	if err = errors.Join(err, n.Close()); err != nil {
+		t.Fatal(err)
+	}
+	n = start()
+	c.Await("the key is held in the new cluster", func() bool { return registered(t, n) })
 }
 
 func TestHoldTCPCheck(t *testing.T) {
