@@ -4,6 +4,7 @@ package clients_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -16,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -177,6 +179,48 @@ func TestDeleteAllWithVanishedKey(t *testing.T) {
 			t.Errorf("deleted %d keys; want 2", deleted)
 		}
 		d.awaitKeys(">", 0)
+	})
+}
+
+// TestDeleteAllTakesOneRevisionIfItFits, also if a key vanishes. A batch may fill only a quarter of
+// the ring.
+func TestDeleteAllTakesOneRevisionIfItFits(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t, func(c *node.Config) { c.Ring.Slots = 1024 })
+		d := startDriver(t, l, nil, intercept(t, n, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if r.Method == http.MethodPost {
+				n.Delete(r.Context(), "k0") // fails after the first time
+			}
+			node.ServeHTTP(w, r)
+		}))
+		for _, keys := range []int{200, 300} {
+			for i := 0; i < keys; i += 100 {
+				var puts []node.Op
+				for k := range 100 {
+					puts = append(puts, node.OpPut(fmt.Sprint("k", i+k), nil))
+				}
+				batch(t, n, puts...)
+			}
+			w, err := n.Watch(wait.Bounded(t), ">", fanout.WithBuffer(keys))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if deleted := result[int](d, "clear", ">"); deleted != keys-1 {
+				t.Fatalf("deleted %d keys; want %d", deleted, keys-1)
+			}
+			revisions := make(map[uint64]bool)
+			for range keys {
+				e, err := w.Next(wait.Bounded(t))
+				if err != nil {
+					t.Fatal(err)
+				}
+				revisions[e.Revision] = true
+			}
+			w.Stop()
+			if fits := keys == 200; fits != (len(revisions) == 2) {
+				t.Errorf("k0 and the other %d keys were deleted in %d revisions", keys-1, len(revisions))
+			}
+		}
 	})
 }
 

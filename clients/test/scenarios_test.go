@@ -319,7 +319,7 @@ func prefixQuota(t *testing.T, _ cluster, drivers []*driver) {
 	}
 }
 
-// deletePrefix: each client deletes more keys than fit in a batch, and no others.
+// deletePrefix: each client deletes hundreds of keys, and no others.
 func deletePrefix(t *testing.T, _ cluster, drivers []*driver) {
 	const batches, size = 3, 100
 	for _, d := range drivers {
