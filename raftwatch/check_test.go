@@ -42,7 +42,13 @@ func TestForgottenChanges(t *testing.T) {
 	}
 	n.startRaft()
 	c.apply("a=1 b=1 c=1 d=1 e=1")
-	c.apply("-a -e " + strings.Repeat("x", fanout.MaxKeyBytes) + "=1") // the key is ignored
+	long := strings.Repeat("x", fanout.MaxKeyBytes)
+	c.apply(long + "=1")
+	if err := n.machine.CheckChanges(); !errors.Is(err, fanout.ErrKeyTooLong) {
+		t.Errorf("with a key that is too long, CheckChanges returns %v; want ErrKeyTooLong", err)
+	}
+	c.apply("-" + long)
+	c.apply("-a -e")
 	if err := n.machine.CheckChanges(); err != nil {
 		t.Errorf("all changes were reported, but CheckChanges returns %v", err)
 	}
