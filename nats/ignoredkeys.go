@@ -2,6 +2,7 @@ package nats
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -34,7 +35,6 @@ type ignoredKeys struct {
 	// Used only by decode.
 	states int                 // that were decoded without an error
 	known  map[ignoredName]int // the value of states when each name was last seen
-	tags   map[typed.ForeignTag]bool
 	limit  *rate.Limiter
 
 	mu      sync.Mutex  // held while logging, so that no line follows Settings.Close
@@ -48,22 +48,25 @@ type ignoredName struct{ key, part string }
 
 func newIgnoredKeys(a *applier) *ignoredKeys {
 	return &ignoredKeys{
-		applier: a, known: make(map[ignoredName]int), tags: make(map[typed.ForeignTag]bool),
+		applier: a, known: make(map[ignoredName]int),
 		limit: rate.NewLimiter(rate.Every(ignoredInterval), ignoredBurst),
 	}
 }
 
-// decode calls [fanout.State.Decode], and logs what that ignores. Only one goroutine at a time
-// calls it. The application is starting until it has accepted a state, which can be the cache
-// file's after it has rejected the source's.
+// decode calls [fanout.State.Decode], and logs what that ignores. It rejects a key that another
+// library's tag assigns to a field, because that field would keep its default. Only one goroutine
+// at a time calls it. The application is starting until it has accepted a state, which can be the
+// cache file's after it has rejected the source's.
 func (k *ignoredKeys) decode(state *fanout.State, prefix string, target any, starting bool) error {
 	added := make(map[ignoredName]int)
 	var shown []string
+	var misnamed error
 	present, internal := 0, 0
 	err := state.Decode(prefix, typed.Checked{Target: target, Ignored: func(n *typed.Node, tag typed.ForeignTag) {
 		name := ignoredName{n.Key, n.Part()}
 		if tag != (typed.ForeignTag{}) {
-			k.warnAboutTag(n.Key, tag)
+			misnamed = fmt.Errorf("%s sets no field, because it matches only the %s tag of the field %s; put that name in a json tag, or remove the key",
+				name, tag.Library, tag.Field)
 		} else if _, ok := k.known[name]; ok {
 			k.known[name] = k.states
 			present++
@@ -76,7 +79,7 @@ func (k *ignoredKeys) decode(state *fanout.State, prefix string, target any, sta
 			}
 		}
 	}})
-	if err != nil {
+	if err = cmp.Or(err, misnamed); err != nil {
 		return err // decoding has not reached every key, and the rejection is logged
 	}
 	if len(k.known) > present+ignoredGone {
@@ -121,14 +124,6 @@ func firstSetting(n *typed.Node, inLock bool) (key string, skipped int) {
 		skipped += under
 	}
 	return "", skipped
-}
-
-func (k *ignoredKeys) warnAboutTag(key string, tag typed.ForeignTag) {
-	if !k.tags[tag] {
-		k.tags[tag] = true
-		k.applier.log.Warn(fmt.Sprintf("ignoring %s, which matches only the %s tag of the field %s; put that name in a json tag",
-			tag.Name, tag.Library, tag.Field), "key", key)
-	}
 }
 
 // warn logs new names as soon as the limit allows. Dropping them instead would hide a mistake that
