@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 )
 
@@ -24,6 +25,15 @@ func (c *Config) checkEmptyStart() error {
 	}
 	return fmt.Errorf("%w %s: it is empty, and --raft alone bootstraps no cluster; if its disk is not mounted, mount it; "+
 		"otherwise pass --join to join a cluster, or --peers to bootstrap a new one", ErrDataDir, c.DataDir)
+}
+
+// checkLoneMember returns an error if a member of a larger cluster has a configuration that
+// bootstraps alone. It is safe as long as it has its data, so it still starts.
+func (c *Config) checkLoneMember() error {
+	if remedy := c.loneBootstrap(); remedy != "" && len(raftstore.ReadMembers(&datadir.Dir{Path: c.DataDir})) > 1 {
+		return errs.BadConfig("with these flags, this member would bootstrap a second cluster if it lost its disk; %s", remedy)
+	}
+	return nil
 }
 
 // loneBootstrap returns how to change a configuration with which an empty node would bootstrap a

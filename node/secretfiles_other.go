@@ -2,5 +2,5 @@
 
 package node
 
-// saferMode returns "", because on this platform a file's mode does not show who can read it.
-func saferMode(string) string { return "" }
+// isExposed returns false, because on this platform a file's mode does not show who can read it.
+func isExposed(string) bool { return false }

@@ -5,29 +5,38 @@ package node
 import (
 	"io/fs"
 	"os"
+	"path/filepath"
 	"syscall"
 )
 
-// saferMode returns the chmod argument that stops other users from reading or changing a secret
-// file, or "" if the file is safe.
-func saferMode(file string) string {
+// isExposed reports whether every user on this host can read or change a file.
+func isExposed(file string) bool {
 	info, err := os.Stat(file)
 	if err != nil || !info.Mode().IsRegular() {
-		return ""
+		return false
 	}
-	return saferThan(info.Mode(), info.Sys().(*syscall.Stat_t).Uid, uint32(os.Geteuid()))
+	return exposes(info.Mode(), info.Sys().(*syscall.Stat_t).Uid, uint32(os.Geteuid())) && othersReach(file)
 }
 
-// saferThan is [saferMode] for a file that belongs to owner, in a process that runs as self.
-// Kubernetes and Docker mount secrets as world-readable files owned by root, so read access is not
-// reported for those.
-func saferThan(mode fs.FileMode, owner, self uint32) string {
+// exposes reports whether a mode exposes a file that belongs to owner, in a process that runs as
+// self. Kubernetes and Docker mount secrets as world-readable files owned by root, so read access
+// does not count for those.
+func exposes(mode fs.FileMode, owner, self uint32) bool {
 	readable, writable := mode&0o004 != 0, mode&0o002 != 0
-	switch {
-	case owner == self && (writable || readable && owner != 0):
-		return "600"
-	case writable:
-		return "o-w" // with 600 this process could not read the file
+	return writable || readable && owner == self && owner != 0
+}
+
+// othersReach reports whether every user may enter all the directories above a file.
+func othersReach(file string) bool {
+	path, err := filepath.Abs(file)
+	if err == nil {
+		path, err = filepath.EvalSymlinks(path)
 	}
-	return ""
+	for err == nil && path != filepath.Dir(path) {
+		path = filepath.Dir(path)
+		if info, err := os.Stat(path); err == nil && info.Mode()&0o001 == 0 {
+			return false
+		}
+	}
+	return true
 }

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestAllSecretFiles: the warning covers every kind of secret file, and no other file.
+// TestAllSecretFiles: the check covers every kind of secret file, and no other file.
 func TestAllSecretFiles(t *testing.T) {
 	t.Parallel()
 	c := Config{
@@ -28,30 +28,30 @@ func TestAllSecretFiles(t *testing.T) {
 }
 
 // TestSecretMounts: Kubernetes and Docker mount secrets world-readable and owned by root, which
-// causes no warning. A world-readable file of the node's own user does.
+// is accepted. A world-readable file of the node's own user is not.
 func TestSecretMounts(t *testing.T) {
 	t.Parallel()
 	const root, user, other = 0, 1000, 1001
 	for _, c := range []struct {
 		mode        fs.FileMode
 		owner, self uint32
-		want        string
+		want        bool
 	}{
-		{0o444, root, root, ""},
-		{0o644, root, root, ""},
-		{0o444, root, user, ""},
-		{0o644, root, user, ""},
-		{0o640, root, user, ""},
-		{0o644, other, root, ""},
-		{0o600, user, user, ""},
-		{0o660, user, user, ""},
-		{0o644, user, user, "600"},
-		{0o666, user, user, "600"},
-		{0o666, root, root, "600"},
-		{0o666, root, user, "o-w"},
+		{0o444, root, root, false},
+		{0o644, root, root, false},
+		{0o444, root, user, false},
+		{0o644, root, user, false},
+		{0o640, root, user, false},
+		{0o644, other, root, false},
+		{0o600, user, user, false},
+		{0o660, user, user, false},
+		{0o644, user, user, true},
+		{0o666, user, user, true},
+		{0o666, root, root, true},
+		{0o666, root, user, true},
 	} {
-		if got := saferThan(c.mode, c.owner, c.self); got != c.want {
-			t.Errorf("mode %o of user %d, in a process of user %d: chmod %q, want %q", c.mode, c.owner, c.self, got, c.want)
+		if got := exposes(c.mode, c.owner, c.self); got != c.want {
+			t.Errorf("mode %o of user %d, in a process of user %d: exposed = %t, want %t", c.mode, c.owner, c.self, got, c.want)
 		}
 	}
 }

@@ -61,7 +61,7 @@ func TestCheck(t *testing.T) {
 			[]string{
 				`unknown flag --natz`, `--max-clients: .*few`, `--max-payload: .*many`, `--ring-events: .*many`, `--log-level must be`,
 				`contains "natz", which is not a flag; did you mean "nats"`, `contains "idd", which is not a flag; did you mean "id"`,
-				`unknown environment variable WATCHCAST_NODE_ID; did you mean WATCHCAST_ID`, `--id is "n 2"`, `--http is "localhost"`, `--kv-root`,
+				`unknown environment variable WATCHCAST_NODE_ID; rename it to WATCHCAST_ID`, `--id is "n 2"`, `--http is "localhost"`, `--kv-root`,
 				`192\.0\.2\.7:4222 for NATS: this host does not have that address`, `this directory belongs to node "n1", not "n 2"`,
 			}},
 		{"a cluster without a secret", nil, []string{"--dev", "--id", "n1", "--peers", "n1=127.0.0.1,n2=127.0.0.2"}, []string{`--cluster-secret \(or WATCHCAST_CLUSTER_SECRET\) is 0 bytes; `}},

@@ -166,25 +166,31 @@ func TestSettingsPrecedence(t *testing.T) {
 	}
 }
 
-// TestMisspeltVariable: the node warns about variables that are almost its own, but not about other
-// commands' variables, or those that Kubernetes sets for a service called watchcast.
+// TestMisspeltVariable: variables that are almost the node's own keep it from starting, unless it
+// has data. Those of other commands do not, nor those that Kubernetes sets for a service called
+// watchcast.
 func TestMisspeltVariable(t *testing.T) {
 	t.Parallel()
-	p := clitest.StartProcess(t, []string{
+	args := clitest.NodeArgs(t.TempDir())
+	env := []string{
 		"WATCHCAST_DATADIR=/data", "WATCHCAST_NODE_ID=n1", "WATCHCAST_ELECTION_TIMEOT=1s",
 		"WATCHCAST_SERVICE_HOST=10.0.0.1", "WATCHCAST_SERVICE_PORT=4222", "WATCHCAST_SERVICE_PORT_NATS=4222", "WATCHCAST_PORT=tcp://10.0.0.1:4222",
 		"WATCHCAST_PORT_4222_TCP=tcp://10.0.0.1:4222", "WATCHCAST_PORT_4222_TCP_ADDR=10.0.0.1", "WATCHCAST_HTTP_PORT=tcp://10.0.0.1:8080", "WATCHCAST_RAFT_SERVICE_HOST=10.0.0.1",
 		"WATCHCAST_SERVER=nats://x", "WATCHCAST_USER=u", "WATCHCAST_PASSWORD=p", "WATCHCAST_CREDS=f", "WATCHCAST_NKEY=f", "WATCHCAST_TLSCERT=f", "WATCHCAST_TLSKEY=f", "WATCHCAST_TLSCA=f",
 		"WATCHCAST_INBOX_PREFIX=x", "WATCHCAST_STATE=1", "WATCHCAST_JSON=1", "WATCHCAST_STATS=1", "WATCHCAST_COUNT=1", "WATCHCAST_HTTP_CA=f", "WATCHCAST_HTTP_USER=u", "WATCHCAST_HTTP_PASSWORD=p", "WATCHCAST_HEALTH_TIMEOUT=1s", "WATCHCAST_MEMBERS_TIMEOUT=1s",
-	}, clitest.NodeArgs(t.TempDir())...)
+	}
+	_, said := clitest.MustRun(t, env, cli.Usage, args...)
+	p := clitest.StartProcess(t, env[3:], args...)
 	p.AwaitReady()
+	p.Kill()
+	clitest.StartProcess(t, env, args...).AwaitReady()
 	var named []string
-	for _, match := range regexp.MustCompile(`variable=(\S+) meant=(\S+)`).FindAllStringSubmatch(p.Stderr.String(), -1) {
+	for _, match := range regexp.MustCompile(`variable (\S+); rename it to (\S+),`).FindAllStringSubmatch(said, -1) {
 		named = append(named, match[1]+" "+match[2])
 	}
 	slices.Sort(named)
 	want := []string{"WATCHCAST_DATADIR WATCHCAST_DATA", "WATCHCAST_ELECTION_TIMEOT WATCHCAST_ELECTION_TIMEOUT", "WATCHCAST_NODE_ID WATCHCAST_ID"}
 	if !slices.Equal(named, want) {
-		t.Errorf("the node's name is %q; want %q", named, want)
+		t.Errorf("the node names the variables %q; want %q", named, want)
 	}
 }

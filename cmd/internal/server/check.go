@@ -35,8 +35,8 @@ func check(name, text string, args []string, stdout, stderr io.Writer) int {
 		}
 		f = &flags{}
 	}
-	for _, m := range f.misspelt {
-		problems = append(problems, fmt.Sprintf("unknown environment variable %s; did you mean %s?", m.Variable, m.Meant))
+	for _, err := range f.variableErrors() {
+		problems = append(problems, err.Error())
 	}
 	if err := f.checkData(); err != nil {
 		problems = append(problems, err.Error())

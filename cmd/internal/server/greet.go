@@ -58,12 +58,17 @@ Ctrl-C stops the node.
 type guide func(server string, f *flags) (watch, put string)
 
 func withNATS(server string, f *flags) (watch, put string) {
-	return fmt.Sprintf("nats sub%s %s.mykey", server, f.WatchRoot), fmt.Sprintf("nats req%s %s.put.mykey hello", server, f.KVRoot)
+	watchRoot, kvRoot := f.roots()
+	return fmt.Sprintf("nats sub%s %s.mykey", server, watchRoot), fmt.Sprintf("nats req%s %s.put.mykey hello", server, kvRoot)
+}
+
+func (f *flags) roots() (watch, kv string) {
+	return cmp.Or(f.WatchRoot, protocol.DefaultWatchRoot), cmp.Or(f.KVRoot, protocol.DefaultKVRoot)
 }
 
 func withWatchcast(server string, f *flags) (watch, put string) {
-	if f.WatchRoot != protocol.DefaultWatchRoot || f.KVRoot != protocol.DefaultKVRoot { // commands warn about only one of them
-		server += " --watch-root " + f.WatchRoot + " --kv-root " + f.KVRoot
+	if watchRoot, kvRoot := f.roots(); watchRoot != protocol.DefaultWatchRoot || kvRoot != protocol.DefaultKVRoot { // commands need both
+		server += " --watch-root " + watchRoot + " --kv-root " + kvRoot
 	}
 	return "watchcast watch" + server + " mykey", "watchcast put" + server + " mykey hello"
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/watchcast/watchcast/internal/certs"
-	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/reload"
 	"github.com/watchcast/watchcast/internal/textfile"
 	"github.com/watchcast/watchcast/nats"
@@ -232,16 +231,6 @@ func withoutCredentials(urls string) string {
 		list[i] = scheme + "://" + server[strings.LastIndexByte(server, '@')+1:]
 	}
 	return strings.Join(list, ",")
-}
-
-// warnOneRoot warns if only one subject root differs from its default. A cluster with the default
-// roots on the same servers would share the other one, and with different event subjects neither
-// cluster could notice that.
-func warnOneRoot(s protocol.Subjects, log *slog.Logger) {
-	if s.Check() == nil && (s.Watch == protocol.DefaultWatchRoot) != (s.KV == protocol.DefaultKVRoot) {
-		log.Warn("only one of --watch-root and --kv-root differs from its default; if another cluster uses these NATS servers, "+
-			"change both, or the clusters share their requests or events", "watch_root", s.Watch, "kv_root", s.KV)
-	}
 }
 
 // isAuthError reports whether a server rejected the node's credentials.

@@ -3,44 +3,50 @@
 package access_test
 
 import (
+	"errors"
 	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestExposedSecretFilesWarning: at startup, a node logs each secret file that other users can
-// change, with the remedy.
-func TestExposedSecretFilesWarning(t *testing.T) {
+// TestExposedSecretFile: a new node does not start with a secret file that other users can change,
+// and a node with data closes it. A file in a private directory is not exposed.
+func TestExposedSecretFile(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	save := func(name string, mode fs.FileMode) string {
+	dir, err := os.MkdirTemp("/tmp", "exposed") // others may be unable to reach t.TempDir
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	chmod := func(path string, mode fs.FileMode) {
 		t.Helper()
-		file := filepath.Join(dir, name)
-		if err := os.WriteFile(file, []byte("secret-of-the-test"), 0o600); err != nil {
+		if err := os.Chmod(path, mode); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.Chmod(file, mode); err != nil { // whatever the umask is
-			t.Fatal(err)
-		}
-		return file
 	}
-	var log clustertest.Log
-	c := clustertest.SingleInMemory(t)
-	c.Raft, c.Logger = "127.0.0.1:0", slog.New(slog.NewTextHandler(&log, nil))
-	c.ClusterSecretFile, c.HTTPTokenFile = save("secrets", 0o666), save("tokens", 0o666)
-	clustertest.Start(t, c)
-	for _, file := range []string{c.ClusterSecretFile, c.HTTPTokenFile} {
-		lines := log.Lines(file)
-		if len(lines) != 1 || !strings.Contains(lines[0], "level=WARN") || !strings.Contains(lines[0], "run chmod 600 ") {
-			t.Errorf("logged %q about %s; want one warning with chmod 600", lines, file)
-		}
+	c := clustertest.Single(t)
+	c.HTTP, c.HTTPTokenFile = "127.0.0.1:0", filepath.Join(dir, "tokens")
+	if err := os.WriteFile(c.HTTPTokenFile, []byte("secret-of-the-test"), 0o600); err != nil {
+		t.Fatal(err)
 	}
-	if lines := log.Lines("secret-of-the-test"); len(lines) > 0 {
-		t.Errorf("logged a secret: %q", lines)
+	chmod(c.HTTPTokenFile, 0o666)
+	chmod(dir, 0o755)
+	n, err := node.Start(wait.Bounded(t), c)
+	errstest.OneLine(t, errors.Join(err, n.Close()), node.ErrConfig, c.HTTPTokenFile, "chmod o-rwx")
+
+	chmod(dir, 0o700)
+	clustertest.Stop(t, clustertest.StartReady(t, c))
+
+	chmod(dir, 0o755)
+	errstest.OneLine(t, errors.Join(c.Check()...), node.ErrConfig, c.HTTPTokenFile)
+	clustertest.StartReady(t, c)
+	if info, err := os.Stat(c.HTTPTokenFile); err != nil || info.Mode() != 0o660 {
+		t.Errorf("after a restart, the file is %v, %v; want the mode 660", info, err)
 	}
 }

@@ -83,6 +83,25 @@ func TestValueLimitFollowsExternalNATS(t *testing.T) {
 	}
 }
 
+// TestLoweredMaxPayloadRejectsLargeValues: the writes would succeed, but reach no NATS client.
+func TestLoweredMaxPayloadRejectsLargeValues(t *testing.T) {
+	t.Parallel()
+	const takes = 64 << 10
+	c := clustertest.Single(t)
+	c.NATS, c.NATSURL = "", oneBroker(t, 0).ClientURL()
+	clustertest.Stop(t, clustertest.StartReady(t, c))
+	c.NATSURL = oneBroker(t, takes).ClientURL()
+	n, ctx, large := clustertest.StartReady(t, c), wait.Bounded(t), make([]byte, takes)
+	_, put := n.Put(ctx, "k", large)
+	_, batch := n.Batch(ctx, []node.Op{node.OpPut("a", nil), node.OpPut("k", large)})
+	for _, err := range []error{put, batch} {
+		if !errors.Is(err, fsm.ErrValueTooLarge) || !strings.Contains(err.Error(), "max_payload") {
+			t.Errorf("a write of %d bytes = %v, want ErrValueTooLarge with the remedy", takes, err)
+		}
+	}
+	clustertest.Put(t, n, "k", string(large[clustertest.ValueHeadroom:]))
+}
+
 // as returns the servers' URLs with a user's credentials.
 func as(user, password string, brokers ...*clustertest.NATSServer) string {
 	var urls []string

@@ -1,6 +1,8 @@
 package broker_test
 
 import (
+	"cmp"
+	"errors"
 	"log/slog"
 	"strings"
 	"testing"
@@ -11,6 +13,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
 // TestClustersSharingNATS: two clusters on one NATS server are independent if they use different
@@ -83,17 +86,19 @@ func TestClustersSharingNATS(t *testing.T) {
 	}
 }
 
-// TestNodeWarnsAboutOneRoot: with only its own event subjects, a node executes the requests of any
-// other cluster.
-func TestNodeWarnsAboutOneRoot(t *testing.T) {
+// TestNewNodeNeedsBothRoots: with only its own event subjects, a node executes the requests of any
+// other cluster. A node with data starts all the same.
+func TestNewNodeNeedsBothRoots(t *testing.T) {
 	t.Parallel()
-	for subjects, want := range map[nats.Subjects]int{{Watch: "a"}: 1, {KV: "b"}: 1, {Watch: "a", KV: "b"}: 0, {}: 0} {
-		c, log := clustertest.Single(t), &clustertest.Log{}
+	for subjects, remedy := range map[nats.Subjects]string{{Watch: "a"}: "--kv-root kv", {KV: "b"}: "--watch-root watch"} {
+		c := clustertest.Single(t)
 		c.NATS, c.NATSURL, c.Subjects = "", oneBroker(t, 0).ClientURL(), subjects
-		c.Logger = slog.New(slog.NewTextHandler(log, nil))
+		n, err := node.Start(wait.Bounded(t), c)
+		errstest.OneLine(t, errors.Join(err, n.Close()), node.ErrConfig, remedy)
+		both := c
+		both.Subjects = nats.Subjects{Watch: cmp.Or(subjects.Watch, "watch"), KV: cmp.Or(subjects.KV, "kv")}
+		clustertest.Stop(t, clustertest.StartReady(t, both))
+		errstest.OneLine(t, errors.Join(c.Check()...), node.ErrConfig, remedy)
 		clustertest.StartReady(t, c)
-		if got := log.Lines("only one of --watch-root and --kv-root"); len(got) != want {
-			t.Errorf("roots %+v: warnings = %q, want %d", subjects, got, want)
-		}
 	}
 }

@@ -84,7 +84,11 @@ func TestNodeThatWouldBootstrapAloneAddsNoMember(t *testing.T) {
 				t.Errorf("the members are %v; want only n1", members)
 			}
 			powerOff(t, first)
+			if found := lone.Check(); len(found) > 0 {
+				t.Errorf("Check of a single node = %v, want no errors", found)
+			}
 			wantServing(t, growWithKey(t, configs))
+			errstest.OneLine(t, errors.Join(lone.Check()...), node.ErrConfig, "second cluster", "restart it without "+flags)
 		})
 	}
 }
