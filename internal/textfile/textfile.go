@@ -73,6 +73,9 @@ func Decode(data []byte) ([]byte, error) {
 // stripBOM is like Decode, but accepts any bytes, because comments in a certificate file may use a
 // different encoding from the rest.
 func stripBOM(data []byte) []byte {
+	if len(data) == 0 || data[0] < 0xfe { // not UTF-16, so a large file need not be copied
+		return bytes.TrimPrefix(data, []byte("\ufeff"))
+	}
 	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), data)
 	if err != nil {
 		return data

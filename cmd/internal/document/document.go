@@ -1,7 +1,7 @@
 // Package document parses JSON, YAML and TOML that users provide into one kind of tree.
 //
 // It is the only reader of these formats for imports and config files, and it bounds what a small
-// or mistaken file can cost: the number of values, the size of lists, and what aliases expand to.
+// or mistaken file can cost: the number of values, their nesting, and what aliases expand to.
 // Scalars keep their spelling, so 0100 and 1.10 survive. An error is one line, with the line number
 // and, for common mistakes, advice. It never quotes a value, which may be a secret.
 package document
@@ -96,40 +96,17 @@ func Errorf[L int | int32](line L, format string, args ...any) error {
 	return fmt.Errorf("line %d: %w", line, fmt.Errorf(format, args...))
 }
 
-// A parsed value takes about 100 times the memory of its shortest spelling, so a limit on the file
-// size is not enough.
-const (
-	// MaxValues is the maximum number of values in a file.
-	MaxValues = 5_000_000
-	// maxListed is the maximum number of values inside lists. A list is stored as one value, so
-	// more cannot be useful.
-	maxListed = 1_000_000
-)
-
-// budget counts the values of a file.
-type budget struct{ values, listed int }
-
-func (b *budget) spend(line int32, inList bool) error {
-	b.values++
-	if inList {
-		b.listed++
-	}
-	switch {
-	case b.listed > maxListed:
-		return Errorf(line, "the lists contain more than %d values, but a list is stored as a single value; use a map, or split the file", maxListed)
-	case b.values > MaxValues:
-		return Errorf(line, "the file contains more than %d values; split it", MaxValues)
-	}
-	return nil
-}
-
 // nameSet contains the line of each name in a map.
 type nameSet map[string]int32
 
 func (s nameSet) add(name string, line int32) error {
 	if first, twice := s[name]; twice {
-		return Errorf(line, "%.100q is already set in line %d; remove one of them", name, first)
+		return Errorf(line, "%w", alreadySet(name, int(first)))
 	}
 	s[name] = line
 	return nil
+}
+
+func alreadySet(name string, line int) error {
+	return fmt.Errorf("%.100q is already set in line %d; remove one of them", name, line)
 }

@@ -21,7 +21,7 @@ import (
 func ParseYAML(data []byte) (documents []Node, err error) {
 	// JSON with comments is often valid YAML as well, in which the comments are parts of names and
 	// values.
-	if text := bytes.TrimSpace(data); len(text) > 0 && (text[0] == '{' || text[0] == '/') && json.Valid(standardize(data)) {
+	if text := bytes.TrimSpace(data); len(text) > 0 && (text[0] == '{' || text[0] == '/') && countJSON(data) == nil && json.Valid(standardize(data)) {
 		root, err := ParseJSON(data)
 		return []Node{root}, err
 	}

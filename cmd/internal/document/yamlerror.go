@@ -23,7 +23,7 @@ func yamlSyntaxError(data []byte, err error) error {
 	}
 	line, start, message := e.Mark.Line, e.ContextMark.Line, e.Message
 	if line == 0 { // the reader knows only the offset
-		line = 1 + bytes.Count(data[:min(e.Mark.Index, len(data))], []byte("\n"))
+		line = lineAt(data, e.Mark.Index)
 	}
 	switch {
 	case start == 0 || start == line || strings.Contains(e.ContextMsg, "block"):

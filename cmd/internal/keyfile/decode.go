@@ -92,7 +92,7 @@ func (d *decoder) json(data []byte) error {
 	if root.Kind != document.Map {
 		return errors.New(`the file is not a JSON object; write {"name": "value"}`)
 	}
-	return d.addMembers("", root)
+	return d.addDocument(root)
 }
 
 func (d *decoder) yaml(data []byte) error {
@@ -107,7 +107,7 @@ func (d *decoder) yaml(data []byte) error {
 		if root.Kind != document.Map {
 			return document.Errorf(root.Line, "the document is not a map; write name: value, with a space after the colon")
 		}
-		if err := d.addMembers("", root); err != nil {
+		if err := d.addDocument(root); err != nil {
 			return err
 		}
 		d.document++
@@ -120,7 +120,7 @@ func (d *decoder) toml(data []byte) error {
 	if err != nil {
 		return err
 	}
-	return d.addMembers("", root)
+	return d.addDocument(root)
 }
 
 // add adds an entry that starts on the given line.
@@ -135,8 +135,8 @@ func (d *decoder) add(line int32, e Entry) error {
 		return emptyName(line)
 	case len(e.Key) > fanout.MaxKeyBytes:
 		return document.Errorf(line, "the key %.40q… is %d bytes long; the limit is %d", e.Key, len(e.Key), fanout.MaxKeyBytes)
-	case d.size > 2*MaxBytes || len(d.Entries) == document.MaxValues:
-		return document.Errorf(line, "the file expands to more than %d keys or %d MiB; split it", document.MaxValues, 2*MaxBytes>>20)
+	case d.size > maxExpandedBytes || len(d.Entries) == document.MaxValues:
+		return tooManyKeys(line)
 	case d.profile != "" && len(d.Entries) > 0 && d.seen[d.Entries[0].Key].document != d.document:
 		return document.Errorf(line, "the file has one document per Spring profile (%s), and merging them would apply every profile", typed.FlatName(d.profile))
 	case twice && d.isHarmlessRepeat(d.Entries[first.entry], e):
@@ -178,6 +178,14 @@ func isProfileKey(key string) bool {
 
 func alreadySet(line int32, key string, first int32) error {
 	return document.Errorf(line, "%s is already set in line %d; remove one of them", fanout.SubjectForm(key), first)
+}
+
+// maxExpandedBytes limits the keys and values of a file, in which each key repeats the names of its
+// maps.
+const maxExpandedBytes = 2 * MaxBytes
+
+func tooManyKeys(line int32) error {
+	return document.Errorf(line, "the file expands to more than %d keys or %d MiB; split it", document.MaxValues, maxExpandedBytes>>20)
 }
 
 func emptyName(line int32) error {

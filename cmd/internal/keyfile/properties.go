@@ -66,14 +66,22 @@ func escapeProperty(text string, isName bool) string {
 }
 
 func (d *decoder) addProperties(data []byte) error {
-	all := strings.Split(newlines.Replace(string(data)), "\n")
+	if err := document.CountProperties(data); err != nil {
+		return err
+	}
+	rest, number := newlines.Replace(string(data)), int32(0)
+	nextLine := func() (line string) {
+		line, rest, _ = strings.Cut(rest, "\n")
+		number++
+		return line
+	}
 	comments := newKeyComments(d, func(key string) []string {
 		return []string{key, d.propertyKey(d.propertyName(key)), d.propertyKey(typed.FlatName(key))}
 	})
 	previous := ""
-	for i := 0; i < len(all); i++ {
-		raw := strings.TrimPrefix(all[i], byteOrderMark)
-		line, text := int32(i+1), strings.TrimLeft(raw, " \t\f")
+	for rest != "" {
+		raw := strings.TrimPrefix(nextLine(), byteOrderMark)
+		line, text := number, strings.TrimLeft(raw, " \t\f")
 		if trimmed := strings.TrimSpace(text); trimmed == "" || text[0] == '#' || text[0] == '!' {
 			comments.read(line, text)
 			if len(raw) == len(text) && (trimmed == "#---" || trimmed == "!---") { // Spring's separator
@@ -86,16 +94,12 @@ func (d *decoder) addProperties(data []byte) error {
 		}
 		previous = raw
 		var whole strings.Builder
-		for ; continued(text); text = strings.TrimLeft(all[i], " \t\f") {
+		for continued(text) {
 			whole.WriteString(text[:len(text)-1])
-			i++
-			if i == len(all) {
-				text = ""
-				break
-			}
-			first, _ := utf8.DecodeRuneInString(strings.TrimLeft(all[i], " \t\f"))
+			text = strings.TrimLeft(nextLine(), " \t\f")
+			first, _ := utf8.DecodeRuneInString(text)
 			if err := textfile.CheckRune(first); err != nil {
-				return document.Errorf(i+1, "the indentation %w", err)
+				return document.Errorf(number, "the indentation %w", err)
 			}
 		}
 		whole.WriteString(text)

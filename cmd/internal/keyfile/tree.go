@@ -22,6 +22,26 @@ func isWrapperName(name string) bool {
 	return name == valueName || name == base64Name || name == ttlName
 }
 
+// addDocument adds the entries of a top-level map, unless their keys would take too much memory.
+func (d *decoder) addDocument(root document.Node) error {
+	if int64(d.size)+d.keyBytes(0, root) > maxExpandedBytes {
+		return tooManyKeys(0)
+	}
+	return d.addMembers("", root)
+}
+
+// keyBytes returns the total length of the keys in a map, each after a prefix of this length.
+func (d *decoder) keyBytes(prefix int, n document.Node) (total int64) {
+	for _, m := range n.Children {
+		if m.Kind == document.Map && len(m.Children) > 0 && !d.isWrapper(m) {
+			total += d.keyBytes(prefix+len(m.Name)+1, m)
+		} else {
+			total += int64(prefix + len(m.Name))
+		}
+	}
+	return total
+}
+
 // addMembers adds the entries of a map. prefix is its key followed by a dot, or empty.
 func (d *decoder) addMembers(prefix string, n document.Node) error {
 	if len(prefix) > fanout.MaxKeyBytes {
