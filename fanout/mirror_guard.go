@@ -24,6 +24,7 @@ func checkSuccessor(last, next *State, lastCluster, nextCluster string) error {
 	if !clusterid.Differ(lastCluster, nextCluster) {
 		return nil
 	}
+	last, next = last.unmerged(), next.unmerged()
 	if clusterid.LacksMost(last.Len()-next.Len(), next.Len()) { // no need to compare keys at each commit of an import
 		return clusterid.ErrLacksMost
 	}

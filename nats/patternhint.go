@@ -10,6 +10,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/hint"
 	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/private"
 )
 
 // suggestPattern warns if the pattern of an empty mirror looks like a prefix, which is what
@@ -49,4 +50,22 @@ func hasKeys(ctx context.Context, source fanout.Source, pattern string) bool {
 	}
 	defer m.Close()
 	return m.State().Len() > 0
+}
+
+// checkNoDocument returns an error if the prefix of pattern, or of a layer, has no keys under it in s,
+// but is itself a key. That is where other libraries expect a whole document.
+func checkNoDocument(source fanout.Source, pattern string, s *fanout.State) error {
+	ctx, cancel := context.WithTimeout(hint.Suppress(context.Background()), time.Second)
+	defer cancel()
+layers:
+	for pattern, keys := range fanout.Internal(private.Key{}).ByPattern(s, pattern) {
+		for range keys {
+			continue layers
+		}
+		if key, ok := strings.CutSuffix(pattern, ".>"); ok && hasKeys(ctx, source, key) {
+			return fmt.Errorf("%q is a key, but only the keys under it are loaded; delete it, and store the document with "+
+				"watchcast import FILE --prefix %[1]s --typed", key)
+		}
+	}
+	return nil
 }

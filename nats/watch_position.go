@@ -40,6 +40,7 @@ type position struct {
 	epoch   string // how events name that cluster; see [protocol.Epoch]
 	through uint64 // every change up to this revision was queued for the consumer
 	newest  uint64 // highest revision in any event or reply; a later reply below it comes from another store
+	skipped uint64 // the updates up to this revision may be a difference, which hides some changes
 	quiet   quietRange
 	held    heldRevisions
 }

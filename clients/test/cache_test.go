@@ -101,7 +101,7 @@ func (s service) prime(want values, urls ...string) {
 
 // load reads the file as the Go client does, and returns nil if it is missing or unusable.
 func (s service) load() *lastgood.Snapshot {
-	file, saved := lastgood.Open(s.path, s.pattern, slog.New(slog.DiscardHandler))
+	file, saved := lastgood.Open(s.path, lastgood.One(s.pattern), slog.New(slog.DiscardHandler))
 	file.Close()
 	return saved
 }
@@ -139,8 +139,8 @@ func (s service) save(cluster string, revision uint64, keys values) {
 	for key, value := range keys {
 		puts = append(puts, &fanout.Event{Op: fanout.Put, Key: key, Value: []byte(value), Revision: revision})
 	}
-	file, _ := lastgood.Open(s.path, s.pattern, wait.Logger(s.t))
-	file.Save(lastgood.NewState(revision, puts), cluster)
+	file, _ := lastgood.Open(s.path, lastgood.One(s.pattern), wait.Logger(s.t))
+	file.Save(lastgood.One(">").State(revision, puts), cluster)
 	file.Close()
 	s.awaitSaved(keys)
 }

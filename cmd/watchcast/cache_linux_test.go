@@ -84,7 +84,7 @@ func (h *cachingHost) once(want string, flags ...string) {
 }
 
 func (h *cachingHost) cached() *lastgood.Snapshot {
-	file, saved := lastgood.Open(h.cache, "app.>", wait.Logger(h.t))
+	file, saved := lastgood.Open(h.cache, lastgood.One("app.>"), wait.Logger(h.t))
 	file.Close()
 	return saved
 }
@@ -312,8 +312,8 @@ func TestStartWithoutQuorum(t *testing.T) {
 		return 0, nil
 	})
 	h.awaitCached("green")
-	file, saved := lastgood.Open(h.cache, "app.>", wait.Logger(t))
-	file.Save(lastgood.NewState(saved.Revision()+1000, []*fanout.Event{{Op: fanout.Put, Key: "app.color", Value: []byte("red")}}), saved.Cluster)
+	file, saved := lastgood.Open(h.cache, lastgood.One("app.>"), wait.Logger(t))
+	file.Save(lastgood.One(">").State(saved.Revision()+1000, []*fanout.Event{{Op: fanout.Put, Key: "app.color", Value: []byte("red")}}), saved.Cluster)
 	file.Close()
 	p := h.run(colorServer, "--stale")
 	p.AwaitStdout("^red\n")

@@ -20,7 +20,6 @@ import (
 	"math/big"
 	"strconv"
 	"strings"
-	"sync/atomic"
 
 	natsgo "github.com/nats-io/nats.go"
 
@@ -41,25 +40,15 @@ type Provider struct {
 // Open returns a provider once it has keys that validate accepts, from source or else from
 // [nats.MirrorOptions.Cache]. Keys that validate rejects are logged and reported, and reach neither
 // Read nor that file. validate may be nil. The context limits only the wait; [nats.OpenSettings]
-// has the details. Open fails if there are no keys under the prefix, and the prefix is itself a key.
-func Open(ctx context.Context, source fanout.Source, prefix string, validate func(map[string]any) error, o nats.MirrorOptions) (*Provider, error) {
-	var empty atomic.Bool
+// has the details. A list of prefixes is a list of layers, of which a later one overrides an earlier one.
+func Open[P string | []string](ctx context.Context, source fanout.Source, prefix P, validate func(map[string]any) error, o nats.MirrorOptions) (*Provider, error) {
 	settings, err := nats.OpenSettings(ctx, source, prefix, new(json.RawMessage("{}")), func(raw *json.RawMessage) error {
 		tree, err := parse(*raw)
-		empty.Store(len(tree) == 0)
 		if err != nil || validate == nil {
 			return err
 		}
 		return validate(tree)
 	}, o)
-	if empty.Load() && (err != nil || settings.Stale() == nil) {
-		if misplaced := checkNoDocument(ctx, source, prefix); misplaced != nil {
-			if err == nil {
-				settings.Close()
-			}
-			return nil, errors.Join(misplaced, err)
-		}
-	}
 	if errors.Is(err, natsgo.ErrPermissionViolation) {
 		err = fmt.Errorf("%w; add %q to the prefixes that this user may read", err, prefix)
 	}
@@ -69,22 +58,6 @@ func Open(ctx context.Context, source fanout.Source, prefix string, validate fun
 	p := &Provider{settings: settings, first: settings.Get()}
 	p.open, p.close = context.WithCancel(context.Background())
 	return p, nil
-}
-
-// checkNoDocument returns an error if the prefix is itself a key, which is where other providers
-// expect a whole document.
-func checkNoDocument(ctx context.Context, source fanout.Source, prefix string) error {
-	key := strings.TrimSuffix(strings.TrimSuffix(prefix, ">"), ".")
-	m, err := source.Mirror(ctx, fanout.SubjectForm(key))
-	if err != nil {
-		return ctx.Err() // otherwise the prefix is no valid key, or none that this user may read
-	}
-	defer m.Close()
-	if m.State().Len() == 0 {
-		return nil
-	}
-	return fmt.Errorf("koanfprovider: %q is a key, but only the keys under it are loaded; delete it, and store the document with "+
-		"watchcast import FILE --prefix %[1]s --typed", key)
 }
 
 // Read returns the last good keys as a nested map, which the caller may modify. It also works

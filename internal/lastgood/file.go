@@ -34,15 +34,16 @@ var (
 	errTooLarge   = fmt.Errorf("it is larger than %d MiB", maxBytes>>20)
 )
 
-// File saves the states of one pattern in the background. Several processes may share its path. Any
+// File saves the states of one scope in the background. Several processes may share its path. Any
 // goroutine may call its methods, and those of a nil File do nothing.
 type File struct {
-	path, pattern string
-	servers       []string // the addresses that the client was given
-	log           *slog.Logger
-	ignore        sync.Once   // warns that the file is for other servers
-	confirmed     atomic.Bool // it is, but a node has confirmed its cluster
-	disputed      atomic.Bool // see dispute
+	path      string
+	scope     Scope
+	servers   []string // the addresses that the client was given
+	log       *slog.Logger
+	ignore    sync.Once   // warns that the file is for other servers
+	confirmed atomic.Bool // it is, but a node has confirmed its cluster
+	disputed  atomic.Bool // see dispute
 
 	pending atomic.Pointer[Snapshot] // nil once it is being written
 	changed chan struct{}            // one slot: pending was set
@@ -59,16 +60,16 @@ type File struct {
 	cluster  string   // to which those belong
 }
 
-// Open returns the file at path, and the state that it holds for pattern. The state is nil if the
+// Open returns the file at path, and the state that it holds for scope. The state is nil if the
 // file is missing, or unusable, which is logged as a warning. servers are the client's NATS URLs;
 // see [File.Usable]. The caller must close the file.
-func Open(path, pattern string, log *slog.Logger, servers ...string) (*File, *Snapshot) {
+func Open(path string, scope Scope, log *slog.Logger, servers ...string) (*File, *Snapshot) {
 	if absolute, err := filepath.Abs(path); err == nil { // the application may change its directory
 		path = absolute
 	}
 	closing := make(chan struct{})
 	f := &File{
-		path: path, pattern: fanout.PlainBlanks(pattern), servers: addresses(servers), log: log,
+		path: path, scope: scope, servers: addresses(servers), log: log,
 		changed: make(chan struct{}, 1), stop: sync.OnceFunc(func() { close(closing) }), done: make(chan struct{}),
 	}
 	f.trusted = atomicfile.TrustParent(path)
@@ -76,7 +77,7 @@ func Open(path, pattern string, log *slog.Logger, servers ...string) (*File, *Sn
 	s, info, err := f.read()
 	var last *Snapshot
 	if err == nil {
-		f.known, f.revision, f.listed, f.cluster = info, s.Revision(), s.servers, s.Cluster
+		f.known, f.revision, f.listed, f.cluster = info, s.Newest(), s.servers, s.Cluster
 		if f.otherServers(s) == nil {
 			last = s
 		}
@@ -133,7 +134,7 @@ func (f *File) read() (*Snapshot, fs.FileInfo, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	s, err := decode(f.pattern, data)
+	s, err := decode(f.scope, data)
 	return s, info, err
 }
 
@@ -224,10 +225,10 @@ func (f *File) write(s *Snapshot) error {
 	case !old.Mode().IsRegular():
 		return errNotRegular
 	case f.overtaken(s, old):
-		f.revision = s.Revision()
+		f.revision = s.Newest()
 		return nil
 	}
-	data, err := encode(f.pattern, s, f.serversOf(s.Cluster), cmp.Or(s.Saved, time.Now()))
+	data, err := encode(f.scope, s, f.serversOf(s.Cluster), cmp.Or(s.Saved, time.Now()))
 	if err != nil {
 		return err
 	}
@@ -249,7 +250,7 @@ func (f *File) write(s *Snapshot) error {
 		return err
 	}
 	f.known, _ = os.Stat(path) // without it, the next write reads the file first
-	f.revision = s.Revision()
+	f.revision = s.Newest()
 	return nil
 }
 
@@ -264,7 +265,7 @@ func (f *File) overtaken(s *Snapshot, now fs.FileInfo) bool {
 		return false
 	}
 	f.listed, f.cluster = other.servers, other.Cluster
-	return s.Revision() >= f.revision && s.Precedes(other)
+	return s.Newest() >= f.revision && s.Precedes(other)
 }
 
 func withoutPath(err error) error {

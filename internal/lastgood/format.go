@@ -20,7 +20,7 @@ const format = 1
 // document is the content of a file. Pointers distinguish a missing field from an empty one.
 type document struct {
 	Format   int        `json:"format"`
-	Pattern  string     `json:"pattern"` // without escapes for non-ASCII whitespace; see [fanout.PlainBlanks]
+	Pattern  string     `json:"pattern"` // see [Scope.String]; non-ASCII whitespace is not escaped
 	Cluster  string     `json:"cluster"`
 	Servers  []string   `json:"servers,omitempty"` // see addresses
 	Revision *uint64    `json:"revision"`
@@ -36,12 +36,13 @@ type entry struct {
 	Revision uint64  `json:"revision"`
 }
 
-func encode(pattern string, s *Snapshot, servers []string, now time.Time) ([]byte, error) {
+func encode(scope Scope, s *Snapshot, servers []string, now time.Time) ([]byte, error) {
+	pattern, stored := fanout.PlainBlanks(scope.String()), Stored(s.State)
 	d := document{
-		Format: format, Pattern: pattern, Cluster: clusterid.At(0, s.Cluster).Cluster, Servers: servers, Revision: new(s.Revision()),
-		Saved: new(now.UTC().Truncate(time.Second)), Keys: make([]entry, 0, s.Len()),
+		Format: format, Pattern: pattern, Cluster: clusterid.At(0, s.Cluster).Cluster, Servers: servers, Revision: new(stored.Revision()),
+		Saved: new(now.UTC().Truncate(time.Second)), Keys: make([]entry, 0, stored.Len()),
 	}
-	for e := range s.All() {
+	for e := range stored.All() {
 		key := entry{Key: fanout.SubjectForm(e.Key), Revision: e.Revision}
 		if utf8.Valid(e.Value) {
 			key.Value = new(string(e.Value))
@@ -57,7 +58,8 @@ func encode(pattern string, s *Snapshot, servers []string, now time.Time) ([]byt
 	return b.Bytes(), err
 }
 
-func decode(pattern string, data []byte) (*Snapshot, error) {
+func decode(scope Scope, data []byte) (*Snapshot, error) {
+	pattern := fanout.PlainBlanks(scope.String())
 	data, err := textfile.Decode(data)
 	if err != nil {
 		return nil, errors.New("it is corrupt: it is not UTF-8")
@@ -76,7 +78,7 @@ func decode(pattern string, data []byte) (*Snapshot, error) {
 	case fanout.PlainBlanks(d.Pattern) != pattern:
 		return nil, fmt.Errorf("it is for the pattern %.100q, not %q", d.Pattern, pattern)
 	}
-	filter, err := fanout.PatternFilter(pattern)
+	filter, err := fanout.UnionFilter(scope.Patterns...)
 	if err != nil {
 		return nil, err
 	}
@@ -94,8 +96,8 @@ func decode(pattern string, data []byte) (*Snapshot, error) {
 			puts[i].Value = []byte(*e.Value)
 		}
 	}
-	s := NewState(*d.Revision, puts)
-	if s.Len() != len(puts) {
+	s := scope.State(*d.Revision, puts)
+	if Stored(s).Len() != len(puts) {
 		return nil, errors.New("it is corrupt: it lists a key twice")
 	}
 	return &Snapshot{State: s, Cluster: d.Cluster, Saved: *d.Saved, servers: d.Servers}, nil

@@ -22,7 +22,7 @@ const golden = "testdata/format1.json" // also read by the Python and JavaScript
 // open returns the file at path, its state, and its log, which may be read after Close.
 func open(t *testing.T, path string) (*File, *Snapshot, *bytes.Buffer) {
 	log := new(bytes.Buffer)
-	f, s := Open(path, "app.>", slog.New(slog.NewTextHandler(log, nil)))
+	f, s := Open(path, One("app.>"), slog.New(slog.NewTextHandler(log, nil)))
 	t.Cleanup(f.Close)
 	return f, s, log
 }
@@ -32,7 +32,7 @@ func stateAt(revision uint64, keys ...string) *fanout.State {
 	for _, key := range keys {
 		puts = append(puts, &fanout.Event{Op: fanout.Put, Key: key, Value: fmt.Append(nil, revision), Revision: revision})
 	}
-	return NewState(revision, puts)
+	return One("app.>").State(revision, puts)
 }
 
 func wantRevision(t *testing.T, path string, want uint64) {
@@ -70,7 +70,7 @@ func TestFormat1(t *testing.T) {
 	}
 	file, err := os.ReadFile(golden)
 	must(t, err)
-	if again, err := encode("app.>", s, nil, s.Saved); err != nil || !bytes.Equal(again, file) {
+	if again, err := encode(One("app.>"), s, nil, s.Saved); err != nil || !bytes.Equal(again, file) {
 		t.Errorf("the state is written as %s, %v; want %s", again, err, file)
 	}
 }
@@ -280,7 +280,7 @@ func TestFileForOtherServers(t *testing.T) {
 		path, log := filepath.Join(t.TempDir(), "keys"), new(bytes.Buffer)
 		const file = `{"format":1,"pattern":"app.>","cluster":"c","servers":[%s],"revision":1,"saved":"2026-01-01T00:00:00Z","keys":[]}`
 		must(t, os.WriteFile(path, fmt.Appendf(nil, file, c.listed), 0o600))
-		f, saved := Open(path, "app.>", slog.New(slog.NewTextHandler(log, nil)), strings.Split(c.given, ",")...)
+		f, saved := Open(path, One("app.>"), slog.New(slog.NewTextHandler(log, nil)), strings.Split(c.given, ",")...)
 		f.Usable(saved, c.cluster) // only this call warns
 		usable := f.Usable(saved, c.cluster)
 		f.Save(stateAt(2), c.cluster)

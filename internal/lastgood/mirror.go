@@ -158,12 +158,12 @@ func (s Source) Mirror(ctx context.Context) (*Mirror, *Snapshot, error) {
 	close(m.ready)
 	running, stop := context.WithCancel(context.Background())
 	go m.monitor(running, first, stale) // Close does not wait for it, because the logger may block, or close the mirror
+	ended := hooks.Notify(m.Mirror, m.Changed)
+	timing.Wake(m.Changed) // for the changes since first
 	go func() {
-		defer close(m.Done)
-		defer stop()
-		for range m.Changes(running) {
-			timing.Wake(m.Changed)
-		}
+		<-ended
+		stop()
+		close(m.Done)
 	}()
 	return m, first, nil
 }
@@ -248,9 +248,7 @@ func (m *Mirror) fallBack(w *fanout.MirrorWriter, keys *Snapshot) bool {
 	}
 	m.fallback = keys
 	m.endStart()
-	for e := range keys.All() {
-		w.Apply(e)
-	}
+	hooks.Stage(w, keys.State)
 	w.SetClusterID(keys.Cluster)
 	w.Stale(m.why)
 	w.Commit(keys.Revision())
@@ -340,7 +338,7 @@ func (m *Mirror) objection(last, next *Snapshot, stale error) error {
 		}
 		return fmt.Errorf("%w; check whether a node was started with the wrong data directory, or %s to adopt this cluster's keys", err, adopt)
 	}
-	if next.Revision() < last.Revision() && stale != nil {
+	if next.Newest() < last.Newest() && stale != nil {
 		return errors.New("the node has older keys, which no leader has confirmed")
 	}
 	return nil
@@ -382,7 +380,7 @@ func (m *Mirror) monitor(ctx context.Context, keys *Snapshot, stale error) {
 			m.source.Log(slog.LevelWarn, "may be out of date: "+logged)
 		case stale == nil && logged != "":
 			logged, diagnosis = "", nil
-			m.source.Log(slog.LevelInfo, fmt.Sprintf("up to date again, at revision %d", keys.Revision()))
+			m.source.Log(slog.LevelInfo, fmt.Sprintf("up to date again, at revision %d", keys.Newest()))
 		}
 	}
 }

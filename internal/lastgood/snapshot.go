@@ -7,7 +7,6 @@
 package lastgood
 
 import (
-	"context"
 	"fmt"
 	"time"
 
@@ -26,29 +25,18 @@ type Snapshot struct {
 	servers []string
 }
 
-// NewState returns the state that consists of these puts.
-func NewState(revision uint64, puts []*fanout.Event) *fanout.State {
-	m, _ := fanout.NewMirror(context.Background(), func(ctx context.Context, w *fanout.MirrorWriter) error {
-		for _, e := range puts {
-			w.Apply(e)
-		}
-		w.Commit(revision)
-		<-ctx.Done()
-		return nil
-	}) // fails only if the feed or the context ends before the commit
-	defer m.Close()
-	return m.State()
-}
+// Newest returns the revision of the keys, or for layers, that of the one that is furthest ahead.
+func (s *Snapshot) Newest() uint64 { return Stored(s.State).Revision() }
 
 // Precedes reports whether next is known to be a later state of the same cluster. Only then may
 // keys that no leader has confirmed replace s.
 func (s *Snapshot) Precedes(next *Snapshot) bool {
-	return clusterid.Same(s.Cluster, next.Cluster) && s.Revision() < next.Revision()
+	return clusterid.Same(s.Cluster, next.Cluster) && s.Newest() < next.Newest()
 }
 
 // String describes a loaded snapshot for a log: "the keys of revision 812, saved 3 hours ago".
 func (s *Snapshot) String() string {
-	return fmt.Sprintf("the keys of revision %d, saved %s ago", s.Revision(), age(time.Since(s.Saved)))
+	return fmt.Sprintf("the keys of revision %d, saved %s ago", s.Newest(), age(time.Since(s.Saved)))
 }
 
 // age rounds d down to the largest unit that it contains at least twice.

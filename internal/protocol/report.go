@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"iter"
 	"regexp"
 	"strconv"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/private"
 )
 
 // Limits of a [Report]. Names and reasons are cut to these numbers of characters.
@@ -176,11 +178,22 @@ type Digest struct {
 }
 
 // DigestOf returns the digest of a mirror's state.
-func DigestOf(s *fanout.State) Digest {
-	d := Digest{Keys: s.Len()}
+func DigestOf(s *fanout.State) Digest { return digestOf(s.All()) }
+
+// Digests returns [Report.Digests] for a state of the keys that match pattern, or of layers.
+func Digests(pattern string, s *fanout.State) map[string]string {
+	digests := make(map[string]string)
+	for pattern, keys := range fanout.Internal(private.Key{}).ByPattern(s, pattern) {
+		digests[pattern] = digestOf(keys).String()
+	}
+	return digests
+}
+
+func digestOf(keys iter.Seq[*fanout.Event]) (d Digest) {
 	text := make([]byte, 0, usualWriteBytes)
-	for e := range s.All() {
+	for e := range keys {
 		text = appendWrite(text[:0], e)
+		d.Keys++
 		d.Sum += crc32.ChecksumIEEE(text)
 	}
 	return d

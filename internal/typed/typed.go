@@ -171,6 +171,20 @@ func (n *Node) At(key string) *Node {
 // Set sets the value of n.
 func (n *Node) Set(value []byte) { n.Value, n.Exists = value, true }
 
+// Relabel replaces the keys by which errors refer to the nodes under n. A node without a value
+// follows its first member.
+func (n *Node) Relabel(stored func(key string) string) {
+	for _, m := range n.Members {
+		m.Relabel(stored)
+		if m.Exists {
+			m.Key = stored(m.Key)
+		} else {
+			first := m.Members[0].Key
+			m.Key = first[:strings.LastIndexByte(first, '.')]
+		}
+	}
+}
+
 // Clash returns a key under n if n would have to be both a value and a map. Otherwise it returns
 // "".
 func (n *Node) Clash() string {

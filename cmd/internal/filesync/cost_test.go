@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/sealing"
 )
 
@@ -39,7 +40,7 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	for i := range keys { // sync adopts them, which saves an fsync for each
 		clitest.WriteFile(t, filepath.Join(dir, fmt.Sprintf("k%04d", i)), "")
 	}
-	d := &syncedDir{opener: new(sealing.Opener), path: dir, dir: dir, pattern: "app.>", mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
+	d := &syncedDir{opener: new(sealing.Opener), path: dir, dir: dir, scope: lastgood.One("app.>"), mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
 	change := func(op fanout.Op, name string) (allocations uint64) {
 		t.Helper()
 		revision++

@@ -14,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/sealing"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
@@ -40,7 +41,7 @@ func TestDriftInALargeDirectory(t *testing.T) {
 		clitest.WriteFile(t, filepath.Join(dir, name(i)), "1")
 	}
 	written := time.Now()
-	d := &syncedDir{path: dir, dir: dir, pattern: "app.>", mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
+	d := &syncedDir{path: dir, dir: dir, scope: lastgood.One("app.>"), mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
 	d.opener = new(sealing.Opener)
 	write := func(want string) {
 		t.Helper()

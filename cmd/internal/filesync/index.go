@@ -7,9 +7,11 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/lastgood"
 )
 
 // verifyPerChange is the number of files that each change inspects for drift, so that in a small
@@ -70,7 +72,7 @@ func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, n int) (drift
 
 // advance moves the index to s and returns the difference. An unchanged key has the same event in
 // both states.
-func (x *dirIndex) advance(pattern string, s *fanout.State) (d delta) {
+func (x *dirIndex) advance(scope lastgood.Scope, s *fanout.State) (d delta) {
 	old, next := x.files, x.spare[:0]
 	remove := func(f keyFile) {
 		d.gone = append(d.gone, f.name)
@@ -90,7 +92,7 @@ func (x *dirIndex) advance(pattern string, s *fanout.State) (d delta) {
 			}
 			old = old[1:]
 		} else {
-			f.name = keyfile.FileName(keyfile.Short(pattern, e.Key))
+			f.name = keyfile.FileName(follow.Short(scope, e.Key))
 			d.added = append(d.added, f)
 		}
 		next = append(next, f)

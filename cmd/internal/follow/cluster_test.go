@@ -67,7 +67,7 @@ func TestEventsOfAnotherClusterAreNotShown(t *testing.T) {
 		return onlyEvents.Load()
 	})
 	stderr := new(clitest.Buffer)
-	k, err := flagsFor(t, link.URL()).Open(t.Context(), "app.>", lastgood.Source{Check: acceptOnce()}, connect.NewReporter("test", stderr))
+	k, err := flagsFor(t, link.URL()).Open(t.Context(), lastgood.One("app.>"), lastgood.Source{Check: acceptOnce()}, connect.NewReporter("test", stderr))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,7 @@ package follow
 import (
 	"errors"
 	"fmt"
+	"sort"
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
@@ -11,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/internal/lastgood"
 )
 
-// Keys are a state of the keys that match a pattern.
+// Keys are a state of the keys that match a pattern, or of layers.
 type Keys = lastgood.Snapshot
 
 type keptError struct{ error }
@@ -34,11 +35,39 @@ func NoKeysError(pattern, consequence string) error {
 // IsKept reports whether err comes from [KeptErrorf].
 func IsKept(err error) bool { return errors.As(err, new(keptError)) }
 
-// Entries returns the keys in s, without the part of pattern before its first wildcard.
-func Entries(pattern string, s *fanout.State) []keyfile.Entry {
+// ScopeOf returns the scope of a command's patterns. Several of them are layers.
+func ScopeOf(patterns []string) lastgood.Scope {
+	return lastgood.Scope{Patterns: patterns, Layered: len(patterns) > 1}
+}
+
+// Short returns the name of a key in a state of scope: without the tokens before the first wildcard.
+func Short(scope lastgood.Scope, key string) string {
+	if scope.Layered {
+		return key
+	}
+	return keyfile.Short(scope.Patterns[0], key)
+}
+
+// Encode returns the keys in s as a file.
+func Encode(codec keyfile.Codec, scope lastgood.Scope, s *fanout.State) ([]byte, error) {
 	all := make([]keyfile.Entry, 0, s.Len())
 	for e := range s.All() {
-		all = append(all, keyfile.Entry{Key: keyfile.Short(pattern, e.Key), Value: e.Value})
+		all = append(all, keyfile.Entry{Key: Short(scope, e.Key), Value: e.Value})
 	}
-	return all
+	if data, err := codec.Encode(all); err == nil || !scope.Layered || len(all) == 0 {
+		return data, err
+	}
+	// The codec knows only names. The ends of the shortest range that fails are the key that it
+	// rejects, or the two that clash.
+	fails := func(entries []keyfile.Entry) error {
+		_, err := codec.Encode(entries)
+		return err
+	}
+	all = all[:1+sort.Search(len(all)-1, func(last int) bool { return fails(all[:last+1]) != nil })]
+	all = all[sort.Search(len(all)-1, func(first int) bool { return fails(all[first+1:]) == nil }):]
+	stored := fanout.SubjectForm(s.StoredKey(all[0].Key))
+	if len(all) > 1 {
+		stored += " and " + fanout.SubjectForm(s.StoredKey(all[len(all)-1].Key))
+	}
+	return nil, fmt.Errorf("%s: %w", stored, fails(all))
 }

@@ -1,0 +1,48 @@
+package lastgood
+
+import (
+	"context"
+	"strings"
+
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// Scope is which keys a consumer follows.
+type Scope struct {
+	Patterns []string // only one, unless they are layers
+	Layered  bool     // the states hold the merged keys, without their prefixes
+}
+
+// One returns the scope of a single pattern.
+func One(pattern string) Scope { return Scope{Patterns: []string{pattern}} }
+
+// String returns the patterns, separated by spaces, which no pattern contains.
+func (s Scope) String() string { return strings.Join(s.Patterns, " ") }
+
+// Check returns an error that wraps [fanout.ErrBadPattern] unless the scope is valid.
+func (s Scope) Check() error {
+	if s.Layered {
+		return hooks.CheckLayers(s.Patterns)
+	}
+	return fanout.CheckPattern(s.String())
+}
+
+// Mirror returns a mirror of the scope. open is the method Mirror of a [fanout.Source].
+func (s Scope) Mirror(ctx context.Context, open func(context.Context, string) (*fanout.Mirror, error)) (*fanout.Mirror, error) {
+	if s.Layered {
+		return hooks.MirrorLayers(ctx, s.Patterns, open)
+	}
+	return open(ctx, s.String())
+}
+
+// State returns the state of a valid scope whose stored keys are these puts.
+func (s Scope) State(revision uint64, puts []*fanout.Event) *fanout.State {
+	if s.Layered {
+		return hooks.NewState(revision, puts, s.Patterns...)
+	}
+	return hooks.NewState(revision, puts)
+}
+
+// Stored returns the keys of s as they are stored, including those that a later layer overrides.
+// Its revision is that of the layer that is furthest ahead, so it is the one to display and save.
+func Stored(s *fanout.State) *fanout.State { return hooks.Unmerged(s) }
