@@ -1,10 +1,13 @@
-// Command settings is a service with typed settings. It keeps the last good ones, reports which it
-// has applied, and starts with them even while all nodes are down or a bad value is stored.
+// Command settings is a service with typed settings from two layers: the keys under app override
+// those under shared. It keeps the last good settings, reports which it has applied, and starts with
+// them even while all nodes are down or a bad value is stored.
 //
 //	watchcast node                                                      # in one terminal
 //	go run -C examples ./settings nats://127.0.0.1:4222 /tmp/app.keys   # in another
-//	watchcast put app.workers many                                      # in a third
+//	watchcast put shared.workers 8                                      # in a third
+//	watchcast put app.workers many
 //	watchcast rollout status.app --wait 10s                             # shows why that was rejected
+//	watchcast delete app.workers                                        # back to 8
 package main
 
 import (
@@ -27,7 +30,7 @@ var defaults = settings{Level: "info", Workers: 4}
 
 func (s settings) validate() error {
 	if s.Workers < 1 {
-		return fmt.Errorf("app.workers is %d; it must be at least 1", s.Workers)
+		return fmt.Errorf("workers is %d; it must be at least 1", s.Workers)
 	}
 	return nil
 }
@@ -56,7 +59,7 @@ func run(url, cache string) error {
 // serve calls use with each good version of the settings, until ctx ends. In a unit test, source is
 // a fanout.Bus.
 func serve(ctx context.Context, source fanout.Source, cache string, use func(settings)) error {
-	live, err := nats.OpenSettings(ctx, source, "app", defaults, settings.validate, nats.MirrorOptions{
+	live, err := nats.OpenSettings(ctx, source, []string{"shared", "app"}, defaults, settings.validate, nats.MirrorOptions{
 		Cache:  cache,
 		Report: nats.ReportOptions{Prefix: "status.app", ID: "settings"},
 	})

@@ -20,17 +20,22 @@ func TestServe(t *testing.T) {
 	var used []settings
 	err = serve(ctx, bus, "", func(s settings) {
 		used = append(used, s)
-		if len(used) > 1 {
-			stop()
-			return
-		}
-		for _, workers := range []string{"many", "0", "8"} {
-			if _, err := bus.Put("app.workers", []byte(workers)); err != nil {
+		switch len(used) {
+		case 1:
+			for _, workers := range []string{"many", "0", "8"} {
+				if _, err := bus.PutAll(map[string][]byte{"shared.workers": []byte("2"), "app.workers": []byte(workers)}); err != nil {
+					t.Fatal(err)
+				}
+			}
+		case 2:
+			if _, err := bus.Delete("app.workers"); err != nil {
 				t.Fatal(err)
 			}
+		default:
+			stop()
 		}
 	})
-	if want := []settings{{"info", 4}, {"info", 8}}; err != nil || !slices.Equal(used, want) {
+	if want := []settings{{"info", 4}, {"info", 8}, {"info", 2}}; err != nil || !slices.Equal(used, want) {
 		t.Errorf("serve used %v and returned %v, want %v", used, err, want)
 	}
 }

@@ -32,6 +32,9 @@ func Synopsis(app *kong.Application) string {
 	if len(app.Positional) == 1 && app.Positional[0].Name == "command" { // without --, its flags would be parsed as ours
 		return " [flags] -- " + app.Positional[0].Summary()
 	}
+	if len(app.Positional) == 2 && app.Positional[1].Name == "path" && app.Positional[1].IsSlice() { // the parser can only repeat its last argument
+		return " <pattern> ... <path> [flags]" + afterDashes[app.Name]
+	}
 	return app.Summary() + afterDashes[app.Name]
 }
 

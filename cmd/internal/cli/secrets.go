@@ -73,6 +73,9 @@ func checkPaths(ctx *kong.Context) error {
 		if v.Flag == nil {
 			name = "<" + v.Name + ">"
 		}
+		if v.Flag == nil && v.IsSlice() && path.Len() > 0 { // as in sync, where patterns precede it
+			path = path.Index(path.Len() - 1)
+		}
 		switch {
 		case !slices.Contains([]string{"FILE", "DIR", "PATH"}, v.Tag.PlaceHolder) || path.Kind() != reflect.String:
 		case path.String() == "-":

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/sealing"
 )
 
@@ -51,7 +52,7 @@ func TestKeyIndexAgreesWithFilter(t *testing.T) {
 // Allocations stand in for steps: matching a key with a space takes at least one.
 func TestNestedKeysAreLinear(t *testing.T) {
 	const text = `{{ range keys "names.*" }}{{ len (keys (printf "hosts.%s.*" .Name)) }}{{ len (keys (printf "*.%s.>" .Name)) }}{{ end }}`
-	file, err := openTemplate(clitest.TempFile(t, "tmpl", text), "app.>", false, new(sealing.Opener), nil)
+	file, err := openTemplate(clitest.TempFile(t, "tmpl", text), lastgood.One("app.>"), false, new(sealing.Opener), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

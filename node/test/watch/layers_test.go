@@ -1,0 +1,120 @@
+package watch_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/clustertest"
+)
+
+// TestLayersShowWholeBatches: each batch moves a key between two layers, and sets a value in both.
+// Some also change a key outside the layers, and the client loses a third of the events.
+func TestLayersShowWholeBatches(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	var mu sync.Mutex
+	r := rand.New(rand.NewPCG(1, 2))
+	link := faultnet.NewLossyLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), func(subject string) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		return hasEvents(subject) && r.IntN(3) == 0
+	})
+	var mirrors []*nats.ReportingMirror
+	for name, source := range map[string]fanout.Source{"in-process": n, "NATS": clustertest.NewClient(t, link.URL())} {
+		m, err := nats.OpenMirror(wait.Bounded(t), source, []string{"shared.>", "idle.>", "shop.>"}, func(s *fanout.State) error {
+			a, _ := s.Get("a")
+			b, _ := s.Get("b")
+			if moved, _ := s.Get("moved"); string(a) != string(b) || string(a) != string(moved) {
+				t.Errorf("%s: a state has a=%s, b=%s and moved=%s", name, a, b, moved)
+			}
+			return nil
+		}, nats.MirrorOptions{Logger: wait.Logger(t)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(m.Close)
+		mirrors = append(mirrors, m)
+	}
+	layers := [2]string{"shared", "shop"}
+	for i := range 240 {
+		value := fmt.Append(nil, i)
+		ops := []node.Op{node.OpPut("shared.a", value), node.OpPut("shop.b", value), node.OpPut(layers[i%2]+".moved", value)}
+		if i > 0 {
+			ops = append(ops, node.OpDelete(layers[1-i%2]+".moved"))
+		}
+		if i%5 == 0 {
+			ops = append(ops, node.OpPut("outside", value))
+		}
+		revision, err := n.Batch(wait.Bounded(t), ops)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if i%12 < 11 {
+			continue
+		}
+		for _, m := range mirrors {
+			err := m.WaitApplied(wait.Bounded(t), revision)
+			if got, _ := m.Get("moved"); err != nil || string(got) != string(value) {
+				t.Fatalf("after batch %d, WaitApplied = %v, and moved=%s", i, err, got)
+			}
+		}
+	}
+}
+
+// TestOverriddenChangeIsOnlyReported: apply has nothing to do, but rollout compares every layer.
+func TestOverriddenChangeIsOnlyReported(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	clustertest.Put(t, n, "shop.workers", "8")
+	calls := 0
+	m, err := nats.OpenMirror(wait.Bounded(t), clustertest.NewClient(t, n.NATSURL()), []string{"shared.>", "shop.>"},
+		func(*fanout.State) error { calls++; return nil }, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: "status"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(m.Close)
+	clustertest.Put(t, n, "shared.workers", "4")
+	wait.Eventually(t, "the report counts the overridden key", func() bool {
+		return strings.Contains(fmt.Sprint(clustertest.KeysOf(t, n, "status.>")), `"shared.>":"1-`)
+	})
+	if m.Close(); calls != 1 {
+		t.Errorf("apply was called %d times, want once", calls)
+	}
+}
+
+// TestSettingsRejectADocumentInThePrefixKey: it would otherwise be ignored. With a cache file, the
+// service still starts, and recovers once the document is gone.
+func TestSettingsRejectADocumentInThePrefixKey(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	a, layers := newApp(t), []string{"shared", "shop"}
+	clustertest.Put(t, n, "shared.workers", "8")
+	open := func(o nats.MirrorOptions) (*nats.Settings[pool], error) {
+		return nats.OpenSettings(wait.Bounded(t), a.dial(n.NATSURL()), layers, pool{}, nil, o)
+	}
+	s, err := open(a.o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Close()
+	clustertest.Put(t, n, "shop", `{"workers": 16}`)
+	if _, err := open(nats.MirrorOptions{Logger: a.logger()}); err == nil || !strings.Contains(err.Error(), "watchcast import FILE --prefix shop") {
+		t.Errorf("OpenSettings returned %v", err)
+	}
+	if s, err = open(a.o); err != nil || s.Stale() == nil {
+		t.Fatalf("with a cache file, OpenSettings returned %v; want stale settings", err)
+	}
+	t.Cleanup(s.Close)
+	if _, err := n.Delete(wait.Bounded(t), "shop"); err != nil {
+		t.Fatal(err)
+	}
+	a.awaitCurrent(s, 8)
+}
