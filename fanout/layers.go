@@ -43,6 +43,7 @@ func (l *layer) has(key string) bool {
 type merger struct {
 	layers []layer
 	stored keytree.Tree[*Event] // of all layers, including the keys that are overridden
+	top    int                  // the last layer that has had a key
 	newest uint64               // the highest revision of any change
 }
 
@@ -60,8 +61,10 @@ func (m *merger) apply(e *Event, merged *keytree.Tree[*Event]) *Event {
 		i++
 	}
 	name := e.Key[len(m.layers[i].prefix):]
-	if shown := merged.Get(name); shown != nil && int(shown.layer) > i {
-		return nil
+	if m.top = max(m.top, i); i < m.top {
+		if shown := merged.Get(name); shown != nil && int(shown.layer) > i {
+			return nil
+		}
 	}
 	for below := i - 1; below >= 0 && e.Op != Put; below-- {
 		if l := &m.layers[below]; l.has(l.prefix + name) {

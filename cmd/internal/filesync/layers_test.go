@@ -51,7 +51,7 @@ func TestLayersInTemplatesAndErrors(t *testing.T) {
 		"shop.> DIR/a --template " + fullName:   `write "a" instead of "shop.a"`,
 		"shop.> --template " + fullName:         "is a pattern; add a directory or a file",
 		"shared.db.> DIR/a.env":                 "overlap",
-		"DIR/a.env ./reload-without-the-dashes": "after --",
+		"DIR/a.env ./reload-without-the-dashes": "put -- before a command",
 	} {
 		code, output := syncOnce(t, n, strings.Fields("shared.> "+strings.ReplaceAll(args, "DIR", dir))...)
 		if code == cli.OK || !strings.Contains(output, want) {
