@@ -1,9 +1,10 @@
 // The file with the last state that the application accepted. Go and Python use the same format.
 
 import { ProblemLog, sleep } from "./background.js";
-import { keyOf, storedOf, subjectForm, toBase64 } from "./encoding.js";
+import { canonical, keyOf, storedOf, subjectForm, toBase64 } from "./encoding.js";
 
-/** @typedef {{stored: import("./encoding.js").Stored, revision: number, checksum: number}} Value */
+/** @typedef {import("./layers.js").Layers} Layers */
+/** @typedef {import("./layers.js").Value} Value */
 
 /**
  * A state of the keys, and where it came from.
@@ -27,9 +28,6 @@ const protocol = "http://"; // starts the addresses that this client can compare
 const abandoned = 60_000; // the age at which a temporary file must be that of a killed process
 const clusterLength = 8; // HTTP shows only the start of a cluster's ID
 
-// Non-ASCII whitespace, which is all that a pattern can spell in two ways.
-const escapedSpace = /%C2%A0|%E1%9A%80|%E2%80%(?:8[0-9A]|A[89F])|%E2%81%9F|%E3%80%80|%EF%BB%BF/g;
-
 const { process, Buffer } = /** @type {any} */ (globalThis);
 
 /** What a mirror with a cache file shows, and whether it may still start from that file. */
@@ -45,18 +43,18 @@ export class Cache {
   confirmed = 0; // see Snapshot
   outage = "no node responds";
 
-  #match;
+  #layers;
   #warning = ""; // about a foreign file, until it is logged
   #using = ""; // says that some of the keys that are shown are the file's
 
   /**
    * @param {string} path
-   * @param {string} match
+   * @param {Layers} layers
    * @param {string[]} urls
    */
-  constructor(path, match, urls) {
-    this.#match = match;
-    this.file = new CacheFile(path, match, urls.map(serverOf));
+  constructor(path, layers, urls) {
+    this.#layers = layers;
+    this.file = new CacheFile(path, layers, urls.map(serverOf));
   }
 
   async load() {
@@ -111,7 +109,7 @@ export class Cache {
       this.file.save(state);
     } else if (this.saved) {
       const keys = `keys of revision ${this.saved.revision}`;
-      console.warn(`${this.#match}: ${instead}; starting with the ${keys}, saved ${age(this.saved)} ago`);
+      console.warn(`${this.#layers}: ${instead}; starting with the ${keys}, saved ${age(this.saved)} ago`);
       this.#using = `using the cached ${keys}: `;
       this.file.save(this.saved);
     }
@@ -140,6 +138,7 @@ class CacheFile {
   // An import of these modules would upset browsers and bundlers.
   #fs = process?.getBuiltinModule?.("node:fs/promises");
   #paths = process?.getBuiltinModule?.("node:path");
+  #layers;
   #pattern;
   #log;
   /** @type {{cluster: string, servers: string[]} | undefined} those of the file when it was last read */
@@ -163,10 +162,10 @@ class CacheFile {
 
   /**
    * @param {string} path
-   * @param {string} match
+   * @param {Layers} layers
    * @param {string[]} servers
    */
-  constructor(path, match, servers) {
+  constructor(path, layers, servers) {
     if (!this.#fs) throw new TypeError("the option cache needs the file system of Node.js 20.16 or later; omit it here");
     if (typeof path !== "string" || !path || path.includes("\0")) {
       throw new TypeError(`the cache is ${JSON.stringify(path)}; pass the path of a file as a string`);
@@ -174,7 +173,8 @@ class CacheFile {
     /** @type {string} stays valid if the application changes its directory */
     this.path = this.#paths.resolve(path);
     this.servers = servers;
-    this.#pattern = canonical(match);
+    this.#layers = layers;
+    this.#pattern = canonical(String(layers));
     this.#log = new ProblemLog(`cannot write the cache file ${this.path}`, `${this.path} is being written again`);
   }
 
@@ -184,7 +184,7 @@ class CacheFile {
     this.#origin = paths.join(await this.#resolve(paths.dirname(this.path), this.#trusted), paths.basename(this.path));
     this.#resolved = await this.#resolve(this.path);
     try {
-      return this.#stored = snapshotOf(await this.#read(), this.#pattern);
+      return this.#stored = snapshotOf(await this.#read(), this.#layers);
     } catch (/** @type {any} */ error) {
       if (error.code !== "ENOENT") console.warn(`ignoring the cache file ${this.path}: ${error.message}`);
     }
@@ -399,14 +399,14 @@ function encode(pattern, servers, { values, cluster, revision, saved = Date.now(
 
 /**
  * @param {{cluster: string, servers: string[], revision: number, saved: any, keys: any}} fields
- * @param {string} pattern
+ * @param {Layers} layers
  * @returns {Snapshot}
  */
-function snapshotOf({ cluster, servers, revision, saved, keys }, pattern) {
+function snapshotOf({ cluster, servers, revision, saved, keys }, layers) {
   try {
     /** @type {Map<string, Value>} */
     const values = new Map();
-    for (const line of keys) if (matches(pattern, canonical(line.key))) values.set(keyOf(line), valueOf(line));
+    for (const line of keys) values.set(keyOf(line), valueOf(line, layers.layerOf(line.key)));
     const time = typeof saved === "string" ? Date.parse(saved) : NaN;
     const isValid = Array.isArray(keys) && values.size === keys.length && !Number.isNaN(time);
     if (isValid) return { values, cluster, servers, revision, saved: time };
@@ -414,32 +414,20 @@ function snapshotOf({ cluster, servers, revision, saved, keys }, pattern) {
   throw new Error("it is corrupt: its keys or its time are invalid");
 }
 
-/** @param {any} line */
-function valueOf(line) {
+/**
+ * @param {any} line
+ * @param {number} layer
+ */
+function valueOf(line, layer) {
   const text = line.value ?? line.base64, stored = storedOf(line) ?? "";
   const isText = typeof text === "string" && !/\p{Cs}/u.test(text);
   if (!isText || "value" in line === "base64" in line || !isRevision(line.revision)) throw new Error();
-  return { stored, revision: line.revision, checksum: 0 };
-}
-
-/**
- * @param {string} pattern
- * @param {string} subject
- */
-function matches(pattern, subject) {
-  const wanted = pattern.split("."), tokens = subject.split(".");
-  const fits = wanted.at(-1) === ">" ? tokens.length >= wanted.length : tokens.length === wanted.length;
-  return fits && wanted.every((token, i) => [tokens[i], "*", ">"].includes(token));
+  return { stored, revision: line.revision, layer, checksum: 0 };
 }
 
 /** @param {any} number */
 function isRevision(number) {
   return Number.isInteger(number) && number >= 0 && number <= 2 ** 64;
-}
-
-/** @param {string} pattern */
-function canonical(pattern) {
-  return pattern.replace(escapedSpace, decodeURIComponent);
 }
 
 /**

@@ -61,8 +61,9 @@ export class Client extends Store {
   }
 
   /**
-   * Returns a live copy of the keys that match a pattern, once it is complete.
-   * @param {string} match
+   * Returns a live copy of the keys that match a pattern, once it is complete. With a list of patterns, the keys lack their
+   * prefixes, and a later pattern overrides an earlier one.
+   * @param {string | readonly string[]} match
    * @param {import("./mirror.js").MirrorOptions} options
    */
   async mirror(match = ">", options = {}) {

@@ -9,6 +9,8 @@ const strict = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
 // JSON.stringify turns most other built-in objects, such as a Map or a Blob, into {}.
 const plainKinds = ["Null", "Object", "Array", "Number", "String", "Boolean"];
 
+const escapedSpace = /%C2%A0|%E1%9A%80|%E2%80%(?:8[0-9A]|A[89F])|%E2%81%9F|%E3%80%80|%EF%BB%BF/g;
+
 /** @type {Record<string, number>} */
 const milliseconds = { h: 3_600_000, m: 60_000, s: 1000, ms: 1 };
 
@@ -33,7 +35,15 @@ export function pathForm(key) {
   return encodeURIComponent(subjectForm(key)).replaceAll("%25", "%");
 }
 
-/** @param {string} match */
+/**
+ * Unescapes non-ASCII whitespace, which is all that a pattern or a subject form can spell in two ways.
+ * @param {string} pattern
+ */
+export function canonical(pattern) {
+  return pattern.includes("%") ? pattern.replace(escapedSpace, decodeURIComponent) : pattern;
+}
+
+/** @param {unknown} match */
 export function checkPattern(match) {
   if (typeof match === "string") return match;
   throw new TypeError(`the pattern is of type ${typeof match}; pass one string, such as "app.>"`);

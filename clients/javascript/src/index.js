@@ -13,5 +13,6 @@ export { Watch } from "./watch.js";
 /** @typedef {import("./nodes.js").Options} Options */
 /** @typedef {import("./store.js").Entry} Entry */
 /** @typedef {import("./store.js").Operation} Operation */
+/** @typedef {import("./layers.js").State} State */
 /** @typedef {import("./store.js").Version} Version */
 /** @typedef {import("./watch.js").WatchEvent} WatchEvent */

@@ -2,22 +2,24 @@
 
 import { maxDelay, sleep, waitAtMost } from "./background.js";
 import { Cache } from "./cache.js";
-import { checkPattern, decode, keyOf, storedOf, subjectForm, toBytes } from "./encoding.js";
+import { decode, keyOf, storedOf, subjectForm, toBytes } from "./encoding.js";
 import { Unavailable, checkOptions } from "./errors.js";
+import { Layers } from "./layers.js";
 import { Nodes, clientOptions } from "./nodes.js";
-import { Reporter, checksum } from "./report.js";
+import { Digest, Reporter, checksum } from "./report.js";
 import { checkRevision } from "./store.js";
 import { Stream } from "./stream.js";
 
 /** @typedef {import("./encoding.js").Stored} Stored */
 /** @typedef {import("./cache.js").Snapshot} Snapshot */
-/** @typedef {import("./cache.js").Value} Value */
+/** @typedef {import("./layers.js").Value} Value */
+/** @typedef {import("./layers.js").State} State */
 
 /**
  * @typedef {object} MirrorOptions
  * @property {boolean} [wait] if false, the mirror opens immediately, and is empty and stale until a node sends the keys
  * @property {AbortSignal | null} [signal] ends the wait for the keys
- * @property {(state: Map<string, any>) => unknown} [apply] receives the first state and then the newest after each change;
+ * @property {(state: State) => unknown} [apply] receives the first state and then the newest after each change;
  *   it may be async, and throws to reject a state, which is then retried with growing pauses
  * @property {string} [report] a prefix under which the outcome is kept in a key, for watchcast rollout
  * @property {string} [name] of this process in the report; the host's name by default
@@ -40,7 +42,7 @@ const slowApply = "apply is taking too long to keep up with the changes";
 const anotherCluster = "the node belongs to another cluster, which lacks many of the keys";
 
 /**
- * The keys that match a pattern, kept current until the mirror is closed.
+ * The keys that match some patterns, kept current until the mirror is closed.
  *
  * A mirror moves from one state of the store to a later one, so it never shows part of a batch. It adopts the keys of
  * another cluster, unless that lacks most of its own, because a node may have been started with the wrong data
@@ -55,10 +57,10 @@ export class Mirror {
 
   #nodes;
   #stream;
-  #match;
+  #layers;
   #typed;
   #timeout;
-  /** @type {Map<string, Value>} */
+  /** @type {Map<string, Value>} of all layers, by stored key */
   #values = new Map();
   #revision = 0; // of the values
   #loaded = false; // a node has sent them
@@ -66,7 +68,7 @@ export class Mirror {
   #emptied = -Infinity; // when the loss of all keys was last logged
   #warnedSealed = false;
   #rejection = ""; // why the application has rejected the newest state
-  #sum = 0; // of the checksums
+  #sum;
   /** @type {{digest: string, revision: number, expires: number} | undefined} the last state that was accepted or rejected */
   #applied; // undefined without a consumer
   #expires = Infinity; // of the values; see Update
@@ -86,15 +88,16 @@ export class Mirror {
   /**
    * @private
    * @param {Nodes} nodes
-   * @param {string} match
+   * @param {Layers} layers
    * @param {boolean} typed
    * @param {number} timeout
    * @param {Cache | undefined} cache
    */
-  constructor(nodes, match, typed, timeout, cache) {
+  constructor(nodes, layers, typed, timeout, cache) {
     this.#nodes = nodes;
-    this.#stream = new Stream(nodes, match, cache?.saved && { maxSilence: nodePatience });
-    this.#match = match;
+    this.#stream = new Stream(nodes, layers.patterns, cache?.saved && { maxSilence: nodePatience });
+    this.#layers = layers;
+    this.#sum = new Digest(layers.patterns.length);
     this.#typed = typed;
     this.#timeout = timeout;
     this.#cache = cache;
@@ -104,17 +107,17 @@ export class Mirror {
   /**
    * Opens a mirror without a Client, and returns it when it is complete.
    * @param {string | string[] | Nodes} urls
-   * @param {string} [match]
+   * @param {string | readonly string[]} [match]
    * @param {Omit<import("./nodes.js").Options, "cache"> & MirrorOptions} options a timeout of null waits forever
    */
   static async open(urls, match = ">", options = {}) {
     checkOptions(options, [...mirrorOptions, ...clientOptions]);
     const { timeout = 30_000, typed = false, wait = true, signal, apply, report, name, cache: path, ...others } = options;
     const nodes = urls instanceof Nodes ? urls : new Nodes(urls, others);
-    const cache = path === undefined ? undefined : new Cache(path, checkPattern(match), nodes.urls);
+    const layers = new Layers(match), cache = path === undefined ? undefined : new Cache(path, layers, nodes.urls);
     if (cache) await cache.load();
-    const mirror = new Mirror(nodes, match, typed, timeout ?? Infinity, cache);
-    if (report !== undefined) mirror.#reporter = new Reporter(nodes, report, name, match);
+    const mirror = new Mirror(nodes, layers, typed, timeout ?? Infinity, cache);
+    if (report !== undefined) mirror.#reporter = new Reporter(nodes, report, name, layers.patterns);
     if (cache && !wait) cache.outage = "not waiting for a node";
     if (apply || report || cache) mirror.#consuming = mirror.#consume(apply, wait ? mirror.#timeout : 0);
     mirror.#stream.persistent ||= !wait;
@@ -123,7 +126,7 @@ export class Mirror {
       const deadline = performance.now() + mirror.#timeout;
       await mirror.#until(() => !cache?.isPending || mirror.#error, Infinity, signal);
       if (!await mirror.#until(() => mirror.#stream.persistent || mirror.#error, deadline - performance.now(), signal)) {
-        throw new Unavailable(`${match} is not complete after ${timeout} ms: ${mirror.stale}`);
+        throw new Unavailable(`${layers} is not complete after ${timeout} ms: ${mirror.stale}`);
       }
       if (mirror.#error) throw mirror.#error;
       if (wait) await mirror.#until(() => cache?.accepted || mirror.#consumed(0), Infinity, signal);
@@ -147,7 +150,7 @@ export class Mirror {
    * @param {string} key
    */
   get(key) {
-    const entry = this.#visible.get(key);
+    const entry = this.#layers.find(this.#visible, key);
     return entry && decode(entry.stored, this.#typed);
   }
 
@@ -156,8 +159,16 @@ export class Mirror {
    * @param {string} key
    */
   bytes(key) {
-    const entry = this.#visible.get(key);
+    const entry = this.#layers.find(this.#visible, key);
     return entry && toBytes(entry.stored).slice();
+  }
+
+  /**
+   * Returns the key that provides a name, such as shop.db.port for db.port, or else the name.
+   * @param {string} name
+   */
+  storedKey(name) {
+    return this.#layers.storedKey(this.#visible, name);
   }
 
   /** Returns a snapshot of all keys and values. */
@@ -182,7 +193,7 @@ export class Mirror {
       if (this.#revision < revision) this.#stream.refresh();
     }
     const reason = this.stale || `it is at revision ${this.revision}`;
-    throw new Unavailable(`the mirror of ${this.#match} has not reached revision ${revision}: ${reason}`);
+    throw new Unavailable(`the mirror of ${this.#layers} has not reached revision ${revision}: ${reason}`);
   }
 
   /**
@@ -228,7 +239,7 @@ export class Mirror {
     /** @type {(ready: () => unknown) => Promise<boolean>} */
     const until = async ready => await this.#until(() => loop.left || ready(), Infinity, signal) && !loop.left;
     if (!await until(() => this.revision)) return;
-    const unseen = new Set(this.#visible.keys());
+    const unseen = new Set(this.#layers.merge(this.#visible).keys());
     this.#unseen.add(unseen);
     try {
       do {
@@ -248,11 +259,11 @@ export class Mirror {
 
   /** @param {Map<string, Value>} values */
   #decode(values) {
-    return new Map([...values].map(([key, { stored }]) => [key, decode(stored, this.#typed)]));
+    return this.#layers.decode(values, this.#typed);
   }
 
   get #digest() {
-    return `${this.#values.size}-${this.#sum.toString(16).padStart(8, "0")}`;
+    return String(this.#sum);
   }
 
   /**
@@ -279,7 +290,8 @@ export class Mirror {
       const digest = this.#digest, revision = this.#revision, expires = this.#expires;
       const values = new Map(apply || cache ? this.#values : []), change = this.#lastChange || revision;
       const state = { values, revision, cluster: this.#cluster, digest, confirmed: cache?.confirmed };
-      const isNew = !previous || differences(previous, values).length > 0; // a put of the same value changes only the digest
+      // A put of the same value, or to an overridden key, changes only the digest.
+      const isNew = !previous || this.#differences(previous, values).length > 0;
       previous = values;
       if (apply && (isNew || performance.now() >= retryAt)) {
         rejection = await this.#call(apply, values, change, isNew ? undefined : rejection);
@@ -349,7 +361,7 @@ export class Mirror {
    * @param {Snapshot} state
    */
   #show(cache, state) {
-    for (const key of differences(this.#visible, state.values)) this.#unseen.forEach(keys => keys.add(key));
+    for (const key of this.#differences(this.#visible, state.values)) this.#unseen.forEach(keys => keys.add(key));
     cache.shown = state;
     this.revision = state.digest === this.#digest ? this.#revision : state.revision;
   }
@@ -358,6 +370,8 @@ export class Mirror {
   #adopt(saved) {
     if (!saved) return;
     this.#values = new Map(saved.values);
+    this.#sum = new Digest(this.#layers.patterns.length);
+    this.#values.forEach(value => this.#sum.add(value));
     this.#revision = saved.revision;
     this.#cluster = saved.cluster;
   }
@@ -370,7 +384,7 @@ export class Mirror {
    * @param {string | undefined} logged why it has rejected the same state before
    */
   async #call(apply, values, revision, logged) {
-    const subject = `revision ${revision} of ${this.#match}`;
+    const subject = `revision ${revision} of ${this.#layers}`;
     try {
       await apply(this.#decode(values));
       if (logged !== undefined) console.warn(`applied ${subject} after a retry`);
@@ -391,17 +405,18 @@ export class Mirror {
   }
 
   async #warnIfPrefix() {
-    if (this.#values.size === 0 && this.#match.endsWith("/")) {
+    const [match] = this.#layers.patterns;
+    if (this.#values.size === 0 && match.endsWith("/")) {
       const hint = "only dots separate tokens, so name keys like app.color, and match them with 'app.>'";
-      console.warn(`no key matches "${this.#match}"; ${hint}`);
+      console.warn(`no key matches "${match}"; ${hint}`);
       return;
     }
-    if (this.#values.size > 0 || this.#match.split(".").some(token => ["*", ">"].includes(token))) return;
-    const below = `${this.#match}.>`, path = `/v1/tree?${new URLSearchParams({ match: below, limit: "1" })}`;
+    if (this.#values.size > 0 || match.split(".").some(token => ["*", ">"].includes(token))) return;
+    const below = `${match}.>`, path = `/v1/tree?${new URLSearchParams({ match: below, limit: "1" })}`;
     const limits = { timeout: nodePatience, maxSilence: nodePatience };
     const keys = this.#nodes.request(path, {}, limits, body => JSON.parse(new TextDecoder().decode(body)).keys);
     if (!await keys.catch(() => 0)) return; // the user may not be allowed to look
-    console.warn(`no key is named "${this.#match}", but there are keys under it; to mirror those, use the pattern "${below}"`);
+    console.warn(`no key is named "${match}", but there are keys under it; to mirror those, use the pattern "${below}"`);
   }
 
   /**
@@ -453,7 +468,7 @@ export class Mirror {
 
   /** @param {import("./stream.js").Update} update */
   #apply(update) {
-    const cache = this.#cache;
+    const cache = this.#cache, layers = this.#layers;
     if (cache?.foreign) this.#adopt(cache.identify(update.cluster));
     const hadKeys = this.#values.size > 0, isLater = update.cluster === this.#cluster && update.revision >= this.#revision;
     const isUseless = cache && !cache.accepted && cache.failures >= minAttempts;
@@ -464,7 +479,8 @@ export class Mirror {
     const changes = new Map(update.changes.map(change => {
       const stored = storedOf(change), { revision } = change;
       if (stored === undefined) return [keyOf(change), undefined];
-      return [keyOf(change), { stored, revision, checksum: this.#applied ? checksum(change) : 0 }];
+      const layer = layers.patterns.length > 1 ? layers.layerOf(change.key) : 0;
+      return [keyOf(change), { stored, revision, layer, checksum: this.#applied ? checksum(change) : 0 }];
     }));
     this.#warnIfSealed(changes);
     if (update.complete) {
@@ -477,18 +493,22 @@ export class Mirror {
       this.#applied.expires = wasCurrent ? update.expires : Math.min(this.#applied.expires, update.expires);
     }
     this.#expires = update.expires;
+    const before = cache || this.#unseen.size === 0 ? [] : this.#affected(changes);
     for (const [key, entry] of changes) {
       const old = this.#values.get(key);
-      this.#sum = (this.#sum + (entry?.checksum ?? 0) - (old?.checksum ?? 0)) >>> 0;
-      if (!cache && !same(entry?.stored, old?.stored)) this.#unseen.forEach(keys => keys.add(key));
+      if (old) this.#sum.add(old, -1);
+      if (entry) this.#sum.add(entry);
       if (entry) this.#values.set(key, entry);
       else this.#values.delete(key);
+    }
+    for (const { name, stored } of before) {
+      if (!same(stored, layers.find(this.#values, name)?.stored)) this.#unseen.forEach(keys => keys.add(name));
     }
     if (this.#applied && update.revision < this.#revision) this.#applied.revision = 0; // another cluster's
     if (cache && update.complete && !update.stale) cache.confirmed = Date.now();
     if (hadKeys && this.#values.size === 0 && performance.now() - this.#emptied >= emptyLogInterval) {
       this.#emptied = performance.now();
-      console.warn(`no keys match "${this.#match}" any more`);
+      console.warn(`no keys match "${this.#layers}" any more`);
     }
     const earlier = isLater && !update.reset ? this.#lastChange : 0;
     this.#lastChange = update.changes.reduce((last, { revision }) => Math.max(last, revision), earlier);
@@ -496,6 +516,29 @@ export class Mirror {
     this.#revision = update.revision;
     this.#cluster = update.cluster;
     if (!cache || cache.shown.digest === this.#digest) this.revision = update.revision;
+  }
+
+  /**
+   * Returns the names that some changes may affect, with their current values.
+   * @param {Map<string, Value | undefined>} changes
+   */
+  #affected(changes) {
+    return [...changes].flatMap(([key, entry = this.#values.get(key)]) => {
+      if (!entry) return [];
+      const name = this.#layers.nameOf(key, entry);
+      return { name, stored: this.#layers.find(this.#values, name)?.stored };
+    });
+  }
+
+  /**
+   * Returns the names whose values differ.
+   * @param {Map<string, Value>} older
+   * @param {Map<string, Value>} newer
+   */
+  #differences(older, newer) {
+    const a = this.#layers.merge(older), b = this.#layers.merge(newer);
+    const added = [...b.keys()].filter(name => !a.has(name));
+    return [...a.keys()].filter(name => !same(a.get(name)?.stored, b.get(name)?.stored)).concat(added);
   }
 
   /**
@@ -512,16 +555,6 @@ export class Mirror {
     if (!this.#loaded) this.#reporter?.send(this.#digest, state.revision, anotherCluster);
     throw new Error(anotherCluster);
   }
-}
-
-/**
- * Returns the keys whose values differ.
- * @param {Map<string, Value>} a
- * @param {Map<string, Value>} b
- */
-function differences(a, b) {
-  const added = [...b.keys()].filter(key => !a.has(key));
-  return [...a.keys()].filter(key => !same(a.get(key)?.stored, b.get(key)?.stored)).concat(added);
 }
 
 /**

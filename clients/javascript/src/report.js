@@ -21,7 +21,7 @@ export function hostName() {
 }
 
 /**
- * Identifies a write by a CRC-32. The digest of a state is the sum of these over its keys.
+ * Identifies a write by a CRC-32.
  * @param {import("./stream.js").Change} change
  */
 export function checksum({ key, revision, time = "" }) {
@@ -33,10 +33,31 @@ export function checksum({ key, revision, time = "" }) {
   return ~crc >>> 0;
 }
 
+/** Identifies a state by the number of keys in each layer, and the sum of their checksums. */
+export class Digest {
+  #layers;
+
+  /** @param {number} layers */
+  constructor(layers) {
+    this.#layers = Array.from({ length: layers }, () => ({ count: 0, sum: 0 }));
+  }
+
+  /** @param {import("./layers.js").Value} value */
+  add({ layer, checksum }, sign = 1) {
+    const totals = this.#layers[layer];
+    totals.count += sign;
+    totals.sum = (totals.sum + sign * checksum) >>> 0;
+  }
+
+  toString() {
+    return this.#layers.map(({ count, sum }) => `${count}-${sum.toString(16).padStart(8, "0")}`).join(" ");
+  }
+}
+
 /** Keeps the newest report in a key with a TTL, until it is closed. */
 export class Reporter {
   #nodes;
-  #match;
+  #patterns;
   #name;
   #key;
   #newest = "";
@@ -50,19 +71,22 @@ export class Reporter {
    * @param {import("./nodes.js").Nodes} nodes
    * @param {string} prefix
    * @param {string | undefined} name
-   * @param {string} match
+   * @param {string[]} patterns
    */
-  constructor(nodes, prefix, name, match) {
-    const tokens = subjectForm(prefix).split("."), pattern = match.split(".");
+  constructor(nodes, prefix, name, patterns) {
+    const tokens = subjectForm(prefix).split(".");
     if (prefix.split(".").some(token => ["", "*", ">"].includes(token))) {
       throw new TypeError(`the report prefix is "${prefix}"; pass a key without wildcards, such as status.web`);
     }
-    const covers = pattern.slice(0, tokens.length).every((wanted, i) => [tokens[i], "*", ">"].includes(wanted));
-    if (covers && (pattern.length > tokens.length || pattern.at(-1) === ">")) {
-      throw new TypeError(`${match} matches the reports under ${prefix}, so each would cause another; use another prefix`);
+    for (const match of patterns) {
+      const pattern = match.split(".");
+      const covers = pattern.slice(0, tokens.length).every((wanted, i) => [tokens[i], "*", ">"].includes(wanted));
+      if (covers && (pattern.length > tokens.length || pattern.at(-1) === ">")) {
+        throw new TypeError(`${match} matches the reports under ${prefix}, so each would cause another; use another prefix`);
+      }
     }
     this.#nodes = nodes;
-    this.#match = match;
+    this.#patterns = patterns;
     this.#name = truncate(name || hostName() || "javascript", maxName);
     const instance = process?.pid ? `${process.pid}-${uniqueId().slice(0, 4)}` : uniqueId().slice(0, 8);
     this.#key = `${prefix}.${this.#name.replace(/[^\w-]/gu, "-")}.${instance}`;
@@ -76,7 +100,8 @@ export class Reporter {
   send(digest, revision, rejection) {
     if (this.#closed.signal.aborted) return;
     const verdict = rejection === undefined ? { state: "ok" } : { state: "failing", reason: truncate(rejection, maxReason) };
-    this.#newest = JSON.stringify({ name: this.#name, ...verdict, revision, digests: { [this.#match]: digest } });
+    const digests = Object.fromEntries(digest.split(" ").map((part, layer) => [this.#patterns[layer], part]));
+    this.#newest = JSON.stringify({ name: this.#name, ...verdict, revision, digests });
     this.#news.abort();
     this.#running ??= this.#run();
   }

@@ -1,7 +1,6 @@
 // The stream of revisions that watches, mirrors and locks follow.
 
 import { Backoff, StreamLog, sleep } from "./background.js";
-import { checkPattern } from "./encoding.js";
 import { describe, isFromProxy, isOutage, redact } from "./errors.js";
 import { Attempt } from "./nodes.js";
 import { afterPoll } from "./pace.js";
@@ -16,6 +15,7 @@ const maxDrain = 1000; // for reads of data that has already arrived; a busy pro
 const lateTimeout = 1000; // a timeout that is this late shows that the process was not running
 const longRead = 1000; // a read that takes this long has not found its data waiting
 const frozen = "this process was frozen, and is catching up";
+const noLayers = "the node is too old for several patterns; upgrade it to 0.20";
 export const late = "this process is too far behind the node";
 
 /**
@@ -91,7 +91,7 @@ class NodeClock {
 }
 
 /**
- * Follows the keys that match a pattern, and resumes at the next node when one fails. One caller drives it with step.
+ * Follows the keys that match some patterns, and resumes at the next node when one fails. One caller drives it with step.
  *
  * A node notes in the stream when it had nothing more to send. The stream is stale once the last such time that it has
  * read is older than the node's Watch-Silence, wherever the backlog is. Without those times, only silence counts.
@@ -127,16 +127,16 @@ export class Stream {
   /**
    * Unless everyChange is set, a stream that has fallen behind skips to the current values.
    * @param {import("./nodes.js").Nodes} nodes
-   * @param {string} match
+   * @param {string[]} patterns
    */
-  constructor(nodes, match, { initial = true, position = "", everyChange = false, maxSilence = 5000, quiet = false } = {}) {
+  constructor(nodes, patterns, { initial = true, position = "", everyChange = false, maxSilence = 5000, quiet = false } = {}) {
     this.#nodes = nodes;
-    this.#path = `/v1/watch?${new URLSearchParams({ match: checkPattern(match) })}${initial ? "&initial=true" : ""}`;
+    this.#path = `/v1/watch?${new URLSearchParams(patterns.map(match => ["match", match]))}${initial ? "&initial=true" : ""}`;
     this.#initial = initial;
     this.#position = position;
     this.#everyChange = everyChange;
     this.#maxSilence = maxSilence;
-    this.#log = quiet ? undefined : new StreamLog(match);
+    this.#log = quiet ? undefined : new StreamLog(patterns.join(" "));
     this.problem = initial ? "values are still arriving" : "no node has responded yet";
   }
 
@@ -326,7 +326,9 @@ export class Stream {
       "Accept-Encoding": "identity",
       ...(this.#position && { "Last-Event-ID": this.#position }),
     };
-    const response = await this.#nodes.send(node, this.#path, { headers }, attempt);
+    const response = await this.#nodes.send(node, this.#path, { headers }, attempt).catch(error => {
+      throw error.status && error.message.includes("match appears twice") ? new Error(noLayers) : error; // another may be newer
+    });
     const silence = attempt.maxSilence = 1000 * Number(response.headers.get("Watch-Silence")) || defaultSilence;
     /** @type {Change[]} */
     let changes = [];

@@ -1,5 +1,5 @@
 export class Cache {
-    constructor(path: string, match: string, urls: string[]);
+    constructor(path: string, layers: Layers, urls: string[]);
     shown: Snapshot;
     accepted: boolean;
     saved: Snapshot | undefined;
@@ -17,11 +17,8 @@ export class Cache {
     explain(problem: string): string;
     #private;
 }
-export type Value = {
-    stored: import("./encoding.js").Stored;
-    revision: number;
-    checksum: number;
-};
+export type Layers = import("./layers.js").Layers;
+export type Value = import("./layers.js").Value;
 export type Snapshot = {
     values: Map<string, Value>;
     revision: number;
@@ -32,7 +29,7 @@ export type Snapshot = {
     servers?: string[] | undefined;
 };
 declare class CacheFile {
-    constructor(path: string, match: string, servers: string[]);
+    constructor(path: string, layers: Layers, servers: string[]);
     disputed: boolean;
     path: string;
     servers: string[];

@@ -1,7 +1,7 @@
 export class Client extends Store {
     constructor(urls?: string | string[] | undefined, options?: import("./nodes.js").Options);
     watch(match?: string, options?: import("./watch.js").WatchOptions): Promise<Watch> & AsyncIterable<import("./watch.js").WatchEvent>;
-    mirror(match?: string, options?: import("./mirror.js").MirrorOptions): Promise<Mirror>;
+    mirror(match?: string | readonly string[], options?: import("./mirror.js").MirrorOptions): Promise<Mirror>;
     hold(key: string, value: unknown, options?: {
         ttl?: number | undefined;
         signal?: AbortSignal | undefined;

@@ -1,6 +1,7 @@
 export function subjectForm(key: string): string;
 export function pathForm(key: string): string;
-export function checkPattern(match: string): string;
+export function canonical(pattern: string): string;
+export function checkPattern(match: unknown): string;
 export function keyOf({ key }: {
     key: string;
 }): string;

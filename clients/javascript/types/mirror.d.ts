@@ -1,12 +1,13 @@
 export const mirrorOptions: string[];
 export class Mirror {
-    static open(urls: string | string[] | Nodes, match?: string | undefined, options?: Omit<import("./nodes.js").Options, "cache"> & MirrorOptions): Promise<Mirror>;
+    static open(urls: string | string[] | Nodes, match?: string | readonly string[] | undefined, options?: Omit<import("./nodes.js").Options, "cache"> & MirrorOptions): Promise<Mirror>;
     private constructor();
     revision: number;
     get stale(): string;
     get(key: string): any;
     bytes(key: string): Uint8Array | undefined;
-    state(): Map<string, any>;
+    storedKey(name: string): string;
+    state(): import("./layers.js").State;
     wait(revision?: number, options?: {
         timeout?: number | undefined;
         signal?: AbortSignal | undefined;
@@ -19,11 +20,12 @@ export class Mirror {
 }
 export type Stored = import("./encoding.js").Stored;
 export type Snapshot = import("./cache.js").Snapshot;
-export type Value = import("./cache.js").Value;
+export type Value = import("./layers.js").Value;
+export type State = import("./layers.js").State;
 export type MirrorOptions = {
     wait?: boolean | undefined;
     signal?: AbortSignal | null | undefined;
-    apply?: ((state: Map<string, any>) => unknown) | undefined;
+    apply?: ((state: State) => unknown) | undefined;
     report?: string | undefined;
     name?: string | undefined;
     cache?: string | undefined;

@@ -1,7 +1,13 @@
 export function hostName(): string;
 export function checksum({ key, revision, time }: import("./stream.js").Change): number;
+export class Digest {
+    constructor(layers: number);
+    add({ layer, checksum }: import("./layers.js").Value, sign?: number): void;
+    toString(): string;
+    #private;
+}
 export class Reporter {
-    constructor(nodes: import("./nodes.js").Nodes, prefix: string, name: string | undefined, match: string);
+    constructor(nodes: import("./nodes.js").Nodes, prefix: string, name: string | undefined, patterns: string[]);
     send(digest: string, revision: number, rejection: string | undefined): void;
     close(): Promise<void>;
     #private;

@@ -1,6 +1,6 @@
 export const late: "this process is too far behind the node";
 export class Stream {
-    constructor(nodes: import("./nodes.js").Nodes, match: string, { initial, position, everyChange, maxSilence, quiet }?: {
+    constructor(nodes: import("./nodes.js").Nodes, patterns: string[], { initial, position, everyChange, maxSilence, quiet }?: {
         initial?: boolean | undefined;
         position?: string | undefined;
         everyChange?: boolean | undefined;

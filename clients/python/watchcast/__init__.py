@@ -16,6 +16,7 @@ from .errors import (
     BadRequest, Conflict, Error, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized,
     Unavailable, UnknownOutcome,
 )
+from .layers import MergedState
 from .lease import Hold, Lock
 from .mirror import Mirror
 from .store import Check, Delete, Entry, Listing, Operation, Put, Renew, Unchanged, Version
@@ -24,6 +25,6 @@ from .watch import Event, Watch
 __all__ = [
     "AsyncClient", "AsyncHold", "AsyncLock", "AsyncMirror", "AsyncWatch", "BadRequest", "Check", "Client", "Conflict",
     "Delete", "Entry", "Error", "Event", "Forbidden", "Gone", "Hold", "Listing", "Lock", "LockHeld", "LockLost",
-    "Mirror", "NotFound", "Operation", "Put", "QuotaExceeded", "Renew", "TooLarge", "Unauthorized", "Unavailable",
-    "Unchanged", "UnknownOutcome", "Version", "Watch", "subject_form",
+    "MergedState", "Mirror", "NotFound", "Operation", "Put", "QuotaExceeded", "Renew", "TooLarge", "Unauthorized",
+    "Unavailable", "Unchanged", "UnknownOutcome", "Version", "Watch", "subject_form",
 ]

@@ -7,7 +7,7 @@ import os
 import socket
 import ssl
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from .background import Signal
@@ -68,10 +68,12 @@ class Client(Store):
         return Watch(feed, self._limits)
 
     def mirror(
-        self, match: str = ">", *, wait: bool = True, apply: Apply | None = None, report: str | None = None,
-        name: str = "", cache: Path | None = None,
+        self, match: str | Sequence[str] = ">", *, wait: bool = True, apply: Apply | None = None,
+        report: str | None = None, name: str = "", cache: Path | None = None,
     ) -> Mirror:
         """Returns a live copy of the keys that match a pattern, once it is complete.
+
+        With a list of patterns, the keys lack their prefixes, and a later pattern overrides an earlier one.
 
         With wait=False it returns immediately, and the mirror is empty and stale until a node has sent the keys.
 

@@ -14,6 +14,7 @@ from urllib.parse import unquote
 
 _EMPTY_TOKEN = re.compile(r"^\.|\.\.|\.\Z")
 _RESERVED = re.compile("[\x00-\x20\x7f-\x9f%*>\udc80-\udcff]")
+_ESCAPED_SPACE = re.compile("%C2%A0|%E1%9A%80|%E2%80%(?:8[0-9A]|A[89F])|%E2%81%9F|%E3%80%80|%EF%BB%BF")
 _SECONDS = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
 
 
@@ -23,7 +24,12 @@ def subject_form(key: str) -> str:
     return _EMPTY_TOKEN.sub(lambda m: m[0][:-1] + "%2E", escaped)
 
 
-def check_pattern(match: str) -> str:
+def canonical(pattern: str) -> str:
+    """Unescapes non-ASCII whitespace, which is all that a pattern or a subject form can spell in two ways."""
+    return _ESCAPED_SPACE.sub(lambda m: unquote(m[0]), pattern) if "%" in pattern else pattern
+
+
+def check_pattern(match: object) -> str:
     if not isinstance(match, str):
         raise TypeError(f'the pattern is of type {type(match).__name__}; pass one string, such as "app.>"')
     return match

@@ -8,18 +8,19 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
+from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence, ValuesView
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Union
 from urllib.parse import urlencode
 
 from .background import Signal, deadline_after, log, spawn
-from .cache import SAVE_TIMEOUT, Cache, Path, Snapshot, Stored
-from .encoding import bytes_of, check_pattern, decode, key_of, subject_form
+from .cache import SAVE_TIMEOUT, Cache, Path, Snapshot
+from .encoding import bytes_of, decode, key_of, subject_form
 from .errors import Error, Unavailable
+from .layers import WILDCARDS, Layers, MergedState, Stored
 from .nodes import Limits, Nodes
-from .report import CLOSE_TIMEOUT, Reporter, check_prefix, checksum
+from .report import CLOSE_TIMEOUT, Digest, Reporter, check_prefix, checksum
 from .stream import Stream, Update
 
 RELOAD_TIMEOUT = 2.0  # how long the first reads after a fork wait for the current values
@@ -36,7 +37,7 @@ ANOTHER_CLUSTER = "the node belongs to another cluster, which lacks many of the 
 
 _adopting: dict[int, threading.RLock] = {}  # by process ID, because an inherited lock may be held forever
 
-Apply = Callable[[dict[str, Any]], object]
+Apply = Union[Callable[[dict[str, Any]], object], Callable[[MergedState], object]]
 
 
 @dataclass(frozen=True)
@@ -50,7 +51,7 @@ class Consumer:
 
 
 class BaseMirror(Mapping[str, Any]):
-    """What Mirror and AsyncMirror share: the keys that match a pattern, kept current by a thread.
+    """What Mirror and AsyncMirror share: the keys that match some patterns, kept current by a thread.
 
     A mirror moves from one state of the store to a later one, so it never shows part of a batch. It adopts the keys
     of another cluster, unless that lacks most of its own, because a node may have been started with the wrong data
@@ -63,15 +64,18 @@ class BaseMirror(Mapping[str, Any]):
     because servers such as uWSGI fork without running Python's hooks.
     """
 
-    def __init__(self, nodes: Nodes, match: str, typed: bool, timeout: float, wait: bool, consumer: Consumer) -> None:
-        check_pattern(match)
+    def __init__(
+        self, nodes: Nodes, match: str | Sequence[str], typed: bool, timeout: float, wait: bool, consumer: Consumer,
+    ) -> None:
+        layers = Layers(match)
         if consumer.report is not None:
-            check_prefix(consumer.report, match)
+            for pattern in layers.patterns:
+                check_prefix(consumer.report, pattern)
         self._consumer = consumer
-        self._cache = None if consumer.cache is None else Cache(consumer.cache, match, nodes.servers)
-        self._nodes, self._match, self._typed, self._timeout = nodes, match, typed, timeout
-        self._values: dict[str, Stored] = {}
-        self._sum = 0  # of the checksums
+        self._cache = None if consumer.cache is None else Cache(consumer.cache, layers, nodes.servers)
+        self._nodes, self._layers, self._typed, self._timeout = nodes, layers, typed, timeout
+        self._values: dict[str, Stored] = {}  # of all layers, by stored key
+        self._sum = Digest(len(layers.patterns))
         self._uncommitted: dict[str, Stored | None] = {}  # lets a child finish the parent's last update
         self._revision = 0
         self._last_change = 0  # the revision of the last put or delete, or 0
@@ -101,20 +105,23 @@ class BaseMirror(Mapping[str, Any]):
 
     def __getitem__(self, key: str) -> Any:
         with self._guard():
-            data = self._visible()[key].data
+            values = self._visible()
+            if (found := self._layers.find(values, key)) is None:
+                raise KeyError(key)
+            data = values[found].data
         return decode(data, self._typed)
 
     def __contains__(self, key: object) -> bool:
         with self._guard():
-            return key in self._visible()
+            return self._layers.find(self._visible(), key) is not None
 
     def __iter__(self) -> Iterator[str]:
         with self._guard():
-            return iter(list(self._visible()))
+            return iter(list(self._layers.merge(self._visible())))
 
     def __len__(self) -> int:
         with self._guard():
-            return len(self._visible())
+            return len(self._layers.merge(self._visible()))
 
     def items(self) -> ItemsView[str, Any]:
         return self.state().items()
@@ -126,7 +133,12 @@ class BaseMirror(Mapping[str, Any]):
         """Returns all keys and values at one revision, for reads that belong together."""
         with self._guard():
             values = self._visible().copy()
-        return {key: decode(stored.data, self._typed) for key, stored in values.items()}
+        return self._layers.decode(values, self._typed)
+
+    def stored_key(self, name: str) -> str:
+        """Returns the key that provides a name, such as shop.db.port for db.port, or else the name."""
+        with self._guard():
+            return self._layers.find(self._visible(), name) or name
 
     # A mirror is also a handle, which programs test with "if mirror:" and keep in sets.
 
@@ -146,15 +158,15 @@ class BaseMirror(Mapping[str, Any]):
 
     def _start(self, persistent: bool, patience: float) -> None:
         """Starts the mirror in this process. After patience at the latest, it falls back on the cache file."""
-        self._changed, stop = threading.Condition(), Signal()
+        self._changed, stop, patterns = threading.Condition(), Signal(), self._layers.patterns
         cache = None if self._closed else self._cache
         if cache:
             cache.start("no node responds" if patience else "not waiting for a node")
             self._adopt(cache.saved)
         self._consumer_thread, self._consumer_done = 0, Signal()
         self._stream = (
-            Stream(self._nodes, self._match, stop, max_silence=NODE_PATIENCE) if cache and cache.saved
-            else Stream(self._nodes, self._match, stop)
+            Stream(self._nodes, patterns, stop, max_silence=NODE_PATIENCE) if cache and cache.saved
+            else Stream(self._nodes, patterns, stop)
         )
         self._stream.persistent = persistent
         self._loaded = False  # a node has sent the values to this process
@@ -162,7 +174,7 @@ class BaseMirror(Mapping[str, Any]):
         self._expires = self._applied_expires = math.inf  # of the values, and of that state; see Update
         self._reporter = None
         if self._consumer.report and not self._closed:
-            self._reporter = Reporter(self._nodes, self._consumer.report, self._consumer.name, self._match, stop)
+            self._reporter = Reporter(self._nodes, self._consumer.report, self._consumer.name, patterns, stop)
         self._stop = stop  # last, because it marks the mirror as this process's
         if not self._closed:
             if cache and not patience and not self._consumer.apply:
@@ -174,7 +186,7 @@ class BaseMirror(Mapping[str, Any]):
     def _adopt(self, saved: Snapshot | None) -> None:
         """Starts from a saved state, unless a forked child has inherited one that is as recent."""
         if saved and (not self._revision or saved.cluster == self._cluster and saved.revision > self._revision):
-            self._values, self._sum = saved.values.copy(), 0
+            self._values, self._sum = saved.values.copy(), Digest(len(self._layers.patterns), saved.values.values())
             self._revision, self._cluster = saved.revision, saved.cluster
 
     def _guard(self) -> threading.Condition:
@@ -219,19 +231,20 @@ class BaseMirror(Mapping[str, Any]):
                 changed.notify_all()
 
     def _warn_if_prefix(self, stop: Signal) -> None:
-        if not self._values and self._match.endswith("/"):
+        match = self._layers.patterns[0]
+        if not self._values and match.endswith("/"):
             hint = "only dots separate tokens, so name keys like app.color, and match them with 'app.>'"
-            log.warning('no key matches "%s"; %s', self._match, hint)
+            log.warning('no key matches "%s"; %s', match, hint)
             return
-        if self._values or {"*", ">"} & set(self._match.split(".")):
+        if self._values or WILDCARDS.keys() & match.split("."):
             return
-        below = self._match + ".>"
+        below = match + ".>"
         with suppress(Error):  # the user may not be allowed to look
             path, limits = "/v1/tree?" + urlencode({"match": below, "limit": 1}), Limits(NODE_PATIENCE, signal=stop)
             if self._nodes.request("GET", path, {}, None, limits, lambda _, body: int(json.loads(body)["keys"])):
                 log.warning(
                     'no key is named "%s", but there are keys under it; to mirror those, use the pattern "%s"',
-                    self._match, below,
+                    match, below,
                 )
 
     def _warn_if_sealed(self, values: Mapping[str, Stored | None]) -> None:
@@ -248,7 +261,7 @@ class BaseMirror(Mapping[str, Any]):
                 return
 
     def _apply(self, update: Update) -> None:
-        changes, cache = {key_of(change): _stored(change) for change in update.changes}, self._cache
+        changes, cache = {key_of(change): self._stored(change) for change in update.changes}, self._cache
         self._warn_if_sealed(changes)
         is_identified = cache and cache.foreign and cache.identify(update.cluster)
         with self._changed:
@@ -274,7 +287,7 @@ class BaseMirror(Mapping[str, Any]):
             had_keys, self._uncommitted = bool(self._values), changes
             self._commit()
             if update.complete:  # a fork may have interrupted the running sum
-                self._sum = sum(stored.checksum for stored in self._values.values())
+                self._sum = Digest(len(self._layers.patterns), self._values.values())
             if update.revision < self._revision:  # another cluster's
                 self._applied_revision = 0
             earlier = self._last_change if is_later and not update.reset else 0
@@ -286,10 +299,16 @@ class BaseMirror(Mapping[str, Any]):
                 cache.shown = replace(cache.shown, revision=update.revision, cluster=self._cluster)
         if had_keys and not self._values and time.monotonic() - self._emptied >= EMPTY_LOG_INTERVAL:
             self._emptied = time.monotonic()
-            log.warning('no keys match "%s" any more', self._match)
+            log.warning('no keys match "%s" any more', self._layers)
+
+    def _stored(self, change: dict[str, Any]) -> Stored | None:
+        if (data := bytes_of(change)) is None:
+            return None
+        layer = self._layers.layer_of(change["key"]) if len(self._layers.patterns) > 1 else 0
+        return Stored(data, change["revision"], layer, checksum(change))
 
     def _announce(self, old: Mapping[str, Stored], changes: Mapping[str, Stored | None]) -> None:
-        changed = {key for key, new in changes.items() if _data(new) != _data(old.get(key))}
+        changed = self._layers.changed_names(old, changes)
         for keys in list(self._unseen.values()):
             keys |= changed
 
@@ -309,16 +328,16 @@ class BaseMirror(Mapping[str, Any]):
     def _commit(self) -> None:
         for key, new in self._uncommitted.items():
             if old := self._values.get(key):
-                self._sum -= old.checksum
+                self._sum.add(old, -1)
             if new:
                 self._values[key] = new
-                self._sum += new.checksum
+                self._sum.add(new)
             else:
                 self._values.pop(key, None)
         self._uncommitted = {}
 
     def _digest(self) -> str:
-        return f"{len(self._values)}-{self._sum % 2**32:08x}"
+        return str(self._sum)
 
     def _is_applied(self) -> bool:
         return self._applied == self._digest()
@@ -359,8 +378,8 @@ class BaseMirror(Mapping[str, Any]):
         if not (saved := cache.saved):
             return None
         self._warn_if_sealed(saved.values)
-        apply, values, stop = self._consumer.apply, _bytes(saved.values), self._stop
-        error = _call(apply, values, self._typed) if apply else None
+        apply, stop = self._consumer.apply, self._stop
+        error = self._call(apply, saved.values) if apply else None
         stop.check()
         if error is not None:
             cache.reject(_reason(error))
@@ -372,7 +391,7 @@ class BaseMirror(Mapping[str, Any]):
             self._show(cache, saved)
             self._stream.persistent = True
             self._changed.notify_all()
-        return values
+        return self._bytes(saved.values)
 
     def _show(self, cache: Cache, state: Snapshot) -> None:
         old = cache.shown.values
@@ -391,15 +410,15 @@ class BaseMirror(Mapping[str, Any]):
                 digest, revision, expires = self._digest(), self._revision, self._expires
                 stored, change = self._values.copy() if apply or cache else {}, self._last_change or revision
                 state = Snapshot(stored, revision, self._cluster, digest, cache.confirmed if cache else 0)
-            values = _bytes(stored) if apply else {}
-            is_new = values != previous  # a put of the same value changes only the digest
+            values = self._bytes(stored) if apply else {}
+            is_new = values != previous  # a put of the same value, or to an overridden key, changes only the digest
             if apply and (is_new or time.monotonic() >= retry_at):
-                error, logged = _call(apply, values, self._typed), None if is_new else rejection
+                error, logged = self._call(apply, stored), None if is_new else rejection
                 previous, rejection = values, None if error is None else _reason(error)
                 if rejection is not None and rejection != logged:
-                    log.warning("rejected revision %d of %s: %s", change, self._match, rejection, exc_info=error)
+                    log.warning("rejected revision %d of %s: %s", change, self._layers, rejection, exc_info=error)
                 elif rejection is None and logged is not None:
-                    log.warning("applied revision %d of %s after a retry", change, self._match)
+                    log.warning("applied revision %d of %s after a retry", change, self._layers)
                 pause = FIRST_RETRY if is_new else min(2 * pause, MAX_RETRY)
                 retry_at = math.inf if rejection is None else time.monotonic() + pause
             if stop.inherited:
@@ -421,6 +440,20 @@ class BaseMirror(Mapping[str, Any]):
             with self._changed:
                 self._applied, self._applied_revision, self._applied_expires = digest, revision, expires
                 self._changed.notify_all()
+
+    def _bytes(self, values: Mapping[str, Stored]) -> dict[str, bytes]:
+        return {name: stored.data for name, stored in self._layers.merge(values).items()}
+
+    def _call(self, apply: Callable[[Any], object], values: Mapping[str, Stored]) -> BaseException | None:
+        """Passes a state to the application. Returns the error if it rejects the state."""
+        try:
+            if inspect.isawaitable(apply(self._layers.decode(values, self._typed))):
+                return TypeError("apply returned an awaitable, which only AsyncClient awaits")
+        except KeyboardInterrupt:  # under gevent, Ctrl-C arrives in whichever greenlet is running
+            raise
+        except BaseException as e:
+            return e
+        return None
 
     def _wake(self) -> None:
         with self._guard():
@@ -448,7 +481,7 @@ class BaseMirror(Mapping[str, Any]):
             if not wait:
                 return
             if not self._await(lambda: self._stream.persistent or self._error, deadline, signal):
-                raise Unavailable(f"{self._match} is not complete after {self._timeout} s: {self.stale}")
+                raise Unavailable(f"{self._layers} is not complete after {self._timeout} s: {self.stale}")
             if self._error:
                 raise self._error
             self._await(lambda: self._cache and self._cache.accepted or self._consumed(0), signal=signal)
@@ -467,7 +500,7 @@ class BaseMirror(Mapping[str, Any]):
         while not self._await(reached, min(deadline, time.monotonic() + pause), signal):
             if self._closed or time.monotonic() >= deadline:
                 reason = self.stale or f"it is at revision {self.revision}"
-                raise Unavailable(f"the mirror of {self._match} has not reached revision {revision}: {reason}")
+                raise Unavailable(f"the mirror of {self._layers} has not reached revision {revision}: {reason}")
             if self._revision < revision:
                 self._stream.refresh()
             pause *= 2
@@ -508,7 +541,7 @@ class _Changes:
     def take(self) -> set[str]:
         mirror = self._mirror
         with mirror._guard():
-            keys = set(mirror._visible() if self._first else self.keys)
+            keys = set(mirror._layers.merge(mirror._visible()) if self._first else self.keys)
             self.keys.clear()
             self._first = False
         return keys
@@ -544,29 +577,5 @@ class Mirror(BaseMirror):
         self.close()
 
 
-def _call(apply: Apply, values: dict[str, bytes], typed: bool) -> BaseException | None:
-    """Passes a state to the application. Returns the error if it rejects the state."""
-    try:
-        if inspect.isawaitable(apply({key: decode(data, typed) for key, data in values.items()})):
-            return TypeError("apply returned an awaitable, which only AsyncClient awaits")
-    except KeyboardInterrupt:  # under gevent, Ctrl-C arrives in whichever greenlet is running
-        raise
-    except BaseException as e:
-        return e
-    return None
-
-
 def _reason(error: BaseException) -> str:
     return repr(error) if isinstance(error, (KeyError, SystemExit)) or not str(error) else str(error)
-
-
-def _stored(change: dict[str, Any]) -> Stored | None:
-    return None if (data := bytes_of(change)) is None else Stored(data, change["revision"], checksum(change))
-
-
-def _data(stored: Stored | None) -> bytes | None:
-    return stored.data if stored else None
-
-
-def _bytes(values: Mapping[str, Stored]) -> dict[str, bytes]:
-    return {key: stored.data for key, stored in values.items()}

@@ -13,12 +13,14 @@ import sys
 import threading
 import time
 import zlib
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
 from .background import Backoff, ProblemLog, Signal, jitter, spawn
 from .encoding import subject_form
 from .errors import Error
+from .layers import Stored
 from .nodes import Limits, Nodes, Patience
 from .store import Renew, Store
 
@@ -33,8 +35,24 @@ _running: set[Reporter] = set()
 
 
 def checksum(change: dict[str, Any]) -> int:
-    """Identifies a write. The digest of a state is the sum of these over its keys."""
+    """Identifies a write."""
     return zlib.crc32(f"{change['key']} {change['revision']} {change.get('time', '')}".encode())
+
+
+class Digest:
+    """Identifies a state by the number of keys in each layer, and the sum of their checksums."""
+
+    def __init__(self, layers: int, values: Iterable[Stored] = ()) -> None:
+        self._counts, self._sums = [0] * layers, [0] * layers
+        for stored in values:
+            self.add(stored)
+
+    def add(self, stored: Stored, sign: int = 1) -> None:
+        self._counts[stored.layer] += sign
+        self._sums[stored.layer] += sign * stored.checksum
+
+    def __str__(self) -> str:
+        return " ".join([f"{count}-{total % 2**32:08x}" for count, total in zip(self._counts, self._sums)])
 
 
 def check_prefix(prefix: str, match: str) -> None:
@@ -49,8 +67,8 @@ def check_prefix(prefix: str, match: str) -> None:
 class Reporter:
     """Keeps the newest report in a key with a TTL, from a thread of its own, until a signal fires."""
 
-    def __init__(self, nodes: Nodes, prefix: str, name: str, match: str, stop: Signal) -> None:
-        self._nodes, self._match, self._stop = nodes, match, stop
+    def __init__(self, nodes: Nodes, prefix: str, name: str, patterns: list[str], stop: Signal) -> None:
+        self._nodes, self._patterns, self._stop = nodes, patterns, stop
         self._name = (name or socket.gethostname())[:MAX_NAME]
         self._key = f"{prefix}.{re.sub('[^A-Za-z0-9_-]', '-', self._name)}.{os.getpid()}-{secrets.token_hex(2)}"
         self._newest: dict[str, object] = {}
@@ -63,7 +81,8 @@ class Reporter:
         spawn(self._run)
 
     def send(self, digest: str, revision: int, rejection: str | None) -> None:
-        report = {"name": self._name, "state": "ok", "revision": revision, "digests": {self._match: digest}}
+        digests = dict(zip(self._patterns, digest.split()))
+        report = {"name": self._name, "state": "ok", "revision": revision, "digests": digests}
         if rejection is not None:
             report |= {"state": "failing", "reason": rejection[:MAX_REASON]}
         self._newest = report

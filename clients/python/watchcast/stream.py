@@ -13,7 +13,6 @@ from urllib.parse import urlencode
 
 from .background import Backoff, Signal, StreamLog
 from .connection import MAX_LINGER, Connection
-from .encoding import check_pattern
 from .errors import Error, describe, is_outage, redact
 from .nodes import Nodes
 
@@ -25,6 +24,7 @@ LATE_TIMEOUT = 1.0  # a timeout that is this late shows that the process was not
 LONG_READ = 1.0  # a read that takes this long has not found its data waiting
 FROZEN = "this process was frozen, and is catching up"
 LATE = "this process is too far behind the node"
+NO_LAYERS = "the node is too old for several patterns; upgrade it to 0.20"
 
 
 @dataclass
@@ -86,7 +86,7 @@ class NodeClock:
 
 
 class Stream:
-    """Follows the keys that match a pattern, and resumes at the next node when one fails.
+    """Follows the keys that match some patterns, and resumes at the next node when one fails.
 
     It has no thread: one caller at a time drives it with step.
 
@@ -99,7 +99,7 @@ class Stream:
     """
 
     def __init__(
-        self, nodes: Nodes, match: str, closed: Signal, *, initial: bool = True, position: str = "",
+        self, nodes: Nodes, patterns: list[str], closed: Signal, *, initial: bool = True, position: str = "",
         every_change: bool = False, max_silence: float = 5.0, quiet: bool = False,
     ) -> None:
         """Unless every_change is set, a stream that has fallen behind skips to the current values."""
@@ -110,9 +110,9 @@ class Stream:
         self.expires = math.inf  # that of the last update
         self.replaying = False  # the node may still be sending changes that preceded the connection
         self._nodes, self._closed, self._initial, self._every_change = nodes, closed, initial, every_change
-        self._path = "/v1/watch?" + urlencode({"match": check_pattern(match)}) + ("&initial=true" if initial else "")
+        self._path = "/v1/watch?" + urlencode({"match": patterns}, doseq=True) + ("&initial=true" if initial else "")
         self._max_silence = max_silence
-        self._log = None if quiet else StreamLog(match, closed)
+        self._log = None if quiet else StreamLog(" ".join(patterns), closed)
         self._backoff = Backoff(FIRST_PAUSE)
         self._connection: Connection | None = None
         self._updates: Iterator[Update | None] | None = None
@@ -263,7 +263,8 @@ class Stream:
         self._clock = NodeClock()
         response = connection.request("GET", self._path, headers)
         if response.status != 200:
-            raise self._nodes.login.error(url, response.status, response.read(4096))
+            error = self._nodes.login.error(url, response.status, response.read(4096))
+            raise ConnectionError(NO_LAYERS) if "match appears twice" in str(error) else error  # another may be newer
         connection.max_silence = float(response.headers.get("Watch-Silence", MAX_SILENCE))
         return self._parse(connection, response, started)
 

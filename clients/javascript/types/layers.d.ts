@@ -1,0 +1,22 @@
+export class Layers {
+    constructor(match: string | readonly string[]);
+    patterns: string[];
+    toString(): string;
+    layerOf(subject: string): number;
+    find(values: Map<string, Value>, name: string): Value | undefined;
+    storedKey(values: Map<string, Value>, name: string): string;
+    nameOf(key: string, { layer }: Value): string;
+    merge(values: Map<string, Value>): Map<string, Value>;
+    decode(values: Map<string, Value>, typed: boolean): State;
+    #private;
+}
+export type Stored = import("./encoding.js").Stored;
+export type Value = {
+    stored: Stored;
+    revision: number;
+    layer: number;
+    checksum: number;
+};
+export type State = Map<string, any> & {
+    storedKey(name: string): string;
+};
