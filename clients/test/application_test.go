@@ -23,8 +23,11 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// runCommand is watchcast run, in the place of a client library.
-const runCommand language = "run"
+// The commands that can take the place of a client library.
+const (
+	runCommand  language = "run"
+	syncCommand language = "sync" // its target is the service's file
+)
 
 func (l language) usesHTTP() bool { return slices.Contains(httpClients, l) }
 
@@ -79,13 +82,14 @@ func (at *site) awaitVerdict(text string) {
 	})
 }
 
-// application is one start of a service, with any client. It uses the keys app.a, app.b and app.c.
-// It fails with the value "bad", and never finishes its start with the value "hang".
+// application is one start of a service, with any client. It uses the keys app.a, app.b and app.c,
+// or with layers a, b and c. It fails with the value "bad", and never finishes its start with the
+// value "hang".
 type application struct {
 	*program
-	driver *driver                  // nil with run
-	starts atomic.Pointer[[]values] // what the program of run has printed
-	failed chan struct{}            // closed when run has exited
+	driver *driver                  // nil with a command
+	starts atomic.Pointer[[]values] // what the command's program has printed
+	failed chan struct{}            // closed when the command has exited
 }
 
 // conditions are the circumstances of a start.
@@ -94,6 +98,8 @@ type conditions struct {
 	failures  int    // how often the application fails at first, even with good keys
 	probation string // of run
 	noCache   bool
+	identity  string   // a file
+	flags     []string // of a command
 }
 
 // applicationScript is the program for run. It ends with its input, so it cannot outlive the test.
@@ -104,14 +110,16 @@ const applicationScript = `
 	esac
 	echo >>"$STARTS"
 	test "$(wc -l <"$STARTS")" -gt "$FAILURES" || exit 4
-	echo "{\"app.a\":\"$A\",\"app.b\":\"$B\",\"app.c\":\"$C\"}"
+	` + printState + `
 	exec cat`
+
+const printState = `echo "{\"${PREFIX}a\":\"$A\",\"${PREFIX}b\":\"$B\",\"${PREFIX}c\":\"$C\"}"`
 
 // launch starts the application without waiting for it; see opened.
 func (s service) launch(url string, c conditions) *application {
 	s.t.Helper()
-	if s.language == runCommand {
-		return s.launchRun(url, c)
+	if s.language == runCommand || s.language == syncCommand {
+		return s.launchCommand(url, c)
 	}
 	client, mirror := options{}, options{"cache": s.path}
 	if c.noCache {
@@ -121,7 +129,11 @@ func (s service) launch(url string, c conditions) *application {
 		client["user"], client["password"] = "app", c.password
 	}
 	if s.language == golang {
-		client["offline"] = "yes"
+		client["offline"], mirror["identity"] = "yes", c.identity
+	}
+	var match any = s.pattern
+	if s.layers != nil {
+		match = s.layers
 	}
 	d := launchDriver(s.t, s.language, nil)
 	d.send("connect", []string{url}, client)
@@ -129,36 +141,59 @@ func (s service) launch(url string, c conditions) *application {
 		d.send("connect", []string{url}, client)
 	} else {
 		d.do("fail", c.failures)
-		d.send("report", s.pattern, "status", "service", mirror)
+		d.send("report", match, "status", "service", mirror)
 	}
 	return &application{program: d.program, driver: d}
 }
 
-func (s service) launchRun(url string, c conditions) *application {
+func (s service) launchCommand(url string, c conditions) *application {
 	dir := s.t.TempDir()
 	env := []string{"XDG_CONFIG_HOME=" + dir, "STARTS=" + filepath.Join(dir, "starts"), fmt.Sprint("FAILURES=", c.failures)}
-	args := []string{"run", s.pattern, "--server", url, "--report", "status", "--report-name", "service"}
-	if !c.noCache {
+	patterns, prefix := s.layers, ""
+	if patterns == nil {
+		patterns, prefix = []string{s.pattern}, "app."
+	}
+	env = append(env, "PREFIX="+prefix)
+	args, script := append([]string{string(s.language)}, patterns...), applicationScript
+	var starts []values
+	if s.language == syncCommand {
+		target := s.path + ".env"
+		args, script = append(args, target, "--check", "! grep -q bad {}"), ". '"+target+"'; "+printState
+		if _, err := os.Stat(target); err == nil { // the application does not wait for sync
+			starts = append(starts, parseState([]byte(run(s.t, ".", []string{"env", "PREFIX=" + prefix, "sh", "-c", script}))))
+		}
+	} else if !c.noCache {
 		args = append(args, "--cache", s.path, "--probation", cmp.Or(c.probation, "2s"))
+	}
+	args = slices.Concat(args, c.flags, []string{"--server", url, "--report", "status", "--report-name", "service"})
+	if c.identity != "" {
+		args = append(args, "--identity", c.identity)
 	}
 	if c.password != "" {
 		args = append(args, "--user", "app", "--password", c.password)
 	}
-	p := start(s.t, env, watchcast(s.t), append(args, "--", "sh", "-c", applicationScript)...)
+	p := start(s.t, env, watchcast(s.t), append(args, "--", "sh", "-c", script)...)
 	s.t.Cleanup(func() { p.stdin.Close() })
 	a := &application{program: p, failed: make(chan struct{})}
-	a.starts.Store(new([]values))
+	a.starts.Store(&starts)
 	go func() {
 		defer close(a.failed)
 		for lines := bufio.NewScanner(p.stdout); lines.Scan(); {
-			var v values
-			if json.Unmarshal(lines.Bytes(), &v) == nil {
-				maps.DeleteFunc(v, func(_, value string) bool { return value == "" })
+			if v := parseState(lines.Bytes()); v != nil {
 				a.starts.Store(new(append(slices.Clone(*a.starts.Load()), v)))
 			}
 		}
 	}()
 	return a
+}
+
+// parseState returns the values in a line from printState, or nil for any other line.
+func parseState(line []byte) (v values) {
+	if json.Unmarshal(line, &v) != nil {
+		return nil
+	}
+	maps.DeleteFunc(v, func(_, value string) bool { return value == "" })
+	return v
 }
 
 // opened waits until the start has succeeded or failed.
@@ -169,7 +204,7 @@ func (a *application) opened() (ok bool) {
 		fmt.Fprintln(&a.stderr, r.Error, r.Message)
 		return r.Error == ""
 	}
-	wait.Eventually(a.t, "run starts its program or exits", func() bool {
+	wait.Eventually(a.t, "the command starts its program or exits", func() bool {
 		select {
 		case <-a.failed:
 			return true

@@ -69,10 +69,11 @@ type service struct {
 	t             *testing.T
 	language      language
 	path, pattern string
+	layers        []string // if set, launch uses these instead of the pattern
 }
 
 func newService(t *testing.T, l language) service {
-	return service{t, l, filepath.Join(t.TempDir(), "keys"), "app.>"}
+	return service{t: t, language: l, path: filepath.Join(t.TempDir(), "keys"), pattern: "app.>"}
 }
 
 func (s service) start(urls ...string) *driver {

@@ -34,6 +34,7 @@ import (
 //	applied, accepted  the last state that it has accepted; all of them
 //	slow PATTERN OPTIONS  opens a mirror whose callback takes a while, and returns its state
 //	changed, encoded  wait for a change, and return its keys; return the state in base64
+//	origins  the state as STOREDKEY=VALUE; in mirror and report, PATTERN may be a list of layers
 //	hold KEY VALUE TTL, lock NAME TTL [TIMEOUT], held NAME, release NAME
 //	lost NAME  waits until a hold or lock has ended, and fails with the reason
 type driver struct {

@@ -112,7 +112,7 @@ export class Layers {
 function check(patterns) {
   if (patterns.length === 0) throw new TypeError('the list of patterns is empty; pass at least one, such as "app.>"');
   if (patterns.length > maxLayers) {
-    throw new TypeError(`there are ${patterns.length} patterns, and the limit is ${maxLayers}; merge some layers`);
+    throw new TypeError(`there are ${patterns.length} patterns, and the limit is ${maxLayers}; combine some with a wildcard`);
   }
   for (const [i, pattern] of patterns.entries()) {
     if (!pattern.split(".").some(token => wildcards.has(token))) {

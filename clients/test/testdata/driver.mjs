@@ -57,7 +57,7 @@ const commands = {
     name,
     async apply(state) {
       for (const [key, value] of state) {
-        if (value === "bad") throw new Error(`${key} is bad`);
+        if (value === "bad") throw new Error(`${state.storedKey(key)} is bad`);
         if (value === "hang") await new Promise(() => console.error("hanging"));
       }
       if (failures-- > 0) throw new Error("the database is down");
@@ -72,6 +72,7 @@ const commands = {
   applied: () => accepted.at(-1),
   accepted: () => accepted,
   changed: async () => [...(await changes.next()).value].sort(),
+  origins: () => Object.fromEntries([...mirror.state()].map(([name]) => [name, `${mirror.storedKey(name)}=${mirror.get(name)}`])),
   encoded: () => Object.fromEntries([...mirror.state()].map(([key]) => [key, Buffer.from(mirror.bytes(key)).toString("base64")])),
   async next() {
     await changes.next();

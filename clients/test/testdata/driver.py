@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Any
 
 import watchcast
+from watchcast import MergedState
 
 
 async def done(result: Any) -> Any:
@@ -110,15 +111,15 @@ class Driver:
     def stale(self) -> Any:
         return self.events.stale
 
-    async def mirror(self, match: str, options: dict[str, Any] = {}) -> None:
+    async def mirror(self, match: str | list[str], options: dict[str, Any] = {}) -> None:
         self.copy = await done(self.client.mirror(match, **options))
         self.changes = self.copy.changes()
 
-    async def report(self, match: str, prefix: str, name: str, options: dict[str, Any] = {}) -> None:
+    async def report(self, match: str | list[str], prefix: str, name: str, options: dict[str, Any] = {}) -> None:
         def check(state: dict[str, str]) -> bool:
             for key, value in state.items():
                 if value == "bad":
-                    raise ValueError(f"{key} is bad")
+                    raise ValueError(f"{state.stored_key(key) if isinstance(state, MergedState) else key} is bad")
                 if value == "hang":
                     print("hanging", file=sys.stderr, flush=True)
                     return False
@@ -156,6 +157,10 @@ class Driver:
 
     async def changed(self) -> list[str]:
         return sorted(await following(self.changes))
+
+    def origins(self) -> dict[str, str]:
+        assert len(self.copy) == len(self.copy.state()) and all(name in self.copy for name in self.copy)
+        return {name: f"{self.copy.stored_key(name)}={self.copy[name]}" for name in self.copy}
 
     def encoded(self) -> dict[str, str]:
         return {key: b64encode(value.encode(errors="surrogateescape")).decode() for key, value in self.copy.items()}
