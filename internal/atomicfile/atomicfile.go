@@ -45,10 +45,13 @@ func create(path, temp string, mode fs.FileMode, asNew bool) (*Pending, error) {
 	if p.replaces {
 		mode = 0o600 // a descriptor opened before the access is copied would stay valid
 	}
-	if left, err := os.Lstat(temp); err == nil && !left.IsDir() {
-		os.Remove(temp) // if this fails, so does the exclusive create
+	const exclusive = os.O_RDWR | os.O_CREATE | os.O_EXCL
+	if p.File, err = os.OpenFile(temp, exclusive, mode); err != nil {
+		if left, missing := os.Lstat(temp); missing == nil && !left.IsDir() && os.Remove(temp) == nil {
+			p.File, err = os.OpenFile(temp, exclusive, mode)
+		}
 	}
-	if p.File, err = os.OpenFile(temp, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode); err != nil {
+	if err != nil {
 		if errors.Is(err, fs.ErrExist) {
 			return nil, err // the temporary name is the cause
 		}

@@ -39,26 +39,25 @@ const parallelWrites = 16
 // content is on disk, so a full disk leaves every file as it was. temp returns the temporary path
 // for a destination, as [RandomTemp] does.
 func Replace(ctx context.Context, dir string, files []File, gone []string, temp func(path string) string) error {
+	return replace(ctx, dir, files, gone, temp, nil)
+}
+
+// replace runs first, which may be nil, while it writes the new content.
+func replace(ctx context.Context, dir string, files []File, gone []string, temp func(path string) string, first func() error) error {
 	pending := make([]*Pending, len(files))
 	defer func() {
 		for _, p := range pending {
 			p.Discard()
 		}
 	}()
-	errs := make([]error, parallelWrites)
+	var firstErr error
 	var wg sync.WaitGroup
-	for w := range min(parallelWrites, len(files)) {
-		wg.Go(func() {
-			for i := w; i < len(files) && errs[w] == nil; i += parallelWrites {
-				if errs[w] = context.Cause(ctx); errs[w] == nil {
-					path := filepath.Join(dir, files[i].Name)
-					pending[i], errs[w] = stage(path, temp(path), files[i])
-				}
-			}
-		})
+	if first != nil {
+		wg.Go(func() { firstErr = first() })
 	}
+	err := stageAll(ctx, dir, files, temp, pending)
 	wg.Wait()
-	if err := cmp.Or(errs...); err != nil {
+	if err = cmp.Or(firstErr, err); err != nil {
 		return err
 	}
 	for _, name := range gone {
@@ -74,12 +73,42 @@ func Replace(ctx context.Context, dir string, files []File, gone []string, temp 
 	return syncDir(dir)
 }
 
-// stage writes, syncs and closes the temporary file for f.
-func stage(path, temp string, f File) (*Pending, error) {
+// stageAll fills pending with the temporary files, and returns once they are on disk.
+func stageAll(ctx context.Context, dir string, files []File, temp func(path string) string, pending []*Pending) error {
+	self, err := os.Open(dir)
+	if err == nil {
+		defer self.Close()
+	}
+	together, workers := err == nil && canSyncTogether(self, len(files)), min(parallelWrites, len(files))
+	if together {
+		workers = 2 // more would only wait for the directory's lock
+	}
+	errs := make([]error, workers)
+	var wg sync.WaitGroup
+	for w := range workers {
+		wg.Go(func() {
+			for i := w; i < len(files) && errs[w] == nil; i += workers {
+				if errs[w] = context.Cause(ctx); errs[w] == nil {
+					path := filepath.Join(dir, files[i].Name)
+					pending[i], errs[w] = stage(path, temp(path), files[i], together)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	if err := cmp.Or(errs...); err != nil || !together {
+		return err
+	}
+	return pathError("write in", dir, syncFileSystem(self))
+}
+
+// stage writes and closes the temporary file for f, and syncs it unless the caller will.
+func stage(path, temp string, f File, noSync bool) (*Pending, error) {
 	p, err := create(path, temp, 0o600, f.AsNew) // private until it has its group and ACL
 	if err != nil {
 		return nil, err
 	}
+	p.NoSync = noSync
 	if f.Owner != nil {
 		if err := p.Chown(f.Owner.UID, f.Owner.GID); err != nil {
 			return p, pathError("set the owner of", path, err)

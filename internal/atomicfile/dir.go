@@ -93,7 +93,13 @@ func (d *Dir) Access(name string) (f File, err error) {
 
 // Replace is like the function [Replace], with temporary files that [Dir.Sweep] recognizes.
 func (d *Dir) Replace(ctx context.Context, files []File, gone ...string) error {
-	return Replace(ctx, d.Name(), files, gone, func(string) string { return d.Path(tempName()) })
+	return d.ReplaceAfter(ctx, nil, files, gone...)
+}
+
+// ReplaceAfter is like [Dir.Replace], but changes nothing until first has succeeded. It calls first
+// concurrently with writing the new content, so that both wait for the disk at the same time.
+func (d *Dir) ReplaceAfter(ctx context.Context, first func() error, files []File, gone ...string) error {
+	return replace(ctx, d.Name(), files, gone, func(string) string { return d.Path(tempName()) }, first)
 }
 
 // ReplaceNested replaces a file in a subdirectory, which it creates if necessary.
@@ -102,7 +108,7 @@ func (d *Dir) ReplaceNested(f File) error {
 	if err := d.MakeSubdir(filepath.Dir(f.Name)); err != nil {
 		return err
 	}
-	p, err := stage(path, d.Path(temp), f)
+	p, err := stage(path, d.Path(temp), f, false)
 	defer p.Discard()
 	if err != nil {
 		return err

@@ -71,6 +71,16 @@ func TestErrorsReferToTheDestination(t *testing.T) {
 	}
 }
 
+func TestReplaceAfterChangesNothingIfFirstFails(t *testing.T) {
+	dir, err := Lock(t.TempDir())
+	must(t, err)
+	defer dir.Close()
+	err = dir.ReplaceAfter(t.Context(), func() error { return fs.ErrPermission }, []File{{Name: "a", Mode: 0o600}})
+	if files, _ := os.ReadDir(dir.Name()); !errors.Is(err, fs.ErrPermission) || len(files) > 0 {
+		t.Errorf("got %v, and the directory contains %v", err, files)
+	}
+}
+
 func TestFailedBatchChangesNothing(t *testing.T) {
 	dir := t.TempDir()
 	a, b := filepath.Join(dir, "a"), filepath.Join(dir, "b")

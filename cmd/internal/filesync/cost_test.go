@@ -17,7 +17,7 @@ import (
 )
 
 // A change does not visit every file, which would take many allocations for each. Local edits are
-// still reverted eventually, and immediately once the list shows that someone else has changed the
+// still reverted although changes interrupt every poll, and immediately once the list shows that someone else has changed the
 // directory.
 func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	const keys = 8000
@@ -74,9 +74,14 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 
 	edited := filepath.Join(dir, "k7000")
 	clitest.WriteFile(t, edited, "edited")
-	for range keys/verifyPerChange + 1 {
-		change(fanout.Put, "first")
+	pending := func() bool { return true }
+	if d.drift(pending); d.index.cursor != 0 {
+		t.Errorf("a poll made a change wait for %d files", d.index.cursor)
 	}
+	for range driftPolls {
+		d.drift(pending)
+	}
+	change(fanout.Put, "first")
 	if got := clitest.ReadFile(edited); got != "" {
 		t.Errorf("the edit was never reverted: %q", got)
 	}

@@ -3,8 +3,10 @@ package filesync
 import (
 	"encoding/json"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/follow"
@@ -12,31 +14,38 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/atomicfile"
 	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/private"
 )
 
-// verifyPerChange is the number of files that each change inspects for drift, so that in a small
-// directory the check and the command never see any.
-const verifyPerChange = 200
+var hooks = fanout.Internal(private.Key{})
+
+// smallDirectory is the number of files up to which each change inspects all of them for drift, so
+// that the check and the command never see any. Larger directories rely on the poll.
+const smallDirectory = 200
 
 // keyFile is a key and its file.
 type keyFile struct {
 	event    *fanout.Event
 	name     string
 	verified stamp // with which the file last held the value of event
-	drifted  bool
 }
 
 // dirIndex remembers the state that a directory was last synced to, so that a change touches only
-// its own files. What still grows with the directory is a pointer comparison per key, and writing
-// the list when a key is added or deleted.
+// its own files. Only adding or deleting a key takes longer in a larger directory, because that
+// rewrites the list.
 type dirIndex struct {
-	files  []keyFile         // in key order
-	byFold map[string]string // a key for each file name in lower case
-	list   fs.FileInfo       // the list as this process left it
-	cursor int               // position of the file that was inspected last
+	state   *fanout.State     // nil before the first advance
+	files   []keyFile         // in key order
+	due     map[string]bool   // keys whose files have drifted since the last advance
+	byFold  map[string]string // a key for each file name in lower case
+	list    fs.FileInfo       // the list as this process left it
+	cursor  int               // position of the file that was inspected last
+	skipped int               // number of files that the last poll has left out
+	buffer  []byte            // is reused, to keep the garbage collector idle
+}
 
-	spare  []keyFile // buffers that are reused, to keep the garbage collector idle
-	buffer []byte
+func newDirIndex(keys int) *dirIndex {
+	return &dirIndex{due: make(map[string]bool), byFold: make(map[string]string, keys)}
 }
 
 // delta is what may differ between a directory and a new state.
@@ -53,55 +62,63 @@ func (x *dirIndex) current(list fs.FileInfo) bool {
 	return x != nil && list != nil && os.SameFile(x.list, list) && x.list.ModTime().Equal(list.ModTime()) && x.list.Size() == list.Size()
 }
 
-// inspect looks for drift in the next n files, marks the affected ones for advance, and returns
-// their names. If it finds one to repair, it continues with all others, so that the command runs
-// once for a mistake that has hit many.
-func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, n int) (drifted []string) {
-	for i := 0; i < min(n, len(x.files)); i++ {
+// inspect looks for drift in the next files, for as long as more returns true. It marks the affected
+// ones for advance, and returns their names. If it finds one to repair, it continues with all others,
+// so that the command runs once for a mistake that has hit many.
+func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, more func() bool) (drifted []string) {
+	for i, all := 0, false; i < len(x.files) && (all || more()); i++ {
 		x.cursor = (x.cursor + 1) % len(x.files)
 		f := &x.files[x.cursor]
 		if !in.intact(atomicfile.File{Name: f.name, Data: f.event.Value, Owner: owner}, &f.verified) {
-			f.drifted, drifted = true, append(drifted, f.name)
-			if !in.repairs.ignores(filepath.Join(in.path, f.name)) {
-				n = len(x.files)
-			}
+			x.due[f.event.Key], drifted = true, append(drifted, f.name)
+			all = all || !in.repairs.ignores(filepath.Join(in.path, f.name))
 		}
 	}
 	return drifted
 }
 
-// advance moves the index to s and returns the difference. An unchanged key has the same event in
-// both states.
+// poll inspects one poll's share of the files. It stops early for a pending change, but first
+// finishes the previous poll's share, so that changes cannot hide drift.
+func (x *dirIndex) poll(in *inspector, owner *atomicfile.Owner, changePending func() bool) (drifted []string) {
+	share := max(driftFiles, len(x.files)/driftPolls+1)
+	overdue := x.skipped
+	x.skipped = min(overdue+share, len(x.files))
+	return x.inspect(in, owner, func() bool {
+		if x.skipped == 0 || overdue <= 0 && changePending() {
+			return false
+		}
+		x.skipped--
+		overdue--
+		return true
+	})
+}
+
+// advance moves the index to s and returns the difference.
 func (x *dirIndex) advance(scope lastgood.Scope, s *fanout.State) (d delta) {
-	old, next := x.files, x.spare[:0]
-	remove := func(f keyFile) {
-		d.gone = append(d.gone, f.name)
-		delete(x.byFold, strings.ToLower(f.name))
-	}
-	for e := range s.All() {
-		for ; len(old) > 0 && old[0].event != e && old[0].event.Key < e.Key; old = old[1:] {
-			remove(old[0])
+	for old, e := range hooks.Diff(x.state, s) {
+		switch {
+		case old == nil:
+			d.added = append(d.added, keyFile{event: e, name: keyfile.FileName(follow.Short(scope, e.Key))})
+		case e == nil:
+			f := &x.files[x.position(old.Key)]
+			d.gone = append(d.gone, f.name)
+			delete(x.byFold, strings.ToLower(f.name))
+			delete(x.due, old.Key)
+			f.name = ""
+		default:
+			x.files[x.position(e.Key)].event, x.due[e.Key] = e, true
 		}
-		f := keyFile{event: e}
-		if len(old) > 0 && (old[0].event == e || old[0].event.Key == e.Key) {
-			f.name = old[0].name
-			if old[0].event != e || old[0].drifted {
-				d.existing = append(d.existing, f)
-			} else {
-				f.verified = old[0].verified
-			}
-			old = old[1:]
-		} else {
-			f.name = keyfile.FileName(follow.Short(scope, e.Key))
-			d.added = append(d.added, f)
-		}
-		next = append(next, f)
 	}
-	for _, f := range old {
-		remove(f)
+	for _, key := range slices.Sorted(maps.Keys(x.due)) {
+		f := &x.files[x.position(key)]
+		f.verified = stamp{}
+		d.existing = append(d.existing, *f)
 	}
-	clear(x.files) // releases replaced values
-	x.files, x.spare = next, x.files
+	x.state, x.due = s, make(map[string]bool)
+	if len(d.gone) > 0 {
+		x.files = slices.DeleteFunc(x.files, func(f keyFile) bool { return f.name == "" })
+	}
+	x.insert(d.added)
 	d.folded = make(map[string]bool)
 	for _, f := range d.added {
 		fold := strings.ToLower(f.name)
@@ -111,6 +128,27 @@ func (x *dirIndex) advance(scope lastgood.Scope, s *fanout.State) (d delta) {
 		x.byFold[fold] = f.event.Key
 	}
 	return d
+}
+
+// position returns the index of a key in files.
+func (x *dirIndex) position(key string) int {
+	i, _ := slices.BinarySearchFunc(x.files, key, func(f keyFile, key string) int { return strings.Compare(f.event.Key, key) })
+	return i
+}
+
+// insert merges added, which is in key order, into files.
+func (x *dirIndex) insert(added []keyFile) {
+	old := len(x.files)
+	x.files = append(x.files, added...)
+	for n := len(added); n > 0; {
+		if old > 0 && x.files[old-1].event.Key > added[n-1].event.Key {
+			old--
+			x.files[old+n] = x.files[old]
+		} else {
+			n--
+			x.files[old+n] = added[n]
+		}
+	}
 }
 
 // encodeList returns the [fileList] with the files of all keys, and extra. The result is valid

@@ -147,6 +147,9 @@ func (r *repairer) intact(dir *atomicfile.Dir, want atomicfile.File) bool {
 // recordAccess returns false if there is no such regular file.
 func (r *repairer) recordAccess(dir *atomicfile.Dir, name string) bool {
 	now := stampOf(dir.Path(name))
+	if now == (stamp{}) {
+		return false
+	}
 	if old, known := r.access[name]; known && old.stamp == now {
 		return true
 	}

@@ -101,7 +101,8 @@ func commandDue(dir, file string) (bool, error) {
 	return err == nil, err
 }
 
-// commandDone removes the mark. There is none if the command became due before a link moved.
+// commandDone removes the mark. There is none if the command became due before a link moved. The
+// removal is not synced, because if a power failure undoes it, the command only runs once more.
 func commandDone(dir, file string) error {
 	root, err := os.OpenRoot(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -111,7 +112,12 @@ func commandDone(dir, file string) error {
 		return err
 	}
 	defer root.Close()
-	return atomicfile.RemoveNested(root, sideName(dueMark, file))
+	name := sideName(dueMark, file)
+	if err := root.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("cannot delete %s: %w", filepath.Join(dir, name), cause(err))
+	}
+	root.Remove(filepath.Dir(name)) // fails if it holds other side files
+	return nil
 }
 
 // cause strips the operation and path from a file system error.

@@ -4,8 +4,8 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
-	"strings"
 	"unicode"
+	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 )
@@ -30,7 +30,7 @@ func appendIndented(data []byte, n document.Node, newline string) []byte {
 		}
 		data = append(data, inner...)
 		if n.Kind == document.Map {
-			data = append(append(data, quote(child.Name)...), ": "...)
+			data = append(appendQuoted(data, child.Name), ": "...)
 		}
 		data = appendIndented(data, child, inner)
 	}
@@ -65,37 +65,53 @@ func appendJSON(data []byte, n document.Node, space string) []byte {
 				data = append(append(data, ','), space...)
 			}
 			if n.Kind == document.Map {
-				data = append(data, quote(child.Name)+":"+space...)
+				data = append(append(appendQuoted(data, child.Name), ':'), space...)
 			}
 			data = appendJSON(data, child, space)
 		}
 		return append(data, bracketsOf(n)[1])
 	}
-	return append(data, quote(n.Text)...)
+	return appendQuoted(data, n.Text)
 }
 
 // quote returns text in double quotes, for JSON and for YAML. It escapes every character that
 // either format, or a terminal, would not accept.
-func quote(text string) string {
-	var b strings.Builder
-	b.WriteByte('"')
-	for _, r := range text {
+func quote(text string) string { return string(appendQuoted(make([]byte, 0, len(text)+2), text)) }
+
+// isPlain is set for the bytes that [quote] copies without decoding them.
+var isPlain = func() (plain [256]bool) {
+	for c := ' '; c <= '~'; c++ {
+		plain[c] = c != '"' && c != '\\'
+	}
+	return plain
+}()
+
+func appendQuoted(data []byte, text string) []byte {
+	data = append(data, '"')
+	for {
+		end := 0
+		for end < len(text) && isPlain[text[end]] {
+			end++
+		}
+		data = append(data, text[:end]...)
+		if end == len(text) {
+			return append(data, '"')
+		}
+		r, size := utf8.DecodeRuneInString(text[end:])
+		text = text[end+size:]
 		switch {
 		case r == '"' || r == '\\':
-			b.WriteByte('\\')
-			b.WriteRune(r)
+			data = append(data, '\\', byte(r))
 		case r == '\n':
-			b.WriteString(`\n`)
+			data = append(data, `\n`...)
 		case r == '\r':
-			b.WriteString(`\r`)
+			data = append(data, `\r`...)
 		case r == '\t':
-			b.WriteString(`\t`)
+			data = append(data, `\t`...)
 		case r <= 0xffff && !unicode.IsPrint(r):
-			fmt.Fprintf(&b, `\u%04x`, r)
+			data = fmt.Appendf(data, `\u%04x`, r)
 		default:
-			b.WriteRune(r)
+			data = utf8.AppendRune(data, r)
 		}
 	}
-	b.WriteByte('"')
-	return b.String()
 }

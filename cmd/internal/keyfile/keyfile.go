@@ -89,9 +89,9 @@ func (c Codec) Encode(entries []Entry) (data []byte, err error) {
 	}
 	switch c.Format {
 	case JSON:
-		data = append(appendIndented(nil, root, "\n"), '\n')
+		data = append(appendIndented(bufferFor(entries), root, "\n"), '\n')
 	case YAML:
-		if data = appendYAML(nil, root, ""); len(data) == 0 && c.Typed {
+		if data = appendYAML(bufferFor(entries), root, ""); len(data) == 0 && c.Typed {
 			data = []byte("{}\n") // an empty file would be null
 		}
 	case TOML:
@@ -102,7 +102,24 @@ func (c Codec) Encode(entries []Entry) (data []byte, err error) {
 	return data, err
 }
 
+// bufferFor returns an empty buffer that usually has room for a file with the entries.
+func bufferFor(entries []Entry) []byte {
+	const syntaxPerEntry = 16
+	size := 0
+	for _, e := range entries {
+		size += len(e.Key) + len(e.Value) + syntaxPerEntry
+	}
+	return make([]byte, 0, size)
+}
+
 func checkDistinct(entries []Entry) error {
+	ascending := true
+	for i := 1; i < len(entries) && ascending; i++ {
+		ascending = entries[i-1].Key < entries[i].Key
+	}
+	if ascending { // as the keys of a list or a mirror are
+		return nil
+	}
 	taken := make(names, len(entries))
 	for _, e := range entries {
 		if err := taken.add(e.Key, e.Key); err != nil {

@@ -14,6 +14,10 @@ import (
 // for app.> the key app.db.host is db.host. If the pattern is a single key, Short returns its last
 // token.
 func Short(pattern, key string) string {
+	if prefix, ok := strings.CutSuffix(pattern, ".>"); ok && !strings.Contains(prefix, "*") && !strings.Contains(prefix, "%") &&
+		len(key) > len(prefix)+1 && key[len(prefix)] == '.' && strings.HasPrefix(key, prefix) {
+		return key[len(prefix)+1:] // the usual case
+	}
 	tokens := strings.Split(pattern, ".")
 	drop := len(tokens) - 1
 	for i, token := range tokens {
@@ -104,7 +108,12 @@ func escape(s string, must func(at int, r rune) bool) string {
 }
 
 // nameOf returns a key as valid UTF-8. [unescape] is the inverse.
-func nameOf(key string) string { return escape(key, func(int, rune) bool { return false }) }
+func nameOf(key string) string {
+	if !strings.Contains(key, "%") && utf8.ValidString(key) {
+		return key
+	}
+	return escape(key, func(int, rune) bool { return false })
+}
 
 // hasForeignEscape reports whether a name contains an escape that [nameOf] would not write, such as
 // the %2F of a URL. Another program wrote it, and expects it to stay.

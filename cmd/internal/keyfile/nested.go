@@ -27,20 +27,27 @@ const maxDepth = 32
 // nestedBelow returns the members of one map, nested at most levels deep. rest holds each key
 // relative to that map.
 func nestedBelow(entries []Entry, rest []string, levels int) (all []document.Node) {
-	taken := make(map[string]bool)
+	taken, leaves := make(map[string]bool), 0
 	for _, name := range rest {
-		taken[name] = true
+		if !strings.Contains(name, ".") {
+			leaves++
+		}
+	}
+	all = make([]document.Node, 0, leaves)
+	for i := 0; i < len(rest) && leaves < len(rest); i++ { // without a map among the members, no name can clash
+		if !strings.Contains(rest[i], ".") {
+			taken[rest[i]] = true
+		}
 	}
 	for i := 0; i < len(entries); {
 		name, _, _ := strings.Cut(rest[i], ".")
 		end := i
-		var below []string
-		for ; end < len(entries); end++ {
-			first, after, ok := strings.Cut(rest[end], ".")
-			if !ok || first != name {
-				break
-			}
-			below = append(below, after)
+		for end < len(rest) && len(rest[end]) > len(name) && rest[end][len(name)] == '.' && strings.HasPrefix(rest[end], name) {
+			end++
+		}
+		below := make([]string, end-i)
+		for k := range below {
+			below[k] = rest[i+k][len(name)+1:]
 		}
 		if len(below) > 0 && levels > 0 && !taken[name] && canNest(name, below) {
 			taken[name] = true
