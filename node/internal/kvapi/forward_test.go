@@ -36,6 +36,10 @@ func (follower) Get(string) (protocol.Entry, error) {
 	return protocol.Entry{}, ErrElsewhere
 }
 
+func (follower) GetAtFollower(context.Context, string) (protocol.Entry, string, error) {
+	return protocol.Entry{}, "", ErrElsewhere
+}
+
 func (follower) Outline(context.Context, Consistency) (fsm.Outline, error) {
 	return fsm.Outline{}, ErrElsewhere
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/service"
 )
 
@@ -36,6 +37,9 @@ type Node interface {
 	// Store returns the keys, once they are as current as needed. On a follower, its Apply returns
 	// [ErrElsewhere]. For a different write with a known request ID, it returns [ErrReused].
 	Store(ctx context.Context, need Consistency) (service.Store, error)
+	// GetAtFollower reads a key as with [CaughtUp], and returns the leader's [protocol.HeaderClock]
+	// or "" with it. It returns [ErrElsewhere] if the leader's response would be sooner or more exact.
+	GetAtFollower(ctx context.Context, key string) (_ protocol.Entry, clock string, _ error)
 	// Outline is like Store, and returns the keys as a tree.
 	Outline(ctx context.Context, need Consistency) (fsm.Outline, error)
 	// Retention returns the history settings, and SetRetention changes them and returns the result.
