@@ -106,10 +106,10 @@ func (w *Watch) admit(r revision) bool {
 // deliver queues the events of the revision that follows the position, even if they exceed the
 // backlog. The last update carries the revision, which marks a complete state.
 func (w *Watch) deliver(events []*fanout.Event, asked bool) {
+	if w.keys != nil {
+		w.keys.ApplyEvents(events)
+	}
 	for _, e := range events {
-		if w.keys != nil {
-			w.keys.ApplyEvent(e)
-		}
 		w.push(Update{Kind: Changed, Event: e, Asked: asked})
 	}
 	w.through = events[0].Revision

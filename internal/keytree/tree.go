@@ -183,7 +183,10 @@ func (t *Tree[V]) Set(key string, revision uint64, value V) (old V) {
 // level. If the node overflows, insert moves its upper half to a new node, which it returns.
 func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, right treeChild[V]) {
 	if n.children == nil {
-		i, exists := n.find(item.key)
+		i, exists := len(n.items), false
+		if !last || i == 0 || item.key <= n.items[i-1].key { // ascending inserts need no search
+			i, exists = n.find(item.key)
+		}
 		if exists {
 			old = n.items[i].value
 			item.key = n.items[i].key // keep the existing string, which is shared with other structures
@@ -201,7 +204,10 @@ func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, ri
 		}
 		return old, right
 	}
-	i := n.child(item.key)
+	i := len(n.children) - 1
+	if !last || item.key < n.children[i].low {
+		i = n.child(item.key)
+	}
 	c := &n.children[i]
 	c.node = t.own(c.node)
 	before := t.size

@@ -7,11 +7,12 @@ import "sort"
 // Most keys of a large watch are listed once and rarely change. A list arrives in key order, so the
 // table appends its keys to sorted segments. That takes about a third of the memory of a map, needs
 // no rehashing, and leaves the garbage collector no pointers to follow. A key moves to the map when
-// it changes, so busy keys need no binary search.
+// it changes, so busy keys need no binary search. A bulk change, such as an import, does not make its
+// keys busy, so it uses the segments too.
 type keyTable struct {
 	changed  map[string]keyState
-	segments []*segment // from a single list, in key order
-	list     uint32     // number of that list
+	segments []*segment // in key order
+	list     uint32     // number of the only list that has added keys to them
 	listed   int        // keys in segments that have not moved
 	highest  string     // no key in the table comes after it, so the next key of a list needs no lookup
 }
@@ -74,6 +75,22 @@ func (t *keyTable) addListed(key string, k keyState) {
 		t.set(key, k)
 		return
 	}
+	t.appendToSegments(key, k)
+}
+
+// setInBulk is like set, for one of many keys that change together. The revision must not be 0.
+func (t *keyTable) setInBulk(key string, k keyState) {
+	if key > t.highest && 2*t.listed >= (len(t.segments)-1)*segmentKeys { // otherwise keys that come and go would add segments forever
+		t.appendToSegments(key, k)
+	} else if s, i := t.find(key); s != nil {
+		s.revisions[i], s.sums[i] = k.revision, k.sum
+	} else {
+		t.set(key, k)
+	}
+}
+
+// appendToSegments adds a key that the table does not have, and that follows those in the segments.
+func (t *keyTable) appendToSegments(key string, k keyState) {
 	t.highest = max(t.highest, key)
 	if n := len(t.segments); n == 0 {
 		t.segments, t.list = []*segment{{}}, k.list

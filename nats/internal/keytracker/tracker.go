@@ -63,8 +63,16 @@ func (k keyState) isSamePut(revision, sum uint64) bool {
 // New returns an empty tracker.
 func New() *Tracker { return &Tracker{seed: maphash.MakeSeed(), keys: newKeyTable()} }
 
-// ApplyEvent records a change that is known to be new.
-func (t *Tracker) ApplyEvent(e *fanout.Event) { t.record(e.Op, e.Key, e.Value, e.Revision, e.Time) }
+// ApplyEvents records the changes of a revision, which are known to be new.
+func (t *Tracker) ApplyEvents(events []*fanout.Event) {
+	for _, e := range events {
+		if e.Op == fanout.Put && len(events) >= segmentKeys {
+			t.keys.setInBulk(e.Key, keyState{revision: e.Revision, sum: t.sumOf(e.Value, e.Revision, e.Time), alive: true})
+		} else {
+			t.record(e.Op, e.Key, e.Value, e.Revision, e.Time)
+		}
+	}
+}
 
 func (t *Tracker) record(op fanout.Op, key string, value []byte, revision uint64, at time.Time) {
 	if op == fanout.Put {

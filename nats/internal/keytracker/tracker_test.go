@@ -2,6 +2,7 @@ package keytracker
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -108,5 +109,62 @@ func TestReplacedStore(t *testing.T) {
 	value.Value, revision.Revision = []byte("another"), 8
 	if got := list(); !slices.Equal(got, []string{"value", "revision"}) {
 		t.Errorf("ApplyListed() reported %q as new after Restart(), want value and revision", got)
+	}
+}
+
+// bulk returns a revision that changes the keys from first up to end, which is excluded.
+func bulk(op fanout.Op, revision uint64, first, end int) (events []*fanout.Event) {
+	for i := first; i < end; i++ {
+		events = append(events, &fanout.Event{Op: op, Key: fmt.Sprintf("k%07d", i), Revision: revision, Time: time.Unix(1, 0)})
+	}
+	return events
+}
+
+// TestListAfterBulkChanges: a list is compared with what large batches have added, overwritten and
+// deleted, in whichever order their keys came.
+func TestListAfterBulkChanges(t *testing.T) {
+	t.Parallel()
+	keys, want := New(), make(map[string]*fanout.Event)
+	keys.BeginList()
+	descending := bulk(fanout.Put, 4, 400, 900)
+	slices.Reverse(descending)
+	for _, events := range [][]*fanout.Event{
+		bulk(fanout.Put, 1, 0, 500), bulk(fanout.Put, 2, 10, 20), bulk(fanout.Put, 3, 15, 600), descending, bulk(fanout.Delete, 5, 300, 450),
+	} {
+		keys.ApplyEvents(events)
+		for _, e := range events {
+			if want[e.Key] = e; e.Op == fanout.Delete {
+				delete(want, e.Key)
+			}
+		}
+	}
+	if keys.Len() != len(want) {
+		t.Errorf("%d keys, want %d", keys.Len(), len(want))
+	}
+	const gone = "k0000200"
+	delete(want, gone)
+	keys.BeginList()
+	for key, e := range want {
+		if isNew, previous := keys.ApplyListed(protocol.ChangeOf(*e)); isNew {
+			t.Fatalf("%s at revision %d is new; the tracker had revision %d", key, e.Revision, previous)
+		}
+	}
+	if missing := keys.MissingFromList(); !slices.Equal(missing, []string{gone}) {
+		t.Errorf("missing from the list: %q, want %s", missing, gone)
+	}
+}
+
+// TestSurvivorsOfBulkChangesPinLittle: batches of ever higher keys, of which one each remains, do
+// not each keep a segment.
+func TestSurvivorsOfBulkChangesPinLittle(t *testing.T) {
+	t.Parallel()
+	keys := New()
+	for i := range 100 {
+		first := i * segmentKeys
+		keys.ApplyEvents(bulk(fanout.Put, uint64(2*i+1), first, first+segmentKeys))
+		keys.ApplyEvents(bulk(fanout.Delete, uint64(2*i+2), first+1, first+segmentKeys))
+	}
+	if n := len(keys.keys.segments); keys.Len() != 100 || n > 4 {
+		t.Errorf("%d keys take %d segments, want 100 in at most 4", keys.Len(), n)
 	}
 }
