@@ -66,6 +66,7 @@ func withReplication(t *testing.T, test func(*testing.T, *replication)) {
 			members: func() []raft.Server { return []raft.Server{{ID: "follower"}} },
 			leads:   func(uint64) bool { return r.leader.State() == raft.Leader },
 		}
+		r.filter.staged = func() (uint64, bool) { return 0, false }
 		go func() {
 			for {
 				select {

@@ -147,5 +147,20 @@ func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.responses }
 // Close implements [raft.AppendPipeline].
 func (p *pipeline) Close() error {
 	p.close.Do(func() { close(p.closed) })
-	return p.AppendPipeline.Close()
+	err := p.AppendPipeline.Close()
+	p.transport.hurryRestore()
+	return err
+}
+
+// hurryRestore appends an entry while a restored backup awaits its commit. Raft leaves a pipeline
+// when it finds that the backup has replaced the log, and then sends the snapshot only at the next
+// entry or after its CommitTimeout.
+//
+// WORKAROUND(hashicorp/raft): remove when Raft replicates immediately after it leaves a pipeline.
+func (t Transport) hurryRestore() {
+	if r := t.filter.raft.Load(); r != nil {
+		if _, staged := t.filter.staged(); staged {
+			r.Barrier(LeaderPoll) // does not wait for the commit, and times out only if other entries are waiting
+		}
+	}
 }

@@ -42,6 +42,7 @@ func TestTimeoutDoesNotCountAsContact(t *testing.T) {
 		ended := make(chan raft.AppendFuture)
 		p := &pipeline{
 			AppendPipeline: silentPipeline{ended: ended},
+			transport:      Transport{filter: new(rpcFilter)},
 			responses:      make(chan raft.AppendFuture, 1),
 			closed:         make(chan struct{}),
 		}

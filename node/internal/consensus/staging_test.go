@@ -212,3 +212,26 @@ func TestUnreadableRestoreDoesNotPanic(t *testing.T) {
 		time.Sleep(time.Minute) // Raft does not wait for its replication to end
 	})
 }
+
+// TestRestoreIsSentWithoutTimer: no time passes in this test.
+func TestRestoreIsSentWithoutTimer(t *testing.T) {
+	withMember(t, func(t *testing.T, m *member) {
+		m.lead()
+		m.script(func(rpc raft.RPC) {
+			if request, ok := rpc.Command.(*raft.InstallSnapshotRequest); ok {
+				_, err := io.Copy(io.Discard, rpc.Reader)
+				rpc.Respond(&raft.InstallSnapshotResponse{Term: request.Term, Success: true}, err)
+			} else {
+				agree(rpc)
+			}
+		}, "n0", "n2", "n3")
+		b := stateAt(t, 2, 100)
+		size, err := b.WriteTo(io.Discard)
+		must(t, err)
+		began := time.Now()
+		_, err = m.Restore(b, 100, size)
+		if took := time.Since(began); err != nil || took != 0 {
+			t.Errorf("Restore() returned %v after %v; want nil immediately", err, took)
+		}
+	})
+}
