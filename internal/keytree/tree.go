@@ -35,6 +35,10 @@ type treeNode[V any] struct {
 	owner    *treeOwner
 	items    []treeItem[V]
 	children []treeChild[V]
+	// hint is the index of the node's last change. A search starts there, because the keys of a
+	// bulk write are usually in order. Any value is correct.
+	hint int32
+	run  int32 // how many items in a row were each inserted right after the previous one, up to longRun
 }
 
 type treeItem[V any] struct {
@@ -61,16 +65,21 @@ func childOf[V any](low string, n *treeNode[V]) treeChild[V] {
 // deeper, and larger ones take longer to copy.
 const maxTreeNode = 64
 
+// longRun is the number of ascending inserts after which a leaf is split unevenly. They pay for the
+// room that is wasted if no more follow.
+const longRun = maxTreeNode / 4
+
 // find returns the index of key among the items, or where it would be inserted, and whether it
 // exists.
 func (n *treeNode[V]) find(key string) (int, bool) {
 	low, high := 0, len(n.items)
-	for low < high {
-		if mid := (low + high) / 2; n.items[mid].key < key {
+	for step, mid := 0, min(int(n.hint), high-1); low < high; step++ {
+		if n.items[mid].key < key {
 			low = mid + 1
 		} else {
 			high = mid
 		}
+		mid = nextProbe(step, mid, low, high)
 	}
 	return low, low < len(n.items) && n.items[low].key == key
 }
@@ -78,24 +87,40 @@ func (n *treeNode[V]) find(key string) (int, bool) {
 // child returns the index of the child whose range includes key.
 func (n *treeNode[V]) child(key string) int {
 	low, high := 1, len(n.children)
-	for low < high {
-		if mid := (low + high) / 2; n.children[mid].low <= key {
+	for step, mid := 0, min(max(int(n.hint), 1), high-1); low < high; step++ {
+		if n.children[mid].low <= key {
 			low = mid + 1
 		} else {
 			high = mid
 		}
+		mid = nextProbe(step, mid, low, high)
 	}
 	return low - 1
+}
+
+// nextProbe returns the index that a search of low to high compares after last. The first step has
+// compared the hint, so the second tries its neighbor.
+func nextProbe(step, last, low, high int) int {
+	switch {
+	case step > 0:
+		return (low + high) / 2
+	case last < low:
+		return low
+	}
+	return high - 1
 }
 
 func (n *treeNode[V]) size() int { return len(n.items) + len(n.children) }
 
 // newest returns the highest revision in the node.
-func (n *treeNode[V]) newest() (revision uint64) {
-	for i := range n.items {
+func (n *treeNode[V]) newest() uint64 { return n.newestUpTo(math.MaxUint64) }
+
+// newestUpTo is newest for a node that has no revision above limit, so that it can stop there.
+func (n *treeNode[V]) newestUpTo(limit uint64) (revision uint64) {
+	for i := len(n.items) - 1; i >= 0 && revision < limit; i-- {
 		revision = max(revision, n.items[i].revision)
 	}
-	for i := range n.children {
+	for i := len(n.children) - 1; i >= 0 && revision < limit; i-- {
 		revision = max(revision, n.children[i].newest)
 	}
 	return revision
@@ -183,10 +208,9 @@ func (t *Tree[V]) Set(key string, revision uint64, value V) (old V) {
 // level. If the node overflows, insert moves its upper half to a new node, which it returns.
 func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, right treeChild[V]) {
 	if n.children == nil {
-		i, exists := len(n.items), false
-		if !last || i == 0 || item.key <= n.items[i-1].key { // ascending inserts need no search
-			i, exists = n.find(item.key)
-		}
+		i, exists := n.find(item.key)
+		follows := i == int(n.hint)+1
+		n.hint = int32(i)
 		if exists {
 			old = n.items[i].value
 			item.key = n.items[i].key // keep the existing string, which is shared with other structures
@@ -195,8 +219,14 @@ func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, ri
 		}
 		t.size++
 		n.items = slices.Insert(withRoom(n.items), i, item)
+		if n.run = min(n.run+1, longRun); !follows {
+			n.run = 0
+		}
 		if len(n.items) > maxTreeNode {
 			at := splitAt(i, len(n.items), last)
+			if n.run == longRun { // it will probably continue, so the items before the new one stay
+				at, n.run = max(at, i), 0
+			}
 			r := &treeNode[V]{owner: t.owner, items: append(make([]treeItem[V], 0, maxTreeNode+1), n.items[at:]...)}
 			clear(n.items[at:])
 			n.items = n.items[:at]
@@ -204,10 +234,8 @@ func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, ri
 		}
 		return old, right
 	}
-	i := len(n.children) - 1
-	if !last || item.key < n.children[i].low {
-		i = n.child(item.key)
-	}
+	i := n.child(item.key)
+	n.hint = int32(i)
 	c := &n.children[i]
 	c.node = t.own(c.node)
 	before := t.size
@@ -219,6 +247,7 @@ func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, ri
 	}
 	*c = childOf(c.low, c.node)
 	n.children = slices.Insert(n.children, i+1, added)
+	t.merge(n, i+2) // an uneven split can leave two small neighbors
 	if len(n.children) > maxTreeNode {
 		at := splitAt(i+1, len(n.children), last)
 		r := &treeNode[V]{owner: t.owner, children: slices.Clone(n.children[at:])}
@@ -254,31 +283,46 @@ func (t *Tree[V]) Delete(key string) (old V) {
 		return old
 	}
 	t.root = t.own(t.root)
-	old = t.remove(t.root, key)
+	old = t.remove(t.root, key).value
 	for len(t.root.children) == 1 {
 		t.root = t.root.children[0].node
 	}
 	return old
 }
 
-// remove is Delete within a node that the tree owns.
-func (t *Tree[V]) remove(n *treeNode[V], key string) (old V) {
+// remove is Delete within a node that the tree owns. It returns the item.
+func (t *Tree[V]) remove(n *treeNode[V], key string) (old treeItem[V]) {
 	if n.children == nil {
 		if i, exists := n.find(key); exists {
-			old = n.items[i].value
-			n.items = slices.Delete(n.items, i, i+1)
+			old = n.items[i]
+			n.items, n.hint = withoutItem(n.items, i), int32(i)
 			t.size--
 		}
 		return old
 	}
 	i := n.child(key)
+	n.hint = int32(i)
 	c := &n.children[i]
 	c.node = t.own(c.node)
+	before := t.size
 	old = t.remove(c.node, key)
-	*c = childOf(c.low, c.node)
+	c.keys -= before - t.size
+	if old.revision == c.newest {
+		c.newest = c.node.newestUpTo(c.newest)
+	}
 	t.merge(n, i+1)
 	t.merge(n, i)
 	return old
+}
+
+// withoutItem removes s[i]. For the first element it moves no other, because keys are often deleted in
+// ascending order.
+func withoutItem[E any](s []E, i int) []E {
+	if i > 0 {
+		return slices.Delete(s, i, i+1)
+	}
+	clear(s[:1])
+	return s[1:]
 }
 
 // merge joins child i with its left sibling if either is empty, or if together they fill at most
@@ -291,11 +335,15 @@ func (t *Tree[V]) merge(n *treeNode[V], i int) {
 	if a, b := left.node.size(), right.node.size(); a > 0 && b > 0 && a+b > maxTreeNode/2 {
 		return
 	}
-	left.node = t.own(left.node)
-	seam := len(left.node.children)
-	left.node.items = append(left.node.items, right.node.items...)
-	left.node.children = append(left.node.children, right.node.children...)
-	t.merge(left.node, seam)
+	if left.node.size() == 0 {
+		left.node = right.node
+	} else {
+		left.node = t.own(left.node)
+		seam := len(left.node.children)
+		left.node.items = append(left.node.items, right.node.items...)
+		left.node.children = append(left.node.children, right.node.children...)
+		t.merge(left.node, seam)
+	}
 	left.newest = max(left.newest, right.newest)
 	left.keys += right.keys
 	n.children = slices.Delete(n.children, i, i+1)

@@ -121,3 +121,16 @@ func checkNode(t *rapid.T, n *treeNode[uint64]) (depth int) {
 	}
 	return depth + 1
 }
+
+// TestAscendingInsertsFillTheirLeaves: that also holds below the tree's highest key.
+func TestAscendingInsertsFillTheirLeaves(t *testing.T) {
+	const leaves = 40
+	var tree Tree[int]
+	tree.Set("z", 1, 0)
+	for i := range leaves * maxTreeNode {
+		tree.Set(fmt.Sprintf("%04d", i), 1, i)
+	}
+	if got := len(tree.root.children); got > leaves+2 || tree.root.children[0].node.children != nil {
+		t.Errorf("the root has %d children; want about %d leaves", got, leaves)
+	}
+}
