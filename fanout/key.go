@@ -55,6 +55,10 @@ func SubjectForm(key string) string {
 func firstEscape(key string) int {
 	tokenStart := 0
 	for i := 0; i < len(key); {
+		if c := key[i]; 'A' <= c && c <= 'z' || '0' <= c && c <= '9' { // saves a call for most bytes
+			i++
+			continue
+		}
 		size := plainBytes(key, i, tokenStart)
 		if size == 0 {
 			return i

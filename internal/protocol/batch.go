@@ -36,8 +36,7 @@ const batchExample = `[{"op":"put","key":"a","value":"1"},{"op":"delete","key":"
 
 // Limits on the number of operations in a batch.
 const (
-	// MaxOperations is the size of the batches into which clients split a larger write. It fits
-	// every watcher's default buffer.
+	// MaxOperations is the size of the batches into which clients split a larger write.
 	MaxOperations = sizes.Batch // 128
 	// MaxLargeOperations is the most that a node accepts.
 	MaxLargeOperations = sizes.LargeBatch // 4,096
@@ -127,6 +126,13 @@ func DecodeBatch(data []byte) ([]Operation, error) {
 		// encoding/json replaces bytes that are not UTF-8 without an error.
 		return nil, &Error{CodeBadRequest, "the batch is not UTF-8; encode it as UTF-8, and send binary values as base64"}
 	}
+	if operations, ok := decodePlainBatch(data); ok {
+		return operations, nil
+	}
+	return decodeAnyBatch(data)
+}
+
+func decodeAnyBatch(data []byte) ([]Operation, error) {
 	wire, err := decodeOperations(data)
 	if err != nil {
 		return nil, err

@@ -131,7 +131,11 @@ func BatchScope(operations []Operation) string {
 // common before the first wildcard.
 func CommonScope(patterns []string) string {
 	var common []string
+	scope := ""
 	for i, pattern := range patterns {
+		if i > 0 && (len(common) == 0 || under(pattern, scope)) {
+			continue
+		}
 		tokens := strings.Split(pattern, ".")
 		if i == 0 {
 			common = tokens
@@ -141,8 +145,9 @@ func CommonScope(patterns []string) string {
 			n++
 		}
 		common = common[:n]
+		scope = strings.Join(common, ".")
 	}
-	return strings.Join(common, ".")
+	return scope
 }
 
 // CheckBatchScope returns an [*Error] if a key is outside the scope that the subject of a batch
