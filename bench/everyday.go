@@ -21,9 +21,6 @@ var everyday = func() *measure {
 	var columns []column
 	for _, r := range everydayRows {
 		goals := []ratio{{watchcast, atMost(cmp.Or(stricter[r.name], 1)), etcd}}
-		if r.name == bulkDelete {
-			goals = nil
-		}
 		columns = append(columns, column{r.name, "ms", r.title, goals})
 	}
 	columns = append(columns, column{"mean", "ms", "Geometric mean", []ratio{{watchcast, atMost(0.6), etcd}}})
@@ -39,7 +36,6 @@ var everyday = func() *measure {
 const (
 	everydayCrowd = 48
 	everydayKeys  = 1000
-	bulkDelete    = "delete-20000" // has no goal, because a faster one would overflow watchers
 )
 
 // everydayRow is one line of the table.
@@ -97,7 +93,7 @@ var everydayRows = slices.Concat(
 		return a.putAll(ctx, s.keys[i*100%everydayKeys:][:100], s.noise[:peerValueBytes])
 	}),
 	[]everydayRow{
-		{bulkDelete, "Delete 20,000 watched keys", deleteWatched},
+		{"delete-20000", "Delete 20,000 watched keys", deleteWatched},
 		{"held-idle-cpu", "Servers' CPU time per second for 2,000 held keys", holdKeys}, // before large values cause snapshots
 	},
 	aloneAndInCrowd("put-100kb", "Put 100 kB", func(ctx context.Context, s *site, a application, i int) error {

@@ -39,6 +39,9 @@ const (
 	// HeaderWithTTL, with the value "true", makes a stale list include the node's estimate of each
 	// remaining TTL.
 	HeaderWithTTL = "Kv-With-TTL"
+	// HeaderNoValues, with the value "true", lets the reply to a list or since request have empty
+	// values.
+	HeaderNoValues = "Watch-No-Values"
 	// HeaderProbe marks a request that only tests the permission to publish it, or fetches
 	// [HeaderClock]. Every node rejects such a request.
 	HeaderProbe = "Kv-Asking"

@@ -20,7 +20,8 @@ const (
 	// a since request it selects the changes recorded in the history, which excludes keys with a
 	// TTL.
 	HeaderHistory = "Kv-History"
-	// HeaderAtRev in a get request asks for the value that the key had at this revision.
+	// HeaderAtRev in a get request asks for the value that the key had at this revision. In a
+	// since request with HeaderHistory, it asks for that of each changed key.
 	HeaderAtRev = "Kv-At-Rev"
 	// HeaderPurge is "true" in a delete request that also drops the key's history.
 	HeaderPurge = "Kv-Purge"

@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/protocol"
 )
 
@@ -72,6 +73,30 @@ func (r *responder) sendHistory(ctx context.Context, c caller, key string) error
 		return errHistoryTooLarge(len(data))
 	}
 	return err
+}
+
+// pastStates lists the keys whose history has changed after since, as they were at a revision. A
+// key that did not exist then is a Delete. A key is omitted if its state cannot be read, and a get
+// request then returns the reason.
+func pastStates(store Store, filter fanout.Filter, since, at uint64) (Listing, error) {
+	changed, err := store.HistorySince(filter, since)
+	if err != nil {
+		return Listing{}, err
+	}
+	next := func() (protocol.Change, bool) {
+		c, ok := changed.Next()
+		if c.Key == "" { // a pause, or the end
+			return c, ok
+		}
+		switch e, err := store.GetAt(c.Key, at); {
+		case err == nil:
+			return protocol.Change{Op: fanout.Put, Key: c.Key, Value: e.Value, Revision: e.Revision}, true
+		case errors.Is(err, &protocol.Error{Code: protocol.CodeNotFound}):
+			return protocol.Change{Op: fanout.Delete, Key: c.Key, Revision: c.Revision}, true
+		}
+		return protocol.Change{}, true
+	}
+	return Listing{Revision: changed.Revision, Next: next, Held: changed.Held}, nil
 }
 
 func errHistoryTooLarge(size int) error {

@@ -187,7 +187,7 @@ func (l *listings) header(to caller, chunk protocol.Chunk) nats.Header {
 }
 
 func (l *listings) formatOf(q *listingRequest) chunkFormat {
-	return chunkFormat{encoding: q.encoding, limit: chunkLimit(l.conn.MaxPayload())}
+	return chunkFormat{encoding: q.encoding, limit: chunkLimit(l.conn.MaxPayload()), noValues: q.noValues}
 }
 
 // chunks returns the source of a reply's chunks.
@@ -254,6 +254,8 @@ func (q *listingRequest) open(l *listings) (Listing, error) {
 	case q.revisionOnly(), q.replay:
 		revision, err := l.store.Revision()
 		return Listing{Revision: revision, Next: func() (protocol.Change, bool) { return protocol.Change{}, false }}, err
+	case q.past != nil:
+		return pastStates(l.store, q.filter, *q.since, *q.past)
 	case q.history:
 		return l.store.HistorySince(q.filter, *q.since)
 	}
@@ -432,6 +434,7 @@ type chunk struct {
 type chunkFormat struct {
 	encoding protocol.Encoding // Text or Binary
 	limit    int               // bytes; a chunk with a single entry may be larger
+	noValues bool
 }
 
 // chunkOverhead is an upper bound for the size of a chunk's headers.
@@ -498,6 +501,9 @@ func (c *chunker) encode() chunk {
 			}
 			if c.entry.TTL > 0 {
 				c.entry.TTL = shownTTL(c.entry.TTL)
+			}
+			if c.noValues {
+				c.entry.Value = nil
 			}
 		}
 		n := len(c.buf)

@@ -69,7 +69,7 @@ func (s *cachedStore) open(patterns string) (read func(n int)) {
 	}
 	source := &cachedChunks{
 		cache: &s.cache, store: s, state: Listing{Revision: s.revision, After: after},
-		key: listKey{patterns, chunkFormat{protocol.Binary, chunkLimit(1 << 20)}},
+		key: listKey{patterns, chunkFormat{encoding: protocol.Binary, limit: chunkLimit(1 << 20)}},
 	}
 	want := state
 	return func(n int) {

@@ -316,8 +316,10 @@ type listingRequest struct {
 	list     bool              // a list request, not a since request
 	since    *uint64           // revision of a since request; nil if the client asks only for the revision of the state
 	history  bool              // of a since request: reply from the history
+	past     *uint64           // with history: reply with the state that the changed keys had at this revision
 	replay   bool              // of a since request: reply with every event, from the ring
 	withTTL  bool              // see [protocol.HeaderWithTTL]
+	noValues bool              // see [protocol.HeaderNoValues]
 	least    minimum           // the state that a replica needs before it replies
 	wait     time.Duration     // how long the request may be queued at a replica; 0 if the client did not specify it
 	after    string            // of a resumed list: the last key that the client has received
@@ -338,7 +340,7 @@ func (r *responder) parseListing(req *nats.Msg, op string, list bool, known ...s
 	if list {
 		known = append(known, protocol.HeaderAfter, protocol.HeaderAt)
 	} else {
-		known = append(known, protocol.HeaderSince, protocol.HeaderHistory, protocol.HeaderTimeline, protocol.HeaderReplay)
+		known = append(known, protocol.HeaderSince, protocol.HeaderHistory, protocol.HeaderAtRev, protocol.HeaderTimeline, protocol.HeaderReplay)
 	}
 	h, err := headersOf(req, known...)
 	if err != nil {
@@ -349,6 +351,13 @@ func (r *responder) parseListing(req *nats.Msg, op string, list bool, known ...s
 	}
 	if q.history, err = h.flag(protocol.HeaderHistory); err != nil {
 		return q, err
+	}
+	if q.past, err = h.revision(protocol.HeaderAtRev, "normally the same as in "+protocol.HeaderSince); err != nil {
+		return q, err
+	}
+	if q.past != nil && (q.since == nil || !q.history) {
+		why := fmt.Sprintf("header %s needs %s and %s", protocol.HeaderAtRev, protocol.HeaderSince, protocol.HeaderHistory)
+		return q, &protocol.Error{Code: protocol.CodeBadRequest, Description: why}
 	}
 	if q.replay, err = h.flag(protocol.HeaderReplay); err != nil {
 		return q, err
@@ -381,6 +390,7 @@ func (r *responder) parseListing(req *nats.Msg, op string, list bool, known ...s
 	if req.Header.Get(protocol.HeaderEncoding) == string(protocol.Binary) {
 		q.encoding = protocol.Binary
 	}
+	q.noValues = req.Header.Get(protocol.HeaderNoValues) == "true"
 	if text := req.Header.Get(protocol.HeaderWait); text != "" {
 		if q.wait, err = time.ParseDuration(text); err != nil || q.wait <= 0 {
 			why := fmt.Sprintf("header %s is %.100q; send a positive duration such as 5s", protocol.HeaderWait, text)
