@@ -12,7 +12,7 @@ const (
 	// minShared is the number of files from which one sync of the file system can replace theirs.
 	minShared = 64
 	// bytesPerSync is how much a disk writes in about the time of one fsync.
-	bytesPerSync = 16 << 10
+	bytesPerSync = 64 << 10
 )
 
 // canSyncTogether reports whether [syncFileSystem] is as safe as an fsync for each of n new files in
