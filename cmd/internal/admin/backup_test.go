@@ -113,7 +113,7 @@ func TestBackupAndRestoreReportWhatAdminHandlerServes(t *testing.T) {
 	}
 }
 
-func TestBackupWarnsOfAFormerMember(t *testing.T) {
+func TestBackupRejectsAFormerMember(t *testing.T) {
 	t.Parallel()
 	wait.Retry(t, func() error { // Raft tries only once to send a node its own removal
 		dir := t.TempDir()
@@ -135,9 +135,14 @@ func TestBackupWarnsOfAFormerMember(t *testing.T) {
 		for _, n := range nodes {
 			check := func(flags ...string) {
 				var stderr strings.Builder
-				code := Program("node").backup(t.Context(), append([]string{filepath.Join(t.TempDir(), "backup")}, flags...), io.Discard, &stderr)
-				if want := n == former; code != cli.OK || strings.Contains(stderr.String(), "not a member") != want {
-					t.Errorf("%q: exit code %d, stderr %q; want success, and a warning: %v", flags, code, &stderr, want)
+				args := append([]string{filepath.Join(t.TempDir(), "backup")}, flags...)
+				code := Program("node").backup(t.Context(), args, io.Discard, &stderr)
+				if want := n == former; (code == cli.Failed) != want || strings.Contains(stderr.String(), "pass --removed") != want {
+					t.Errorf("%q: exit code %d, stderr %q; want a rejection: %v", flags, code, &stderr, want)
+				}
+				// Without --force, this also shows that the first attempt has left no file.
+				if n == former && Program("node").backup(t.Context(), append(args, "--removed"), io.Discard, &stderr) != cli.OK {
+					t.Errorf("%q failed with --removed: %s", flags, &stderr)
 				}
 			}
 			check("--stale", "--http", n.HTTPURL())

@@ -27,7 +27,7 @@ To bootstrap a new cluster from a backup, start its first node with --from-backu
 
 --http can also be set with WATCHCAST_HTTP.
 
-Exit codes: 0 restored; 1 failed; 2 usage error, too large for one revision, or clear text for a sealed key; 3 no key in the backup matches --only; 4 a key changed during the restore.`
+Exit codes: 0 restored; 1 failed; 2 usage error, too large for one revision, or clear text for a sealed key; 3 no key in the backup matches --only, or the named one has expired; 4 a key changed during the restore.`
 
 type restoreFlags struct {
 	File      string `arg:"" placeholder:"FILE" help:"Backup file."`

@@ -243,6 +243,24 @@ func TestRestoreOnlyKeepsExpired(t *testing.T) {
 	}
 }
 
+func TestRestoreOfAnExpiredKeyFails(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t)
+	if _, err := n.Put(t.Context(), "token", nil, node.TTL(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(t.TempDir(), "watchcast-2020-01-01T09-00-00Z-6b3f1c2e-r1.backup")
+	b := backupFlags{File: file, httpFlags: httpFlags{HTTP: n.HTTPURL()}}
+	if _, _, err := b.run(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	var out strings.Builder
+	code := Program("node").restore(t.Context(), []string{file, "--only", "token", "--http", n.HTTPURL()}, &out, &out)
+	if code != cli.NotFound || !strings.Contains(out.String(), "token has expired") {
+		t.Errorf("exit code %d, printed %q", code, &out)
+	}
+}
+
 // TestAgeOfBackup: a scheduled backup's age comes from its name, whatever copying has done to the
 // file's modification time.
 func TestAgeOfBackup(t *testing.T) {
