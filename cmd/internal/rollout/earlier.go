@@ -57,7 +57,7 @@ func (f *fleet) recall(ctx context.Context, expect int) error {
 	recalled := make(map[host]bool)
 	for _, e := range expired {
 		key, c := fanout.SubjectForm(e.Key), f.lostConsumer(e)
-		if followsRestore(e.Time, restored) {
+		if expect > 0 && followsRestore(e.Time, restored) {
 			f.mu.Lock()
 			f.earlier = append(f.earlier, expiry{Key: key, Time: e.Time})
 			f.mu.Unlock()

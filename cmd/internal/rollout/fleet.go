@@ -286,7 +286,7 @@ func (h *patternHistory) describeLag(c *consumer) string {
 // restored keys, although its consumer may have moved on since. The store rejects a request for the
 // changes since a revision before the last restore, but also since one before many deletions, so an
 // old report counts again once its consumer has renewed it.
-func (f *fleet) confirm(ctx context.Context) error {
+func (f *fleet) confirm(ctx context.Context, expect int) error {
 	f.mu.Lock()
 	oldest, doubtful := uint64(0), false
 	for _, c := range f.consumers {
@@ -326,7 +326,9 @@ func (f *fleet) confirm(ctx context.Context) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.recordTTLs(tooOld.Oldest, listed, reports)
-	f.dropRestored(tooOld.Restored)
+	if expect > 0 {
+		f.dropRestored(tooOld.Restored)
+	}
 	return nil
 }
 

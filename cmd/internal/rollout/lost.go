@@ -1,7 +1,7 @@
 package rollout
 
 import (
-	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -20,8 +20,8 @@ const lastHeardBeforeExpiry = 30*time.Second + 250*time.Millisecond
 const restoreWindow = time.Minute
 
 // followsRestore reports whether an expiry may be that of a report from a backup. Its consumer has
-// usually left since the backup was taken, so it does not count as lost. One that froze during the
-// restore looks the same; --expect catches it.
+// usually left since the backup was taken. But one that froze during the restore looks the same, so
+// it counts as lost unless --expect would catch that.
 func followsRestore(expired, restored time.Time) bool {
 	return expired.After(restored) && expired.Before(restored.Add(restoreWindow))
 }
@@ -74,21 +74,9 @@ func (f *fleet) remove(e *fanout.Event) {
 // dropRestored forgets the reports that came back with a backup, and have expired without being
 // renewed. The caller must hold f.mu.
 func (f *fleet) dropRestored(restored time.Time) {
-	var keys []string
-	for key, c := range f.consumers {
-		if c.expired && c.revision < f.floor && !c.renewed && followsRestore(c.expiredAt, restored) {
-			delete(f.consumers, key)
-			keys = append(keys, shortKey(fanout.SubjectForm(key), f.prefix))
-		}
-	}
-	if len(keys) == 0 {
-		return
-	}
-	names := slices.Min(keys)
-	if len(keys) > 1 {
-		names += fmt.Sprintf(" and %d more", len(keys)-1)
-	}
-	f.reporter.Printf("ignoring reports that came back with a backup and were never renewed: %s; if those consumers should be running, count them in --expect", names)
+	maps.DeleteFunc(f.consumers, func(_ string, c *consumer) bool {
+		return c.expired && c.revision < f.floor && !c.renewed && followsRestore(c.expiredAt, restored)
+	})
 }
 
 // withoutReplaced omits each lost consumer for which another one of its group started after it was

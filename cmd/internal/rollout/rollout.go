@@ -131,7 +131,7 @@ func (f *rolloutFlags) await(ctx context.Context, all *fleet, began time.Time) (
 			}
 		}
 		if err == nil && s.loaded && (f.isFinal(s, time.Since(began)) || s.unsettled) {
-			if err = f.read(ctx, all.confirm); err == nil {
+			if err = f.read(ctx, func(ctx context.Context) error { return all.confirm(ctx, f.Expect) }); err == nil {
 				s, err = all.summarize(f.Expect)
 			}
 			if err == nil && s.unsearched {

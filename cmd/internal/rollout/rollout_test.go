@@ -69,7 +69,7 @@ func observe(t *testing.T, n *node.Node) observer {
 func (o observer) await(expect int, statuses string) (s summary) {
 	o.t.Helper()
 	wait.Eventually(o.t, "the consumers are: "+statuses, func() bool {
-		err := o.confirm(o.t.Context())
+		err := o.confirm(o.t.Context(), expect)
 		s, _ = o.summarize(expect)
 		s.arrange(prefix)
 		var got []string
@@ -177,7 +177,7 @@ func TestExpiryOfAFrozenConsumerIsNoSuccess(t *testing.T) {
 func (o observer) awaitNames(want string) {
 	o.t.Helper()
 	wait.Eventually(o.t, "the consumers are: "+want, func() bool {
-		err := o.confirm(o.t.Context())
+		err := o.confirm(o.t.Context(), 1) // as with --expect, reports from a backup are dropped
 		s, _ := o.summarize(0)
 		s.arrange(prefix)
 		var got []string
@@ -196,8 +196,9 @@ func TestReportFromABackupIsNoLostConsumer(t *testing.T) {
 	reportcases.Restore(t, n, observe(t, n).awaitNames)
 }
 
-// The verdict is the same whether the report expires before the command starts or while it waits.
-func TestWaitSucceedsAfterARestore(t *testing.T) {
+// A report from a backup looks like that of a consumer that died during the restore. The verdict is
+// the same whether it expires before the command starts or while it waits.
+func TestExpectDecidesAfterARestore(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	reportcases.Report(t, n, "left", "cfg.>")
@@ -206,13 +207,17 @@ func TestWaitSucceedsAfterARestore(t *testing.T) {
 	live := protocol.Report{State: protocol.ReportOK, Digests: map[string]string{"cfg.>": reportcases.Digest(t, n, "cfg.>")}}
 	live.UptimeMillis = time.Hour.Milliseconds() // so it does not count as a replacement
 	reportcases.Put(t, n, prefix+".live", string(live.Encode()))
-	c := clitest.Start(t, Rollout, n.NATSURL(), prefix, "--wait", "1h")
+	c := clitest.Start(t, Rollout, n.NATSURL(), prefix, "--wait", "1h", "--expect", "1")
+	o := observe(t, n)
+	o.await(0, "behind current")
 	wantRollout(t, n, "--wait 100ms", cli.Behind, "left  behind")
 	reportcases.Expire(t, n, "left")
+	o.await(0, "gone current")
 	if code := c.Wait(); code != cli.OK {
 		t.Errorf("exit code %d, want 0: %s", code, c.Stdout)
 	}
-	wantRollout(t, n, "", cli.OK, "1 of 1 is current")
+	wantRollout(t, n, "", cli.Behind, "gone", "pass the number that should be running as --expect")
+	wantRollout(t, n, "--expect 1", cli.OK, "1 of 1 is current")
 	wantRollout(t, n, "--expect 2", cli.Behind, "the report left expired at")
 }
 
@@ -227,7 +232,7 @@ func TestOldRestoreDoesNotHideALoss(t *testing.T) {
 	o.mu.Lock()
 	o.record(t.Context(), &fanout.Event{Op: fanout.Expire, Key: prefix + ".idle", Time: time.Now().Add(restoreWindow)})
 	o.mu.Unlock()
-	o.await(0, "gone")
+	o.await(1, "gone")
 }
 
 // TestLostConsumerIsNamedUntilReplaced runs the cases that TestRolloutViewNamesLostConsumers runs
