@@ -131,16 +131,21 @@ func TestMalformedCiphertextReplacesNoPassword(t *testing.T) {
 	v.run(cli.NotFound, "get", "app.password")
 }
 
-// TestPutWarnsAboutWhatSealingHides: nobody sees a sealed value again until a consumer fails.
-func TestPutWarnsAboutWhatSealingHides(t *testing.T) {
+// TestPutRejectsWhatSealingWouldHide: nobody sees a sealed value again until a consumer fails.
+func TestPutRejectsWhatSealingWouldHide(t *testing.T) {
 	t.Parallel()
 	v := newVault(t)
-	for end, warns := range map[string]bool{"\n": true, "\r\n": true, "\n\n": true, "": false, "\nsecond line\n": false} {
-		output := v.run(cli.OK, "put", "app.password", "--file", clitest.TempFile(t, "password", secret+end), "--seal", v.public)
-		if strings.Contains(output, "app.password ends with a newline") != warns || strings.Contains(output, secret) {
-			t.Errorf("for a value that ends with %q, put printed %q; want a warning: %v", end, output, warns)
+	for end, rejected := range map[string]bool{"\n": true, "\r\n": true, "\n\n": true, "": false, "\nsecond line\n": false} {
+		args := []string{"app.password", "--file", clitest.TempFile(t, "password", secret+end), "--seal", v.public}
+		if rejected {
+			v.expect(v.run(cli.Usage, "put", args...), "ends with a newline", secret)
+			args = append(args, "--keep-newline")
+		}
+		v.run(cli.OK, "put", args...)
+		if got := v.run(cli.OK, "get", "app.password", "--identity", v.identity); got != secret+end {
+			t.Errorf("got %q, want %q", got, secret+end)
 		}
 	}
 	clitest.Put(t, v.node, "app.pin", `"482913"`)
-	v.expect(v.run(cli.OK, "put", "app.pin", "771204", "--seal", v.public), "from a quoted string to a number", "771204")
+	v.expect(v.run(cli.Usage, "put", "app.pin", "771204", "--seal", v.public), "from a quoted string to a number", "771204")
 }

@@ -22,7 +22,7 @@ func TestSyncRecoversFromACrashDuringACheck(t *testing.T) {
 	wait.Eventually(t, "the check reads the new file", wrote(dir, "seen", "K=unchecked"))
 	p.Process.Kill()
 	p.Wait()
-	startSelf(t, dir, nil, "sync", "k", "k.env", "--server", url, "--kv-root", "unserved")
+	startSelf(t, dir, nil, "sync", "k", "k.env", "--server", url, "--kv-root", "unserved", "--watch-root", "unheard")
 	wait.Eventually(t, "the last good file is restored", wrote(dir, "k.env", "K=good"))
 }
 

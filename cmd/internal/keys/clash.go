@@ -151,12 +151,17 @@ func (d *Differences) keep(old nats.Change, wanted map[string]keyfile.Entry) {
 	}
 }
 
-// retypeWarning returns a warning if a write turns a quoted string into a value of another type, or
-// "". It omits the values, which may be secret.
-func retypeWarning(key string, old, value []byte) string {
+// retypeFlag is for the commands that overwrite values without regard to their types.
+type retypeFlag struct {
+	Retype bool `env:"-" help:"Allow a quoted string to become a number, boolean, null, list or map."`
+}
+
+// checkType rejects a write that turns a quoted string into a value of another type, as happens when
+// a shell removes the quotes. The error omits the values, which may be secret.
+func (f retypeFlag) checkType(key string, old, value []byte, remedy string) error {
 	kind := typed.KindOf(value)
-	if kind == typed.String || !typed.IsJSON(old) || typed.KindOf(old) != typed.String {
-		return ""
+	if f.Retype || kind == typed.String || !typed.IsJSON(old) || typed.KindOf(old) != typed.String {
+		return nil
 	}
-	return fmt.Sprintf("%s changes from a quoted string to %s for typed readers", fanout.SubjectForm(key), kind)
+	return connect.UsageErrorf("%s would change from a quoted string to %s, so nothing was written; %s, or pass --retype", fanout.SubjectForm(key), kind, remedy)
 }

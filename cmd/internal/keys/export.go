@@ -57,7 +57,7 @@ func Export(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
 	}
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
-		entries, revision, err := f.read(ctx, c, newProgress(stderr), connect.NewReporter(name, stderr))
+		entries, revision, err := f.read(ctx, c, newProgress(stderr))
 		if err != nil {
 			return err
 		}
@@ -121,11 +121,13 @@ func formatOf(flag string, json bool, file string) (keyfile.Format, error) {
 	return keyfile.FormatOf(file)
 }
 
-func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress, reporter *connect.Reporter) (entries []keyfile.Entry, revision uint64, err error) {
+func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (entries []keyfile.Entry, revision uint64, err error) {
 	list, err := c.List(ctx, f.Pattern, append(readOptions(f.Stale), nats.Internal(private.Key{}).WithTTLs())...)
 	if f.Stale && errors.Is(err, &nats.Error{Code: nats.CodeBadRequest}) { // during an upgrade from 0.19
-		reporter.Printf("a node of 0.19 omits TTLs with --stale, so locks and held keys would never expire after an import")
-		list, err = c.List(ctx, f.Pattern, readOptions(f.Stale)...)
+		// Without their TTLs, an import would make locks and held keys permanent.
+		if list, err = c.List(ctx, f.Pattern); errors.Is(err, nats.ErrUnavailable) {
+			err = errors.New("no leader responds, and a node of 0.19 omits TTLs with --stale; use watchcast list --stale, or watchcast backup --stale")
+		}
 	}
 	if err != nil {
 		return nil, 0, err

@@ -8,16 +8,18 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-// TestOneRootWarns: with only --watch-root, a put goes to the cluster that has the default roots.
-func TestOneRootWarns(t *testing.T) {
+// With only --watch-root, a put would go to the cluster that has the default roots.
+func TestOneRootIsRejected(t *testing.T) {
 	t.Parallel()
 	url := clitest.StartNode(t).NATSURL()
-	for flags, want := range map[string]string{
-		"--watch-root other":              `^watchcast put: --watch-root is set without --kv-root, .*\n\d+\n$`,
-		"--watch-root other --kv-root kv": `^\d+\n$`,
-		"--watch-root watch":              `^\d+\n$`,
+	for flags, code := range map[string]int{
+		"--watch-root other":              cli.Usage,
+		"--watch-root other --kv-root kv": cli.OK,
+		"--watch-root watch":              cli.OK,
 	} {
 		term := terminal{t, append(strings.Fields(flags), "-s", url)}
-		term.want(term.run(cli.OK, "put", "k", "v"), want)
+		if out := term.run(code, "put", "k", "v"); strings.Contains(out, "without --kv-root") != (code == cli.Usage) {
+			t.Errorf("with %s, put printed %q", flags, out)
+		}
 	}
 }

@@ -337,6 +337,21 @@ func TestWritesSayThatTheyAreTooLargeToUndo(t *testing.T) {
 	}
 }
 
+// The history has no value for such a key either, but not because it was too large.
+func TestUndoOfAKeyThatOnceHadATTL(t *testing.T) {
+	t.Parallel()
+	for file, wantUndo := range map[string]bool{`{"a": "long value"}`: false, `{"a": "long value", "b": "1"}`: true} {
+		n := clitest.StartNode(t)
+		term := terminal{t, []string{"-s", n.NATSURL()}}
+		term.run(cli.OK, "put", "app.a", "1")
+		term.run(cli.OK, "put", "app.a", "2", "--ttl", "1h")
+		term.run(cli.OK, "delete", "app.a")
+		if _, said := importJSON(t, n, cli.OK, file); strings.Contains(said, "too large") || strings.Contains(said, "to undo") != wantUndo {
+			t.Errorf("the import of %s printed %q; want an undo: %v", file, said, wantUndo)
+		}
+	}
+}
+
 func TestRevertToATime(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)

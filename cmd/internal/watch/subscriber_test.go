@@ -259,6 +259,7 @@ func TestBadInput(t *testing.T) {
 		{"two identities", []string{"--nkey", "doc.go", "--creds", "doc.go", "k"}, cli.Usage, `--creds and --nkey are mutually exclusive`},
 		{"a password of nobody", []string{"--password", "x", "k"}, cli.Usage, `--password needs --user`},
 		{"bad root", []string{"--watch-root", "a b", "k"}, cli.Usage, `subject root "a b"`},
+		{"one root", []string{"--kv-root", "other", "k"}, cli.Usage, `--kv-root is set without --watch-root`},
 		{"changes and figures", []string{"--json", "--stats", "k"}, cli.Usage, `--json and --stats are mutually exclusive; pass only one`},
 		{"answers to no subject", []string{"--inbox-prefix", "a b", "k"}, cli.Usage, `--inbox-prefix is "a b"; use tokens`},
 		{"answers to nothing", []string{"--inbox-prefix", "", "k"}, cli.Usage, `--inbox-prefix is empty; pass a value, or omit the flag`},
