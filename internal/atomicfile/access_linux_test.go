@@ -92,3 +92,29 @@ func TestUnprivilegedReplace(t *testing.T) {
 		}
 	}
 }
+
+// A deploy user can delete its release, although sync has run there as another unprivileged user.
+// Setting that up needs root; any other user plays both parts.
+func TestOwnerCanDeleteAnotherUsersSubdirectory(t *testing.T) {
+	owner, writer, group := Owner{os.Getuid(), os.Getgid()}, Owner{os.Getuid(), os.Getgid()}, os.Getgid()
+	if os.Getuid() == 0 {
+		owner, writer, group = Owner{1001, 1001}, Owner{1002, 1002}, 1002
+	}
+	as := func(user Owner, do func() error) error {
+		done := make(chan error)
+		go func() {
+			runtime.LockOSThread() // never unlocked, so the thread and its IDs end with the goroutine
+			unix.Setfsgid(user.GID)
+			unix.Setfsuid(user.UID)
+			done <- do()
+		}()
+		return <-done
+	}
+	path := t.TempDir()
+	must(t, os.Chmod(filepath.Dir(path), 0o755), os.Chmod(path, 0o770), os.Chown(path, owner.UID, group))
+	dir, err := Lock(path)
+	must(t, err)
+	defer dir.Close()
+	must(t, as(writer, func() error { return dir.ReplaceNested(File{Name: "state/saved", Mode: 0o600}) }))
+	must(t, as(owner, func() error { return os.RemoveAll(filepath.Join(path, "state")) }))
+}

@@ -2,6 +2,7 @@ package atomicfile
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -42,6 +43,30 @@ func setACL(file *os.File, acl ACL) error {
 		}
 	}
 	return nil
+}
+
+// admit gives a user full access to a directory that an unprivileged process could not give to
+// that user. It does nothing if the file system has no ACLs, or if one is already in effect.
+func admit(dir *os.File, uid int) {
+	fd := int(dir.Fd())
+	var info unix.Stat_t
+	if unix.Fstat(fd, &info) != nil || uid == 0 || uint32(uid) == info.Uid {
+		return
+	}
+	group, others := info.Mode>>3&0o7, info.Mode&0o7
+	if _, err := unix.Fgetxattr(fd, posixACL, nil); err == nil && group != 0 {
+		return
+	}
+	// The kernel's encoding, from acl(5) and posix_acl_xattr.h.
+	const version, tagOwner, tagUser, tagGroup, tagMask, tagOthers = 2, 0x01, 0x02, 0x04, 0x10, 0x20
+	acl := binary.LittleEndian.AppendUint32(nil, version)
+	for _, e := range []struct{ tag, rights, id uint32 }{
+		{tagOwner, 0o7, 0}, {tagUser, 0o7, uint32(uid)}, {tagGroup, group, 0}, {tagMask, 0o7, 0}, {tagOthers, others, 0},
+	} {
+		acl = binary.LittleEndian.AppendUint32(acl, e.tag|e.rights<<16)
+		acl = binary.LittleEndian.AppendUint32(acl, e.id)
+	}
+	unix.Fsetxattr(fd, posixACL, acl, 0)
 }
 
 // attribute returns the value of an extended attribute, or nil if it is not set or not supported.

@@ -7,3 +7,5 @@ import "os"
 func readACL(string) (ACL, error) { return nil, nil }
 
 func setACL(*os.File, ACL) error { return nil }
+
+func admit(*os.File, int) {}

@@ -120,7 +120,7 @@ func (d *Dir) ReplaceNested(f File) error {
 }
 
 // MakeSubdir creates a subdirectory unless it exists. Where possible it gets the access of d, so
-// that whoever may delete d still can.
+// that the users who may delete d still can.
 func (d *Dir) MakeSubdir(name string) error {
 	if err := d.Mkdir(name, 0o700); errors.Is(err, fs.ErrExist) {
 		return nil
@@ -135,8 +135,11 @@ func (d *Dir) MakeSubdir(name string) error {
 	// In a sticky directory, users must not replace each other's files. If sub is not empty, somebody
 	// has swapped it.
 	if info, err := d.self.Stat(); err == nil && info.Mode()&(fs.ModeSticky|0o700) == 0o700 {
-		if _, err := sub.Readdirnames(1); err == io.EOF && OwnerOf(info) != nil && sub.Chown(-1, OwnerOf(info).GID) == nil {
-			copyAccess(sub, d.Name(), info) // on failure it stays private
+		if _, err := sub.Readdirnames(1); err == io.EOF && OwnerOf(info) != nil {
+			if sub.Chown(-1, OwnerOf(info).GID) == nil {
+				copyAccess(sub, d.Name(), info) // on failure it stays private
+			}
+			admit(sub, OwnerOf(info).UID)
 		}
 	}
 	return syncDir(d.Name())

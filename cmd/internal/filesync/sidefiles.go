@@ -73,7 +73,7 @@ func adoptLegacySideFiles(path, file string) error {
 			return err
 		}
 		if err := dir.Rename(e.Name(), name); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("cannot move a side file in %s: %w", path, err)
+			return fmt.Errorf("cannot move a side file in %s: %w; move it as its owner", path, err)
 		}
 	}
 	return nil
