@@ -25,7 +25,7 @@ var (
 // commands.
 func TestDemoSessions(t *testing.T) {
 	var text string
-	for _, page := range []string{"docs/cluster.md", "README.md", "docs/demo.md"} { // the last one removes the demo
+	for _, page := range []string{"docs/cluster.md", "README.md", "docs/install.md"} { // the last one removes the demo
 		text += readPage(t, page)
 	}
 	c := startCluster(t)

@@ -39,7 +39,7 @@ var (
 		"TestDeletedPrefix":         `docs/backup.md: (watchcast list .* --backup|watchcast restore --only)`,
 		"TestHistorySessions":       `docs/history.md: watchcast (history|get|revert|retention|delete --purge)\b`,
 		"TestClusterOnOneMachine":   `docs/cluster.md: for i in 1 2 3; do `,
-		"TestDemoSessions":          `(README.md: docker compose|docs/cluster.md: watchcast members|docs/demo.md: (docker compose|nats -s nats://127|curl -s 127))`,
+		"TestDemoSessions":          `(README.md: docker compose|docs/cluster.md: watchcast members|docs/install.md: (docker compose|nats -s nats://127|curl -s 127))`,
 		"TestPackage":               `docs/(install.md: (apt install|systemctl enable|watchcast health$)|upgrading.md: watchcast restart -- )`,
 	}
 
