@@ -34,7 +34,7 @@ var (
 		"TestExternalNATSSessions":  `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
 		"TestOperatorMode":          `docs/external-nats.md: (nats auth |watchcast node .* --nats-creds|watchcast put .* --creds)`,
 		"TestHealthWithoutNode":     `docs/troubleshooting.md: watchcast health$`,
-		"TestClientsAndTopSessions": `docs/clients-and-top.md: watchcast (clients|top)\b`,
+		"TestClientsAndTopSessions": `docs/monitoring.md: watchcast (clients|top)\b`,
 		"TestBackupWithoutQuorum":   `docs/backup.md: watchcast backup --stale`,
 		"TestDeletedPrefix":         `docs/backup.md: (watchcast list .* --backup|watchcast restore --only)`,
 		"TestHistorySessions":       `docs/history.md: watchcast (history|get|revert|retention|delete --purge)\b`,

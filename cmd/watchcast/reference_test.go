@@ -137,7 +137,7 @@ var guides = map[string]string{
 	"watchcast restart":   "[Rolling upgrade](upgrading.md#rolling-upgrade)",
 	"watchcast backup":    "[Backup and restore](backup.md)",
 	"watchcast restore":   "[Restore the whole store](backup.md#restore-the-whole-store) and [deleted keys](backup.md#restore-deleted-keys)",
-	"watchcast clients":   "[Find watchers and load](clients-and-top.md)",
+	"watchcast clients":   "[Find watchers and load](monitoring.md#find-watchers-and-load)",
 	"watchcast retention": "[What is kept](history.md#what-is-kept)",
 	"watchcast certs":     "[Node certificates](security.md#node-certificates)",
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-// rightsFile defines a user for each kind of restriction in docs/permissions.md.
+// rightsFile defines a user for each kind of restriction in docs/security.md.
 func rightsFile(t *testing.T) string {
 	t.Helper()
 	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
