@@ -23,7 +23,7 @@ import (
 )
 
 // lastGoodRules are the rules of docs/cache.md. A scenario may branch on the client only for a
-// difference that is listed there, or in docs/rare-cases.md.
+// difference that is listed there.
 var lastGoodRules = map[string]func(*testing.T, service){
 	"the cluster comes first":                    clusterComesFirst,
 	"starts while the nodes are down":            startsWhileDown,

@@ -16,7 +16,7 @@ type limit struct {
 
 // These limits apply whatever the faults.
 var (
-	// "Half-broken nodes" in docs/guarantees.md. A Go client notices silence itself.
+	// "Half-broken nodes" in docs/limits.md. A Go client notices silence itself.
 	watchLimit  = limit{"lag of a Go watch", history.Complete, 5 * time.Second}
 	mirrorLimit = limit{"lag of a mirror", history.Mirrored, 5 * time.Second}
 	// If no event reveals a loss, a beacon does, and a Go client acts on that at most once in 4 s.
@@ -46,7 +46,7 @@ type promises struct {
 
 var promised promises
 
-// promisesUnder returns the figures of "Half-broken nodes" in docs/guarantees.md, for one fault or
+// promisesUnder returns the figures of "Half-broken nodes" in docs/limits.md, for one fault or
 // two.
 func promisesUnder(faults ...fault) promises {
 	under, recovery, plain := " under one fault", 5*time.Second, 5*time.Second
@@ -78,7 +78,7 @@ func promisesUnder(faults ...fault) promises {
 }
 
 // quorumLimit is how long a write may take once a quorum is back, while the other nodes are still
-// unusable. See "After an outage" in docs/guarantees.md.
+// unusable. See "After an outage" in docs/limits.md.
 func quorumLimit(unusable int) limit {
 	return limit{"wait for a write after an outage", history.Recovers, 15*time.Second + time.Duration(unusable)*30*time.Second}
 }
