@@ -54,6 +54,7 @@ export function checkPattern(match) {
  * @param {{key: string}} line
  */
 export function keyOf({ key }) {
+  if (!key.includes("%")) return key;
   return key.replace(/%C2%[89AB].|%../g, part => {
     try {
       return decodeURIComponent(part);

@@ -424,16 +424,14 @@ export class Mirror {
    * @param {Map<string, Value | undefined>} values
    */
   #warnIfSealed(values) {
-    if (this.#warnedSealed) return;
-    for (const [key, entry] of values) {
-      if (typeof entry?.stored !== "string" || !entry.stored.startsWith(sealedPrefix)) continue;
+    values.forEach((entry, key) => {
+      if (this.#warnedSealed || typeof entry?.stored !== "string" || !entry.stored.startsWith(sealedPrefix)) return;
       this.#warnedSealed = true;
       console.warn(
         `${subjectForm(key)} is sealed, and this client cannot open sealed values, so the mirror holds their ciphertext; ` +
         "read them through watchcast run or watchcast sync with --identity",
       );
-      return;
-    }
+    });
   }
 
   #wake() {
@@ -476,12 +474,7 @@ export class Mirror {
       if (cache) cache.outage = "no node has the current keys";
       throw new Error(update.stale);
     }
-    const changes = new Map(update.changes.map(change => {
-      const stored = storedOf(change), { revision } = change;
-      if (stored === undefined) return [keyOf(change), undefined];
-      const layer = layers.patterns.length > 1 ? layers.layerOf(change.key) : 0;
-      return [keyOf(change), { stored, revision, layer, checksum: this.#applied ? checksum(change) : 0 }];
-    }));
+    const changes = this.#parse(update.changes);
     this.#warnIfSealed(changes);
     if (update.complete) {
       const missing = [...this.#values.keys()].filter(key => !changes.has(key));
@@ -494,13 +487,13 @@ export class Mirror {
     }
     this.#expires = update.expires;
     const before = cache || this.#unseen.size === 0 ? [] : this.#affected(changes);
-    for (const [key, entry] of changes) {
+    changes.forEach((entry, key) => { // unlike for-of, this is fast before the code is optimized
       const old = this.#values.get(key);
       if (old) this.#sum.add(old, -1);
       if (entry) this.#sum.add(entry);
       if (entry) this.#values.set(key, entry);
       else this.#values.delete(key);
-    }
+    });
     for (const { name, stored } of before) {
       if (!same(stored, layers.find(this.#values, name)?.stored)) this.#unseen.forEach(keys => keys.add(name));
     }
@@ -516,6 +509,19 @@ export class Mirror {
     this.#revision = update.revision;
     this.#cluster = update.cluster;
     if (!cache || cache.shown.digest === this.#digest) this.revision = update.revision;
+  }
+
+  /** @param {import("./stream.js").Change[]} changes */
+  #parse(changes) {
+    /** @type {Map<string, Value | undefined>} */
+    const parsed = new Map();
+    const hasLayers = this.#layers.patterns.length > 1, hasConsumer = Boolean(this.#applied);
+    changes.forEach(change => {
+      const stored = storedOf(change), { revision } = change, layer = hasLayers ? this.#layers.layerOf(change.key) : 0;
+      const crc = hasConsumer ? checksum(change) : 0;
+      parsed.set(keyOf(change), stored === undefined ? undefined : { stored, revision, layer, checksum: crc });
+    });
+    return parsed;
   }
 
   /**

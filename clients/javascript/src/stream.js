@@ -334,12 +334,13 @@ export class Stream {
     let changes = [];
     let stale = "", first = true, thawed = false, reset = this.#reset, expires = Infinity;
     this.replaying = Boolean(this.#position);
-    for await (const { event, data, id, ":caught-up": elapsed } of events(this.#receive(connection, response))) {
+    for await (const [earlier, { event, data, id, ":caught-up": elapsed }] of events(this.#receive(connection, response))) {
       this.#freshUntil = attempt.lastReceived + attempt.maxSilence;
       if (connection.thawed && !thawed) {
         thawed = true;
         yield;
       }
+      for (const change of earlier) changes.push(change);
       if (event === "lost") throw new FellBehind("this client was too slow, and is catching up");
       if (event === "reset" && this.#initial) {
         this.#position = "";
@@ -394,26 +395,37 @@ function overdueAfter(limit) {
 }
 
 /**
- * Yields the fields of each server-sent event.
+ * Yields the fields of each server-sent event, with the changes that precede it.
+ *
+ * An event that has only data is such a change. Most current values are, and parsing many at a time is much faster.
  * @param {AsyncIterable<Uint8Array>} chunks
+ * @returns {AsyncGenerator<[Change[], Record<string, string>]>}
  */
 async function* events(chunks) {
   const decoder = new TextDecoder();
-  let rest = "";
-  /** @type {Record<string, string>} */
-  let event = {};
+  let rest = "", last = ""; // an event so far; the last character may begin a separator
+  /** @type {string[]} */
+  const changes = [];
+  const takeChanges = () => (changes.length > 0 ? JSON.parse(`[${changes.splice(0).join()}]`) : []);
   for await (const chunk of chunks) {
-    const lines = decoder.decode(chunk, { stream: true }).split("\n");
-    lines[0] = rest + lines[0];
-    rest = lines.pop() ?? "";
-    for (const line of lines) {
-      if (line === "") {
-        yield event;
-        event = {};
-      } else {
-        const colon = line.indexOf(": ");
-        event[line.slice(0, colon)] = line.slice(colon + 2);
-      }
+    const texts = (last + decoder.decode(chunk, { stream: true })).split("\n\n"), tail = texts.pop() ?? "";
+    if (texts.length > 0) [texts[0], rest] = [rest + texts[0], ""];
+    [rest, last] = [rest + tail.slice(0, -1), tail.slice(-1)];
+    for (const text of texts) {
+      if (text.startsWith("data: ") && !text.includes("\n")) changes.push(text.slice(6));
+      else yield [takeChanges(), fieldsOf(text)];
     }
+    if (changes.length > 0) yield [takeChanges(), {}];
   }
+}
+
+/** @param {string} event */
+function fieldsOf(event) {
+  /** @type {Record<string, string>} */
+  const fields = {};
+  for (const line of event.split("\n")) {
+    const colon = line.indexOf(": ");
+    fields[line.slice(0, colon)] = line.slice(colon + 2);
+  }
+  return fields;
 }

@@ -37,7 +37,8 @@ def check_pattern(match: object) -> str:
 
 def key_of(line: dict[str, Any]) -> str:
     """Returns the key of a list entry or event."""
-    return unquote(line["key"], errors="surrogateescape")
+    key: str = line["key"]
+    return unquote(key, errors="surrogateescape") if "%" in key else key
 
 
 def bytes_of(line: dict[str, Any]) -> bytes | None:

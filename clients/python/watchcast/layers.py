@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from collections import ChainMap
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from itertools import combinations, takewhile
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 from urllib.parse import unquote
 
 from .encoding import canonical, check_pattern, decode
@@ -15,11 +16,15 @@ MAX_LAYERS = 16
 WILDCARDS = {"*": "[^.]+", ">": ".+"}  # as regular expressions
 
 
-class Stored(NamedTuple):
+@dataclass
+class Stored:
+    """A value, which is never modified. A frozen class or a named tuple would be slower to create."""
+
+    __slots__ = ("data", "revision", "layer", "checksum")
     data: bytes
     revision: int
     layer: int
-    checksum: int = 0  # of the write, for reports; the cache file lacks it
+    checksum: int  # of the write, for reports; 0 if it is from the cache file, or nothing needs it
 
 
 class MergedState(dict[str, Any]):

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence, ValuesView
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from operator import itemgetter
 from typing import Any, Union
 from urllib.parse import urlencode
 
@@ -75,7 +76,7 @@ class BaseMirror(Mapping[str, Any]):
         self._cache = None if consumer.cache is None else Cache(consumer.cache, layers, nodes.servers)
         self._nodes, self._layers, self._typed, self._timeout = nodes, layers, typed, timeout
         self._values: dict[str, Stored] = {}  # of all layers, by stored key
-        self._sum = Digest(len(layers.patterns))
+        self._sum = Digest(len(layers.patterns))  # valid only with a consumer
         self._uncommitted: dict[str, Stored | None] = {}  # lets a child finish the parent's last update
         self._revision = 0
         self._last_change = 0  # the revision of the last put or delete, or 0
@@ -186,7 +187,7 @@ class BaseMirror(Mapping[str, Any]):
     def _adopt(self, saved: Snapshot | None) -> None:
         """Starts from a saved state, unless a forked child has inherited one that is as recent."""
         if saved and (not self._revision or saved.cluster == self._cluster and saved.revision > self._revision):
-            self._values, self._sum = saved.values.copy(), Digest(len(self._layers.patterns), saved.values.values())
+            self._replace(saved.values.copy())
             self._revision, self._cluster = saved.revision, saved.cluster
 
     def _guard(self) -> threading.Condition:
@@ -261,7 +262,7 @@ class BaseMirror(Mapping[str, Any]):
                 return
 
     def _apply(self, update: Update) -> None:
-        changes, cache = {key_of(change): self._stored(change) for change in update.changes}, self._cache
+        changes, cache = self._parse(update.changes), self._cache
         self._warn_if_sealed(changes)
         is_identified = cache and cache.foreign and cache.identify(update.cluster)
         with self._changed:
@@ -276,22 +277,24 @@ class BaseMirror(Mapping[str, Any]):
                     cache.outage = "no node has the current keys"
                 raise ConnectionError(update.stale)
             if update.complete:
-                missing = self._values.keys() - changes.keys()
+                missing = [key for key in self._values if key not in changes]
                 self._admit(update, len(missing))
                 changes |= dict.fromkeys(missing)
-            if not cache:
+            if self._unseen and not cache:
                 self._announce(self._values, changes)
             if self._is_applied() and not update.complete:
                 self._applied_expires = update.expires
             self._expires, self._applied_expires = update.expires, min(self._applied_expires, update.expires)
-            had_keys, self._uncommitted = bool(self._values), changes
-            self._commit()
-            if update.complete:  # a fork may have interrupted the running sum
-                self._sum = Digest(len(self._layers.patterns), self._values.values())
+            had_keys = bool(self._values)
+            if update.complete:  # also corrects a running sum that a fork has interrupted
+                self._replace({key: stored for key, stored in changes.items() if stored})
+            else:
+                self._uncommitted = changes
+                self._commit()
             if update.revision < self._revision:  # another cluster's
                 self._applied_revision = 0
             earlier = self._last_change if is_later and not update.reset else 0
-            self._last_change = max([earlier, *(change["revision"] for change in update.changes)])
+            self._last_change = max([earlier, *map(itemgetter("revision"), update.changes)])
             self._revision, self._cluster, self._loaded = update.revision, update.cluster, True
             if cache and update.complete and not update.stale:
                 cache.confirmed = time.time()
@@ -301,11 +304,14 @@ class BaseMirror(Mapping[str, Any]):
             self._emptied = time.monotonic()
             log.warning('no keys match "%s" any more', self._layers)
 
-    def _stored(self, change: dict[str, Any]) -> Stored | None:
-        if (data := bytes_of(change)) is None:
-            return None
-        layer = self._layers.layer_of(change["key"]) if len(self._layers.patterns) > 1 else 0
-        return Stored(data, change["revision"], layer, checksum(change))
+    def _parse(self, changes: list[dict[str, Any]]) -> dict[str, Stored | None]:
+        parsed: dict[str, Stored | None] = {}
+        layers, has_layers, has_consumer = self._layers, len(self._layers.patterns) > 1, self._has_consumer()
+        for change in changes:
+            data, layer = bytes_of(change), layers.layer_of(change["key"]) if has_layers else 0
+            crc = checksum(change) if has_consumer else 0
+            parsed[key_of(change)] = None if data is None else Stored(data, change["revision"], layer, crc)
+        return parsed
 
     def _announce(self, old: Mapping[str, Stored], changes: Mapping[str, Stored | None]) -> None:
         changed = self._layers.changed_names(old, changes)
@@ -324,6 +330,10 @@ class BaseMirror(Mapping[str, Any]):
         if self._reporter and not self._loaded:  # otherwise a rollout would not know of this process
             self._reporter.send(self._digest(), state.revision, ANOTHER_CLUSTER)
         raise ConnectionError(ANOTHER_CLUSTER)
+
+    def _replace(self, values: dict[str, Stored]) -> None:
+        counted = values.values() if self._has_consumer() else ()
+        self._values, self._sum = values, Digest(len(self._layers.patterns), counted)
 
     def _commit(self) -> None:
         for key, new in self._uncommitted.items():

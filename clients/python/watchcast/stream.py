@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from http.client import HTTPException
+from http.client import HTTPException, HTTPResponse
 from typing import Any
 from urllib.parse import urlencode
 
@@ -22,6 +22,7 @@ STABLE = 5.0  # how long a connection must last for the pauses to start over, an
 REFRESH_INTERVAL = 2.0  # a node reports its revision within a second of a reconnect
 LATE_TIMEOUT = 1.0  # a timeout that is this late shows that the process was not running
 LONG_READ = 1.0  # a read that takes this long has not found its data waiting
+READ_SIZE = 64 << 10
 FROZEN = "this process was frozen, and is catching up"
 LATE = "this process is too far behind the node"
 NO_LAYERS = "the node is too old for several patterns; upgrade it to 0.20"
@@ -268,14 +269,15 @@ class Stream:
         connection.max_silence = float(response.headers.get("Watch-Silence", MAX_SILENCE))
         return self._parse(connection, response, started)
 
-    def _parse(self, connection: Connection, lines: Iterable[bytes], started: float) -> Iterator[Update | None]:
+    def _parse(self, connection: Connection, response: HTTPResponse, started: float) -> Iterator[Update | None]:
         """Collects events up to each ID, which a node sends only when a revision is complete. None marks a freeze."""
         update = Update(complete=self._initial and not self.position, reset=self._reset)
         self.replaying, first, expires = bool(self.position), True, math.inf
-        for event in _events(lines):
+        for changes, event in _events(response):
             if connection.thawed and not self.problem:
                 self._warn(f"{redact(connection.url)}: {FROZEN}")
                 yield None
+            update.changes += changes
             name = event.get("event")
             if name == "lost":
                 raise FellBehind("this client was too slow, and is catching up")
@@ -320,13 +322,27 @@ class Stream:
         raise ConnectionError("the node closed the watch")
 
 
-def _events(lines: Iterable[bytes]) -> Iterator[dict[str, str]]:
-    """Yields the fields of each server-sent event."""
-    event: dict[str, str] = {}
-    for line in lines:
-        if line == b"\n":
-            yield event
-            event = {}
-        else:
-            name, _, text = line.decode().rstrip("\n").partition(": ")
-            event[name] = text
+def _events(response: HTTPResponse) -> Iterator[tuple[list[dict[str, Any]], dict[str, str]]]:
+    """Yields the fields of each server-sent event, with the changes that precede it.
+
+    An event that has only data is such a change. Most current values are, and parsing many at a time is much faster.
+    """
+    buffer = bytearray()
+    while chunk := response.read1(READ_SIZE):
+        buffer += chunk
+        if (end := buffer.rfind(b"\n\n", -len(chunk) - 1)) < 0:
+            continue
+        events, changes = buffer[:end].decode().split("\n\n"), []
+        del buffer[:end + 2]
+        for event in events:
+            if event[:6] == "data: " and "\n" not in event:
+                changes.append(event[6:])
+            else:
+                yield _parse_all(changes), dict(line.partition(": ")[::2] for line in event.split("\n"))
+                changes = []
+        if changes:
+            yield _parse_all(changes), {}
+
+
+def _parse_all(texts: list[str]) -> list[dict[str, Any]]:
+    return json.loads(f"[{','.join(texts)}]") if texts else []
