@@ -107,7 +107,9 @@ def _check(patterns: list[str]) -> None:
     if not patterns:
         raise ValueError('the list of patterns is empty; pass at least one, such as "app.>"')
     if len(patterns) > MAX_LAYERS:
-        raise ValueError(f"there are {len(patterns)} patterns, and the limit is {MAX_LAYERS}; combine some with a wildcard")
+        raise ValueError(
+            f"there are {len(patterns)} patterns, and the limit is {MAX_LAYERS}; combine some with a wildcard"
+        )
     for pattern in patterns:
         if WILDCARDS.keys().isdisjoint(pattern.split(".")):
             raise ValueError(f'"{pattern}" is a single key; a layer is a pattern such as "{pattern or "app"}.>"')
