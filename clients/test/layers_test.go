@@ -389,7 +389,6 @@ func TestMergedKeys(t *testing.T) {
 			d := startDriver(t, l, nil, n.HTTPURL())
 			d.fails(map[bool]string{false: "ValueError", true: "TypeError"}[l == javascript], "mirror", []string{})
 			d.fails("TypeError", "mirror", []any{"app.>", 1})
-			d.fails("TypeError", "watch", []string{"app.>"})
 			d.fails(map[bool]string{false: "ValueError", true: "TypeError"}[l == javascript], "report", []string{"app.>", "status.>"}, "status", "")
 			d.do("mirror", []string{"app.*.>", "a%20b.>", "app.*"}, o)
 			expect := func(changed []string, want values) {

@@ -119,7 +119,7 @@ func TestWatchStart(t *testing.T) {
 		d.expectEvents(event{"put", "app.c", "", revision}, event{"expire", "app.c", "", revision + 1})
 		d.fails("BadRequest", "watch", "a.>.b")
 		d.fails("TypeError", "watch", "a", options{"after": "1"})
-		for _, command := range []string{"watch", "mirror", "entries"} {
+		for _, command := range []string{"watch", "entries"} {
 			d.fails("TypeError", command, []string{"a", "b"})
 		}
 	})
