@@ -8,9 +8,11 @@ import (
 	"encoding/pem"
 	"fmt"
 	"maps"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -435,4 +437,29 @@ func certificate(t *testing.T) (cert, key []byte) {
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: own.Certificate[0]}),
 		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+}
+
+// TestStreamInAnyPieces: a proxy may split the stream anywhere, also within a character or between
+// the two newlines that end an event.
+func TestStreamInAnyPieces(t *testing.T) {
+	const stream = `data: {"op":"put","key":"a","value":"😀","revision":2}` + "\n\n: nothing new\n\n" +
+		`data: {"op":"put","key":"b","value":"","revision":3}` + "\n\n" +
+		`data: {"op":"put","key":"c","value":"\n\n","revision":4}` + "\nid: 4-5f0c2a91\n\n"
+	each(t, func(t *testing.T, l language) {
+		n, d := nodetest.Start(t), launchDriver(t, l, nil)
+		for _, size := range []int{1, 2, 3, 7, len(stream)} {
+			d.do("connect", []string{intercept(t, n, func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+				for piece := range slices.Chunk([]byte(stream), size) {
+					w.Write(piece)
+					w.(http.Flusher).Flush()
+				}
+				<-r.Context().Done()
+			})}, options{})
+			d.do("mirror", ">")
+			if got, want := result[mirrored](d, "peek").Values, (values{"a": "😀", "b": "", "c": "\n\n"}); !maps.Equal(got, want) {
+				t.Errorf("with pieces of %d bytes, the mirror holds %q, want %q", size, got, want)
+			}
+			d.do("close")
+		}
+	})
 }
