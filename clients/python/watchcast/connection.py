@@ -9,8 +9,8 @@ import select
 import socket
 import ssl
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from http.client import HTTPConnection, HTTPResponse
 from typing import Any, cast
 from urllib.parse import urlsplit
@@ -20,6 +20,7 @@ from .background import Cancelled
 Address = tuple[Any, ...]  # as getaddrinfo returns it
 
 MAX_LINGER = 1.0
+BUFFER_SIZE = 64 << 10
 
 
 class Connection(io.RawIOBase):
@@ -34,6 +35,7 @@ class Connection(io.RawIOBase):
     def __init__(self, url: str, address: Address, connected: socket.socket, max_silence: float) -> None:
         self.url, self.address, self.max_silence, self.deadline = url, address, max_silence, math.inf
         self.interrupted = False
+        self.unread = b""  # the next reads return this first
         self._pid, self._to = os.getpid(), urlsplit(url)
         self._socket = connected
         connected.setblocking(False)
@@ -60,18 +62,34 @@ class Connection(io.RawIOBase):
         self._socket.setblocking(False)
 
     def request(self, method: str, path: str, headers: dict[str, str], body: bytes | None = None) -> HTTPResponse:
+        return self.send(method, path, headers, body).getresponse()
+
+    def send(self, method: str, path: str, headers: dict[str, str], body: bytes | None = None) -> HTTPConnection:
         http = HTTPConnection(self._to.netloc)
         http.sock = self
         # A node rejects a body that is too large without reading it, so a response may be waiting after a failed send.
         with suppress(ConnectionError, ssl.SSLError):
             http.request(method, self._to.path + path, body, headers)
-        return http.getresponse()
+        return http
 
     def response(self) -> HTTPResponse:
-        """Resumes a request that was interrupted while it waited for the response."""
+        """Resumes a request that was only sent, or was interrupted while it waited for the response."""
         response = HTTPResponse(cast(socket.socket, self))
         response.begin()
         return response
+
+    @contextmanager
+    def without_waiting(self) -> Iterator[None]:
+        """Makes a read or write raise TimeoutError if it would have to wait."""
+        deadline, self.deadline = self.deadline, 0
+        try:
+            yield
+        finally:
+            self.deadline = deadline
+
+    def fileno(self) -> int:
+        assert self._socket
+        return self._socket.fileno()
 
     def reusable(self) -> bool:
         """Reports whether an idle connection is this process's, and the node has not closed it."""
@@ -96,12 +114,15 @@ class Connection(io.RawIOBase):
         """Does nothing, because http.client calls it both for the socket and for each response."""
 
     def makefile(self, mode: str) -> io.BufferedReader:
-        return io.BufferedReader(self, 64 << 10)
+        return io.BufferedReader(self, BUFFER_SIZE)
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
+        if size := min(len(self.unread), len(buffer)):
+            buffer[:size], self.unread = self.unread[:size], self.unread[size:]
+            return size
         size = self._transfer(lambda connected: connected.recv_into(buffer), False)
         if self.is_stream and self.silence > self.max_silence:
             self.thawed, self._linger_left = True, self.linger

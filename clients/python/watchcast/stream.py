@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from .background import Backoff, Signal, StreamLog
-from .connection import MAX_LINGER, Connection
+from .connection import BUFFER_SIZE, MAX_LINGER, Connection
 from .errors import Error, describe, is_outage, redact
 from .nodes import Nodes
 
@@ -22,7 +22,6 @@ STABLE = 5.0  # how long a connection must last for the pauses to start over, an
 REFRESH_INTERVAL = 2.0  # a node reports its revision within a second of a reconnect
 LATE_TIMEOUT = 1.0  # a timeout that is this late shows that the process was not running
 LONG_READ = 1.0  # a read that takes this long has not found its data waiting
-READ_SIZE = 64 << 10
 FROZEN = "this process was frozen, and is catching up"
 LATE = "this process is too far behind the node"
 NO_LAYERS = "the node is too old for several patterns; upgrade it to 0.20"
@@ -328,7 +327,7 @@ def _events(response: HTTPResponse) -> Iterator[tuple[list[dict[str, Any]], dict
     An event that has only data is such a change. Most current values are, and parsing many at a time is much faster.
     """
     buffer = bytearray()
-    while chunk := response.read1(READ_SIZE):
+    while chunk := response.read1(BUFFER_SIZE):
         buffer += chunk
         if (end := buffer.rfind(b"\n\n", -len(chunk) - 1)) < 0:
             continue
@@ -345,4 +344,5 @@ def _events(response: HTTPResponse) -> Iterator[tuple[list[dict[str, Any]], dict
 
 
 def _parse_all(texts: list[str]) -> list[dict[str, Any]]:
-    return json.loads(f"[{','.join(texts)}]") if texts else []
+    changes: list[dict[str, Any]] = json.loads(f"[{','.join(texts)}]") if texts else []
+    return changes

@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 from unittest import mock
 
-from watchcast import AsyncClient, Client, LockLost, Unavailable, subject_form
+from watchcast import AsyncClient, Client, LockLost, NotFound, Put, Unavailable, subject_form
 from watchcast.background import Signal
 from watchcast.connection import Connection
 
@@ -361,6 +361,37 @@ class Bursts(unittest.IsolatedAsyncioTestCase):
         self.reply.set()
         eventually(threads_have_ended)
         self.assertEqual(len(self.sent), 32)
+
+
+class EarlyGets(unittest.IsolatedAsyncioTestCase):
+    """A get on an idle connection starts in the event loop."""
+
+    async def asyncSetUp(self) -> None:
+        self.client = AsyncClient(node)
+        await self.client.batch([Put("early.a", "1"), Put("early.b", "2"), Put("early.large", "x" * 300_000)])
+
+    async def test_prompt_response_needs_no_thread(self) -> None:
+        with mock.patch("watchcast.early.PATIENCE", 60), mock.patch("threading.Thread.start", side_effect=RuntimeError):
+            eventually(threads_have_ended)
+            for _ in range(2):
+                self.assertEqual(await self.client.get("early.a"), client.get("early.a"))
+
+    async def test_thread_finishes_any_other_without_a_second_request(self) -> None:
+        for patience in 0, 60:
+            with mock.patch("watchcast.early.PATIENCE", patience):
+                with mock.patch.object(Connection, "send", autospec=True, side_effect=Connection.send) as send:
+                    self.assertEqual((await self.client.get("early.large")).value, "x" * 300_000)
+                    with self.assertRaises(NotFound):
+                        await self.client.get("early.missing")
+                    self.assertEqual((await self.client.get("early.a")).value, "1")
+            self.assertEqual(send.call_count, 3)
+
+    async def test_cancelled_get_leaves_no_response_for_the_next(self) -> None:
+        task = asyncio.create_task(self.client.get("early.a"))
+        await asyncio.sleep(0)
+        task.cancel()
+        await asyncio.wait([task])
+        self.assertEqual((await self.client.get("early.b")).value, "2")
 
 
 class Cancellation(unittest.IsolatedAsyncioTestCase):
