@@ -54,6 +54,9 @@ func TestSnippets(t *testing.T) {
 			if p.Uses("WatchFrom") {
 				checkResumes(t, p)
 			}
+			if p.Uses(`"status.shop"`) {
+				checkService(t, p)
+			}
 		})
 	}
 }
@@ -80,6 +83,44 @@ func publicExamples(t *testing.T) (examples []*snippets.Program) {
 		t.Fatalf("found only %d examples; have they moved?", len(examples))
 	}
 	return examples
+}
+
+// checkService makes the changes that "Typed settings" in docs/go-client.md shows, and then restarts
+// the service while the bad value is stored.
+func checkService(t *testing.T, p *snippets.Program) {
+	dir, n := t.TempDir(), nodetest.Start(t)
+	url := n.NATSURL()
+	put := func(key, value string) {
+		if _, err := n.Put(t.Context(), key, []byte(value)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	put("shared.workers", "8")
+	process := proctest.Start(t, p.Command(t.Context(), dir, url))
+	process.AwaitStdout(`\A8 workers`)
+	put("shop.workers", "16")
+	process.AwaitStdout(`16 workers`)
+	put("shop.workers", "0")
+	client, err := n.Client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	reports, err := client.Mirror(wait.Bounded(t), "status.shop.>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reports.Close()
+	wait.Eventually(t, "the rejection is reported", func() bool {
+		for report := range reports.State().All() {
+			return strings.Contains(string(report.Value), "at least 1")
+		}
+		return false
+	})
+	if code := process.Stop(); code != 0 {
+		t.Errorf("the service exits with %d after a signal", code)
+	}
+	proctest.Start(t, p.Command(t.Context(), dir, url)).AwaitStdout(`\A16 workers`)
 }
 
 // checkResumes restarts a program that saves its position, first with the same cluster and then
