@@ -130,9 +130,9 @@ func TestRolloutViewNamesLostConsumers(t *testing.T) {
 	awaitSummary(t, ctx, "3 of 4 are current")
 }
 
-// TestRolloutViewIgnoresExpiredReportsFromABackup runs the cases of
-// TestReportFromABackupIsNoLostConsumer.
-func TestRolloutViewIgnoresExpiredReportsFromABackup(t *testing.T) {
+// TestRolloutViewNamesExpiredReportsFromABackup runs the cases of
+// TestExpiredReportFromABackupIsGone.
+func TestRolloutViewNamesExpiredReportsFromABackup(t *testing.T) {
 	n, ctx := open(t)
 	visit(t, ctx, "#rollout/"+reportcases.Prefix)
 	reportcases.Restore(t, n, awaitRows(t, ctx))

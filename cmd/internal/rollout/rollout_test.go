@@ -177,7 +177,7 @@ func TestExpiryOfAFrozenConsumerIsNoSuccess(t *testing.T) {
 func (o observer) awaitNames(want string) {
 	o.t.Helper()
 	wait.Eventually(o.t, "the consumers are: "+want, func() bool {
-		err := o.confirm(o.t.Context(), 1) // as with --expect, reports from a backup are dropped
+		err := o.confirm(o.t.Context(), 0)
 		s, _ := o.summarize(0)
 		s.arrange(prefix)
 		var got []string
@@ -188,9 +188,9 @@ func (o observer) awaitNames(want string) {
 	})
 }
 
-// TestReportFromABackupIsNoLostConsumer runs the cases that
-// TestRolloutViewIgnoresExpiredReportsFromABackup runs in the web UI.
-func TestReportFromABackupIsNoLostConsumer(t *testing.T) {
+// TestExpiredReportFromABackupIsGone runs the cases that
+// TestRolloutViewNamesExpiredReportsFromABackup runs in the web UI.
+func TestExpiredReportFromABackupIsGone(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	reportcases.Restore(t, n, observe(t, n).awaitNames)

@@ -236,7 +236,5 @@ func Restore(t *testing.T, n *node.Node, await func(want string)) {
 	report("later")
 	await("left behind, later current, live current")
 	Expire(t, n, "left.1")
-	await("later current, live current")
-	Expire(t, n, "later.1") // it has reported since the restore
-	await("later gone, live current")
+	await("left gone, later current, live current")
 }

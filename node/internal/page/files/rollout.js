@@ -12,7 +12,6 @@ const maxRows = 200;
 const maxReportBytes = 4096, maxName = 63, maxReason = 300, maxShownKey = 80;
 const renewalStep = 2; // seconds by which a TTL must grow to count as a renewal
 const lastHeardBeforeExpiry = 30250; // milliseconds: the TTL of a report, and a margin for a late expiry
-const restoreWindow = 60000; // milliseconds after a restore in which the reports in its backup may expire
 const maxReports = 100000, maxUptime = 1e12;
 const statuses = ["failing", "malformed", "unknown", "gone", "behind", "current"];
 const invalidDigest = "a digest or its pattern is invalid";
@@ -48,19 +47,18 @@ async function* lines(response) {
   }
 }
 
-// list calls take for each key that matches a pattern, and returns the revision of the list and the time of the last
-// restore, which is NaN if there was none.
+// list calls take for each key that matches a pattern, and returns the revision of the list.
 async function list(pattern, signal, take) {
   const response = await request("v1/kv?match=" + encodeURIComponent(pattern), signal);
   for await (const line of lines(response)) take(JSON.parse(line));
-  return { revision: Number(response.headers.get("Watch-Revision")), restored: Date.parse(response.headers.get("Watch-Restored")) };
+  return Number(response.headers.get("Watch-Revision"));
 }
 
 // readPattern returns the digest of the keys that match a pattern, or the node's rejection.
 async function readPattern(pattern, signal) {
   let keys = 0, sum = 0, newest = 0;
   try {
-    const { revision } = await list(pattern, signal, e => {
+    const revision = await list(pattern, signal, e => {
       keys++;
       sum = sum + crc32(`${e.key} ${e.revision} ${e.time ?? ""}`) >>> 0;
       newest = Math.max(newest, e.revision);
@@ -175,7 +173,7 @@ function judge({ report: r, revision, trusted, expired }, patterns) {
 async function readFleet(prefix, before, signal) {
   const consumers = new Map(), patterns = new Map(), rejected = new Set();
   let oldest = Infinity;
-  const { revision, restored } = await list(prefix + ".>", signal, entry => {
+  const revision = await list(prefix + ".>", signal, entry => {
     const report = parse(entry, prefix);
     consumers.set(entry.key, {
       report, revision: entry.revision, ttl: entry.ttl ? seconds(entry.ttl) : NaN, lastHeard: Date.parse(entry.time),
@@ -209,14 +207,14 @@ async function readFleet(prefix, before, signal) {
     if (same) c.ttl = Math.min(c.ttl, old.ttl);
   }
   const left = before?.left ?? new Map();
-  if (before) keepLost(consumers, before.consumers, removals, left, restored);
+  if (before) keepLost(consumers, before.consumers, removals, left);
   noteStarts(consumers, before?.consumers, left);
   return { consumers, patterns, revision, left };
 }
 
 // keepLost adds the earlier consumers whose reports are missing although they were not deleted. The start of each other one
-// goes into left. A report that came back with a backup and was never renewed is no lost consumer.
-function keepLost(consumers, earlier, removals, left, restored) {
+// goes into left. A report that came back with a backup counts too, because its consumer may have died during the restore.
+function keepLost(consumers, earlier, removals, left) {
   for (const [key, c] of earlier) {
     const removal = removals.get(key);
     if (consumers.has(key) || c.report.invalid || consumers.size + left.size >= maxReports) continue;
@@ -224,7 +222,6 @@ function keepLost(consumers, earlier, removals, left, restored) {
       left.set(hostOf(c), c.started);
       continue;
     }
-    if (removal && !c.trusted && c.lastHeard < restored && Date.parse(removal.time) < restored + restoreWindow) continue;
     if (removal && !c.report.exited) c.lastHeard = Math.max(c.lastHeard, Date.parse(removal.time) - lastHeardBeforeExpiry);
     c.expired = true;
     consumers.set(key, c);
