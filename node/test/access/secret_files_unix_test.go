@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -48,5 +49,32 @@ func TestExposedSecretFile(t *testing.T) {
 	clustertest.StartReady(t, c)
 	if info, err := os.Stat(c.HTTPTokenFile); err != nil || info.Mode() != 0o660 {
 		t.Errorf("after a restart, the file is %v, %v; want the mode 660", info, err)
+	}
+}
+
+// TestExposedUsersFile: the users file is a secret file if it contains a plaintext password.
+func TestExposedUsersFile(t *testing.T) {
+	t.Setenv("PASSWORD_OF_APP", "secret-of-the-test")
+	dir, err := os.MkdirTemp("/tmp", "exposed")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	c := clustertest.Single(t)
+	c.NATSConfig = filepath.Join(dir, "users.conf")
+	for password, exposed := range map[string]bool{
+		`"secret-of-the-test"`:                     true,
+		"$PASSWORD_OF_APP":                         false,
+		`"$2a$04$` + strings.Repeat("a", 53) + `"`: false,
+	} {
+		users := "authorization { users = [{user: app, password: " + password + "\n}] }"
+		if err := errors.Join(os.WriteFile(c.NATSConfig, []byte(users), 0o600), os.Chmod(c.NATSConfig, 0o666), os.Chmod(dir, 0o755)); err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(c.Check()...); exposed {
+			errstest.OneLine(t, err, node.ErrConfig, c.NATSConfig, "chmod o-rwx")
+		} else if err != nil {
+			t.Errorf("with the password %s: %v", password, err)
+		}
 	}
 }
