@@ -21,7 +21,7 @@ func (c Codec) envEntry(name string, e Entry) ([]byte, error) {
 	switch {
 	case plainEnv.MatchString(value):
 	case !c.ShellQuoting && !isPortable(value):
-		return nil, fmt.Errorf("no quoting of the value of %s suits all readers of .env files; pass --shell-quoting if a shell or watchcast import reads it, "+
+		return nil, fmt.Errorf("no quoting of the value of %s suits all readers of .env files; pass --shell-quoting if a shell, systemd or watchcast import reads it, "+
 			"or else use a .json file, or start the program with watchcast run", fanout.SubjectForm(e.Key))
 	case !strings.Contains(value, "'"):
 		value = "'" + value + "'"
