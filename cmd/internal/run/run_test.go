@@ -87,7 +87,7 @@ func TestRunReplacesPathOnlyOnPurpose(t *testing.T) {
 	}{
 		{"app.>", cli.Failed, "", "the key app.path would replace PATH"},
 		{"meant.>", cli.OK, "/none /data\n", ""},
-		{"meant.> --probation 1s", cli.Usage, "", "--probation needs --cache"},
+		{"meant.> --probation 1s", cli.OK, "/none /data\n", "--probation has no effect without --cache"},
 	} {
 		var stdout, stderr bytes.Buffer
 		args := append(strings.Fields(c.flags), "-s", n.NATSURL(), "--", "sh", "-c", "echo $PATH $DB_PATH")
