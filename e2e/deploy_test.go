@@ -10,8 +10,8 @@ import (
 // TestDeployFromCI runs the manual's script with the rights that it names: alone, and as two
 // pipelines that have planned changes to different keys.
 func TestDeployFromCI(t *testing.T) {
-	script := mustMatch(t, "the script", readPage(t, "docs/import-export.md"), "(?s)## Deploy from CI\n.*?```sh\n(.*?)```")[1]
-	rights := mustMatch(t, "the rights", readPage(t, "docs/import-export.md"), "(?s)## Deploy from CI\n.*?`(write: .*?)`")[1]
+	script := mustMatch(t, "the script", readPage(t, "docs/deploys.md"), "(?s)## Deploy from CI\n.*?```sh\n(.*?)```")[1]
+	rights := mustMatch(t, "the rights", readPage(t, "docs/deploys.md"), "(?s)## Deploy from CI\n.*?`(write: .*?)`")[1]
 	users := filepath.Join(t.TempDir(), "users.conf")
 	writeExecutable(t, users, "authorization { users = [{user: ci, password: example, keys: {"+rights+"}}] }")
 	startDeploying(t, "--nats-config", users)

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestHistorySessions runs the sessions of the history page, each after the mistake that it
+// TestHistorySessions runs the sessions about the history, each after the mistake that it
 // describes.
 func TestHistorySessions(t *testing.T) {
 	n := startNode(t, t.TempDir())
@@ -22,7 +22,10 @@ func TestHistorySessions(t *testing.T) {
 	}
 	padding := regexp.MustCompile(`  +`) // depends on the width of the numbers
 	good := put("deploy@ci", "app.db.host", "db1.example.com")
-	for _, s := range session.FindAllStringSubmatch(readPage(t, "docs/history.md"), -1) {
+	for _, s := range session.FindAllStringSubmatch(readPage(t, "docs/deploys.md"), -1) {
+		if isLocal(s[1]) {
+			continue
+		}
 		put("bob@laptop", "app.db.host", "db2.exmaple.com")
 		put("bob@laptop", "app.db.replica", "db3.example.com")
 		if strings.Contains(s[1], "--purge") {

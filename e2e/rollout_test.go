@@ -72,7 +72,7 @@ func wantExit(t *testing.T, command string, code int, printed string) {
 // TestRolloutWithNginx runs the sessions about rollouts on two hosts, one of which is frozen during
 // the push.
 func TestRolloutWithNginx(t *testing.T) {
-	const page = "docs/rollout.md"
+	const page = "docs/sync.md"
 	text := strings.ReplaceAll(readPage(t, page), "--expect 40", "--expect 2")
 	steps := prompt.Split(mustMatch(t, page, text, "(?s)```console\n([^`]*watchcast rollout .*?)```")[1], -1)[1:]
 	startDeploying(t)

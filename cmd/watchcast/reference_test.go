@@ -123,22 +123,22 @@ func optionsOf(app *kong.Application) (all []option) {
 // repeating the rest of its help.
 var guides = map[string]string{
 	"watchcast node":    "[Configuration](configuration.md#options) for its flags, and [Running a cluster](cluster.md)",
-	"watchcast history": "[History and undo](history.md)",
-	"watchcast revert":  "[History and undo](history.md#revert-one-key)",
+	"watchcast history": "[History and undo](deploys.md#history-and-undo)",
+	"watchcast revert":  "[History and undo](deploys.md#revert-one-key)",
 	"watchcast watch": "[Watch from the command line](nats.md#watch-from-the-command-line) and " +
 		"[Run a command on each change](sync.md#run-a-command-on-each-change)",
 	"watchcast sync":      "[Sync and run](sync.md#sync-keys-to-files)",
 	"watchcast run":       "[Sync and run](sync.md#run-a-program-with-keys-in-its-environment)",
-	"watchcast rollout":   "[Rollouts](rollout.md)",
+	"watchcast rollout":   "[Rollouts](sync.md#rollouts)",
 	"watchcast hold":      "[Register a service](locks.md#register-a-service)",
 	"watchcast lock":      "[Locks and held keys](locks.md)",
-	"watchcast import":    "[Import and export](import-export.md)",
-	"watchcast export":    "[Import and export](import-export.md)",
+	"watchcast import":    "[Import and export](deploys.md#import-and-export)",
+	"watchcast export":    "[Import and export](deploys.md#import-and-export)",
 	"watchcast restart":   "[Rolling upgrade](upgrading.md#rolling-upgrade)",
 	"watchcast backup":    "[Backup and restore](backup.md)",
 	"watchcast restore":   "[Restore the whole store](backup.md#restore-the-whole-store) and [deleted keys](backup.md#restore-deleted-keys)",
 	"watchcast clients":   "[Find watchers and load](monitoring.md#find-watchers-and-load)",
-	"watchcast retention": "[What is kept](history.md#what-is-kept)",
+	"watchcast retention": "[What is kept](deploys.md#what-is-kept)",
 	"watchcast certs":     "[Node certificates](security.md#node-certificates)",
 }
 

@@ -127,7 +127,7 @@ func (c cluster) startConsumers() {
 	c.on(1, "chmod +x /usr/local/bin/server; systemd-tmpfiles --create ports.conf; useradd --system app; install -o app -m 600 certs/ca.pem shop.password /etc/app")
 
 	keys := strings.NewReplacer("'app.>'", "'shop.>'", "svc.web", "locks.shop.web", "jobs.worker", "locks.shop.worker")
-	units := blocks(c.t, "jobs.md", "Run under systemd", 3)
+	units := blocks(c.t, "sync.md", "Run under systemd", 3)
 	variant := func(lines string) string {
 		unit := strings.Replace(units[0], "CacheDirectory=app\n", "", 1)
 		for line := range strings.Lines(lines) {
