@@ -125,6 +125,7 @@ type site struct {
 	store   *store
 	members []*member
 	size    size
+	dir     string // for files; set only by interfaces
 	keys    []string
 	noise   []byte   // values are taken from here, so they do not compress
 	clients []client // of the current row

@@ -24,6 +24,7 @@ var measures = append([]*measure{
 	peersThree,
 	peersOne,
 	everyday,
+	interfaces,
 	distance(2),
 	distance(40),
 	fullLink(),

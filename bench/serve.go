@@ -27,6 +27,7 @@ var programs = map[string]func(args []string) int{
 		etcdmain.Main(append([]string{"etcd"}, args...))
 		return exitOK
 	},
+	"plain": plainClientProgram,
 	"nats-server": func(args []string) int {
 		s, err := startNATSServer(args)
 		if err != nil {

@@ -1,0 +1,38 @@
+// Times the start of a mirror for the benchmark `interfaces`; see interfaces_programs.go.
+import { once } from "node:events";
+import http from "node:http";
+import { createInterface } from "node:readline";
+
+import { Client } from "../clients/javascript/src/index.js";
+
+const [kind, url, prefix, seconds] = process.argv.slice(1);
+const client = new Client(url);
+
+/** @returns {Promise<void>} */
+async function mirror() {
+  (await client.mirror(prefix + ">")).close();
+}
+
+/** @returns {Promise<void>} */
+async function bare() {
+  const [response] = await once(http.get(`${url}/v1/watch?initial&match=${prefix}>`), "response");
+  const values = new Map();
+  const lines = createInterface(response).on("line", (/** @type {string} */ line) => {
+    if (!line.startsWith("data: ")) return;
+    const event = JSON.parse(line.slice("data: ".length));
+    if (event.key) values.set(event.key, event.value);
+    else lines.close(); // the initial state has ended
+  });
+  await once(lines, "close");
+  response.on("error", () => {}).destroy();
+}
+
+const operation = kind === "bare" ? bare : mirror;
+await client.list("none"); // loads the HTTP stack
+const began = performance.now();
+let calls = 0;
+do {
+  await operation();
+  calls++;
+} while (performance.now() - began < Number(seconds) * 1000);
+console.log(((performance.now() - began) / calls / 1000).toFixed(9));

@@ -1,0 +1,58 @@
+"""Times one operation for the benchmark `interfaces`; see interfaces_programs.go."""
+
+import asyncio
+import http.client
+import sys
+import time
+from typing import Awaitable, Callable
+from urllib.parse import urlsplit
+
+import watchcast
+
+kind, url, prefix, seconds = sys.argv[1:]
+address = urlsplit(url)
+
+
+async def report(operation: Callable[[], Awaitable[object]]) -> None:
+    await operation()  # connects
+    began, calls = time.perf_counter(), 0
+    while calls == 0 or time.perf_counter() - began < float(seconds):
+        await operation()
+        calls += 1
+    print(f"{(time.perf_counter() - began) / calls:.9f}", flush=True)
+
+
+async def main() -> None:
+    if kind == "asyncio":
+        async_client = watchcast.AsyncClient(url)
+        await report(lambda: async_client.get(prefix + "0"))
+    elif kind == "bare":
+        connection = http.client.HTTPConnection(address.netloc)
+
+        async def get() -> None:
+            connection.request("GET", f"/v1/kv/{prefix}0")
+            connection.getresponse().read()
+
+        await report(get)
+    elif kind == "mirror":
+        client = watchcast.Client(url)
+
+        async def mirror() -> None:
+            client.mirror(prefix + ">").close()
+
+        await report(mirror)
+    else:
+        import etcd3
+
+        etcd = etcd3.client(address.hostname, address.port, grpc_options=[("grpc.max_receive_message_length", -1)])
+
+        async def get_and_watch() -> object:
+            values = {meta.key: value for value, meta in etcd.get_prefix(prefix)}
+            _, cancel = etcd.watch_prefix(prefix)
+            cancel()
+            return values
+
+        await report(get_and_watch)
+
+
+asyncio.run(main())
