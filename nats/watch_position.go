@@ -164,7 +164,13 @@ func (w *Watch) check() (verifyAt, staleAt time.Time) {
 	case leader.published > w.through:
 		s.doubt(leader.published, leader.verifyAt)
 	}
-	if s.startVerification(now) {
+	// If the next beacon is overdue, a burst probably delays it, and a reply would only queue a second
+	// copy behind that. The watch soon becomes stale instead.
+	due := now
+	if s.doubted > 0 && now.After(leader.nextBeacon) {
+		due = now.Add(-w.client.o.Verify)
+	}
+	if s.startVerification(due) {
 		w.client.resyncer.add(w)
 	}
 

@@ -110,7 +110,7 @@ func TestKeepKeysShowsNothingOfARefusedCluster(t *testing.T) {
 
 		w.hear(t, protocol.Beacon{Cluster: "d", Published: 6})
 		time.Sleep(2 * verifyDelay)
-		w.check()
+		w.hear(t, protocol.Beacon{Cluster: "d", Published: 6, Age: uint64(2 * verifyDelay.Milliseconds())})
 		for range 2 { // a probe, and then the list that counts
 			w.ask("d", 6).answer(6, putAt("a", 6), putAt("x", 5))
 		}
@@ -147,7 +147,7 @@ func TestSummariesSpareVerifications(t *testing.T) {
 					w.hear(t, b)
 				}
 				time.Sleep(2 * verifyDelay)
-				w.check()
+				w.hear(t, protocol.Beacon{Published: 20})
 				task, due := w.beginResync(false)
 				if due != c.request || due == (w.through == 20) {
 					t.Fatalf("a request is due: %v, at revision %d; want %v, and 20 only without one", due, w.through, c.request)
@@ -214,6 +214,33 @@ func TestVerificationsAreRare(t *testing.T) {
 		}
 		beats(t, w, 20, late, func() { t.Fatal("the watch asks, although its events arrive") })
 	})
+}
+
+// TestNoVerificationBehindABurst: a beacon has raised a doubt just before a burst fills the link.
+func TestNoVerificationBehindABurst(t *testing.T) {
+	for burst, second := range map[string]func(*Watch, uint32){
+		"delays the beacons": func(*Watch, uint32) {},
+		"is a batch that arrives between them": func(w *Watch, i uint32) {
+			w.arrive(fanout.Event{Key: fmt.Sprint("app.", i), Revision: 20, Batch: i, BatchSize: 100}, "10 10")
+			w.hear(t, protocol.Beacon{Published: 19})
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			w := mirrorKind.synced(t, "app.>")
+			w.hear(t, protocol.Beacon{Published: 19})
+			for i := range uint32(10) {
+				time.Sleep(time.Second)
+				second(w, i)
+				if w.check(); w.resync.need().kind != fetchNothing {
+					t.Fatalf("the watch verifies during a burst that %s", burst)
+				}
+			}
+			time.Sleep(2 * verifyDelay)
+			if w.hear(t, protocol.Beacon{Published: 20}); w.resync.need().kind != fetchProof {
+				t.Errorf("the watch does not verify after a burst that %s, although it lacks a change", burst)
+			}
+		})
+	}
 }
 
 // TestVerificationSkipsNoValue: its reply overtakes two events of one key.
