@@ -27,13 +27,13 @@ const (
 
 // fullLink compares three servers while changes fill the links that peers and consumers share.
 func fullLink() *measure {
-	ours, theirs := *watchcast, *etcd // copies, because their servers are moved to other hosts
+	ours, external, theirs := *watchcast, *watchcastExternal, *etcd // copies, because their servers are moved to other hosts
 	theirs.term = etcdTerm
-	c := comparison{name: "link", nodes: linkServers, stores: []*store{&ours, &theirs}}
+	c := comparison{name: "link", nodes: linkServers, stores: []*store{&ours, &external, &theirs}}
 	for _, l := range linkLoads {
 		t := trial{run: atLeader(l.run), columns: l.columns()}
 		if l.plain {
-			t.only = []*store{&ours}
+			t.only = []*store{&ours, &external}
 		}
 		c.trials = append(c.trials, t)
 	}
@@ -84,14 +84,16 @@ func moveBehindLinks(stores []*store) error {
 		s.servers = func(dir string, n int) ([]*member, error) {
 			members, err := servers(dir, n)
 			for host, m := range members {
-				if s.name == watchcast.name {
+				if s.name != etcd.name {
 					m.addArgs("--insecure") // like etcd
 				}
-				command := m.command
-				m.command = func() *exec.Cmd {
-					args := command().Args
-					args = network.Command(host, args[0], args[1:]...)
-					return exec.Command(args[0], args[1:]...)
+				for ; m != nil; m = m.needs {
+					command := m.command
+					m.command = func() *exec.Cmd {
+						args := command().Args
+						args = network.Command(host, args[0], args[1:]...)
+						return exec.Command(args[0], args[1:]...)
+					}
 				}
 			}
 			return members, err
@@ -116,10 +118,10 @@ var linkLoads = []linkLoad{
 }
 
 func (l linkLoad) columns() []column {
-	none := []ratio{{watchcast, atMost(0), nil}}
+	none := []ratio{{watchcast, atMost(0), nil}, {watchcastExternal, atMost(0), nil}}
 	return []column{
 		{l.name + "-time", "s", "all current, s", nil},
-		{l.name + "-ratio", "x", "relative to the link", []ratio{{watchcast, atMost(1.3), nil}}},
+		{l.name + "-ratio", "x", "relative to the link", []ratio{{watchcast, atMost(1.3), nil}, {watchcastExternal, atMost(2), nil}}},
 		{l.name + "-behind", incidents, "never current", none},
 		{l.name + "-terms", incidents, "new terms", none},
 		{l.name + "-puts", incidents, "failed puts", none},

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 type processes struct {
 	dir     string
 	members []*member
+	needed  []*member // by those
 }
 
 // member is a server in its own process.
@@ -28,6 +30,7 @@ type member struct {
 	health  string // URL that answers with 200 when the server is ready; empty if it has none
 	forks   bool   // it must stop its workers, so it gets SIGTERM instead of SIGKILL
 	command func() *exec.Cmd
+	needs   *member       // runs on the same host, and starts first; may be nil
 	running *exec.Cmd     // nil before the start and after wait
 	said    *tail         // end of its standard error
 	ended   chan struct{} // closed when the process has ended
@@ -61,18 +64,35 @@ func startProcesses(ctx context.Context, dir string, n int, servers layout) (_ *
 	if err != nil {
 		return nil, err
 	}
+	var needed []*member
 	for _, m := range members {
-		p.members = append(p.members, m)
-		if err := m.start(); err != nil {
-			return nil, err
+		if m.needs != nil {
+			needed = append(needed, m.needs)
 		}
 	}
-	for _, m := range p.members {
-		if err := m.ready(ctx); err != nil {
-			return nil, err
-		}
+	if err := startAll(ctx, needed, &p.needed); err != nil {
+		return nil, err
+	}
+	if err := startAll(ctx, members, &p.members); err != nil {
+		return nil, err
 	}
 	return p, nil
+}
+
+// startAll starts members, adds them to started, and waits until they are ready.
+func startAll(ctx context.Context, members []*member, started *[]*member) error {
+	for _, m := range members {
+		*started = append(*started, m)
+		if err := m.start(); err != nil {
+			return err
+		}
+	}
+	for _, m := range members {
+		if err := m.ready(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // serverMember returns a member that runs one of [programs].
@@ -107,10 +127,11 @@ func freeAddresses(n int) (addrs []string, err error) {
 }
 
 func (p *processes) stop() {
-	for _, m := range p.members {
+	all := slices.Concat(p.members, p.needed)
+	for _, m := range all {
 		m.kill()
 	}
-	for _, m := range p.members {
+	for _, m := range all {
 		m.wait()
 	}
 	os.RemoveAll(p.dir)

@@ -19,6 +19,8 @@ var (
 
 	watchcastTLS = &store{name: "Watchcast (TLS)", servers: secureNodes, dial: dialWatchcast, leader: watchcastLeader, term: watchcastTerm}
 
+	watchcastExternal = &store{name: "Watchcast (external NATS)", servers: externalNodes, dial: dialWatchcast, leader: watchcastLeader, term: watchcastTerm}
+
 	// watchcastSlow is Watchcast as it is configured for a large fleet.
 	watchcastSlow = &store{name: "Watchcast (10 s beacons)", servers: slowBeaconNodes, dial: dialWatchcast, leader: watchcastLeader, term: watchcastTerm}
 
@@ -75,6 +77,32 @@ func watchcastNodes(dir string, n int) ([]*member, error) {
 			}
 			return args
 		})
+	}
+	return members, nil
+}
+
+// externalNodes returns the nodes of a Watchcast cluster, each with a separate NATS server on its
+// host. Those have the write deadline that the manual recommends.
+func externalNodes(dir string, n int) ([]*member, error) {
+	servers, err := natsServers(dir, n, func(string) string { return "write_deadline: \"30s\"\n" })
+	if err != nil {
+		return nil, err
+	}
+	addrs, err := freeAddresses(5 * n) // behind limited links, the first three of each host are its NATS server's
+	if err != nil {
+		return nil, err
+	}
+	https, rafts := addrs[3*n:4*n], addrs[4*n:]
+	members := make([]*member, n)
+	var peers, urls []string
+	for i, server := range servers {
+		id := memberID(i)
+		peers, urls = append(peers, id+"="+rafts[i]), append(urls, server.url)
+		members[i] = serverMember(id, server.url, "http://"+https[i]+"/readyz", "watchcast", func() []string {
+			return []string{"--id", id, "--data", filepath.Join(dir, id), "--nats-url", strings.Join(urls, ","), "--http", https[i],
+				"--raft", rafts[i], "--peers", strings.Join(peers, ","), "--cluster-secret", "measured"}
+		})
+		members[i].needs = server
 	}
 	return members, nil
 }
