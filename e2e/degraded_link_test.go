@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -19,7 +20,7 @@ import (
 )
 
 // Each value fills the leader's link for over 3 s. At one client's share of the link, it would take
-// that long to cross the routes, which are closed after 1 to 1.5 s without a pong. If the clients
+// that long to cross the routes, and the replies to lock renewals wait behind it. If the clients
 // yield, it takes less than half a second.
 const (
 	fullLinkRate       = 100_000_000 // bits/s
@@ -37,7 +38,7 @@ const (
 //
 // It is not parallel, because the consumers need CPU time to fill the link.
 func TestFullLink(t *testing.T) {
-	c := startLinkedCluster(t)
+	c := startLinkedCluster(t, fullLinkRate)
 	leader := c.leader()
 	c.set(leader, "start")
 
@@ -95,11 +96,35 @@ func TestFullLink(t *testing.T) {
 	}
 }
 
+// TestLargestValueOnANarrowLink: the value needs 2 s to cross the two routes, and their pings wait
+// behind it. A route that was closed would lose the event.
+func TestLargestValueOnANarrowLink(t *testing.T) {
+	c := startLinkedCluster(t, 8_000_000)
+	leader := c.leader()
+	c.set(leader, "start")
+	subscribers := []stateFunc{plainSubscriber(c, (leader+1)%len(c.nodes)), plainSubscriber(c, (leader+2)%len(c.nodes))}
+	allHave := func(value string) bool {
+		return !slices.ContainsFunc(subscribers, func(state stateFunc) bool {
+			got, _ := state()
+			return got != value
+		})
+	}
+	eventually(t, "the followers' subscribers have started", func() bool {
+		c.set(leader, "ready")
+		return allHave("ready")
+	})
+	value := randomText(1_000_000)
+	if _, err := c.dial(leader).Put(wait.Bounded(t), watchedKey, []byte(value)); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "they receive the value", func() bool { return allHave(value) })
+}
+
 // startLinkedCluster starts three nodes, each behind one link that Raft, the routes and its clients
 // share.
-func startLinkedCluster(t *testing.T) *degradedCluster {
+func startLinkedCluster(t *testing.T, bitsPerSecond int) *degradedCluster {
 	c := &degradedCluster{machines: newMachines(t)}
-	network, err := hostfault.NewNetwork(len(c.Dirs), hostfault.Link{BitsPerSecond: fullLinkRate, Queue: 50 * time.Millisecond})
+	network, err := hostfault.NewNetwork(len(c.Dirs), hostfault.Link{BitsPerSecond: bitsPerSecond, Queue: 50 * time.Millisecond})
 	if err != nil {
 		t.Fatal(err)
 	}

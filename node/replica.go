@@ -84,6 +84,6 @@ func (n *Node) serviceOptions() service.Options {
 		Logger:     logging.Unlimited(n.log),
 		Pace:       n.pace,
 		Memory:     n.config.memory.total,
-		LinkIsFull: func() bool { return n.uplink != nil && n.uplink.LinkIsFull() },
+		LinkIsFull: n.uplink.LinkIsFull,
 	}
 }

@@ -26,6 +26,9 @@
 // The publisher reads the ring with its own cursor, so a NATS server that accepts no data delays
 // neither writes nor in-process watchers.
 //
+// With [Options.Elsewhere], a burst waits in the ring until the routes between the NATS servers have
+// room for it.
+//
 // # Goroutines
 //
 // [Publisher.Run] blocks, and waits for the goroutines that it starts. A Member starts none.

@@ -58,6 +58,10 @@ type Options struct {
 	// matches a subject. Events without one are skipped, because the NATS server would drop them.
 	// Default: all events are published.
 	Interest func(subject string) bool
+	// Elsewhere, if not nil, receives a subject's messages at other NATS servers than that of Conn,
+	// until ctx is done. The publisher then keeps a burst from queueing on the routes to those.
+	// Default: it publishes as fast as its server accepts the events.
+	Elsewhere func(ctx context.Context, subject string, handle nats.MsgHandler)
 	// Bundles makes the publisher also publish the events in bundles, for watches of many keys; see
 	// [protocol.Subjects.Bundles]. It needs Interest, and NATS servers that apply the permissions
 	// for events to their bundles. It pauses while a node reports that its NATS server does not
@@ -123,6 +127,7 @@ type Publisher struct {
 	pingTimeout  time.Duration // confirmTimeout, except in tests
 	beaconPeriod time.Duration // protocol.BeaconPeriod, except in tests
 	waitTimeout  time.Duration // MeetPatience, except in tests
+	echoTimeout  time.Duration // echoPatience, except in tests
 	began        time.Time     // when publishing started in this term
 	pace         pace
 	changes      changeLog
@@ -194,6 +199,7 @@ func New(o Options) (*Publisher, error) {
 		pingTimeout:   confirmTimeout,
 		beaconPeriod:  protocol.BeaconPeriod,
 		waitTimeout:   MeetPatience,
+		echoTimeout:   echoPatience,
 		lost:          o.Lost,
 		progress:      make(chan struct{}),
 		urgent:        make(chan struct{}, 1),
@@ -265,6 +271,10 @@ func (p *Publisher) session(ctx context.Context, status <-chan nats.Status) erro
 	}
 	p.published.Store(p.confirmed.Load())
 	var wg sync.WaitGroup
+	if p.o.Elsewhere != nil {
+		s.window = newWindow(p.echoTimeout)
+		wg.Go(func() { p.o.Elsewhere(ctx, p.o.Subjects.Progress(), s.window.receive) })
+	}
 	for _, run := range []func(context.Context) error{s.publishEvents, s.confirmEvents, s.publishBeacons} {
 		wg.Go(func() { end(run(ctx)) })
 	}
@@ -404,13 +414,6 @@ func (p *Publisher) publishSlowBeacon(b protocol.Beacon) error {
 	}
 	p.lastSlow = b
 	return nil
-}
-
-// publishProgress reports the published revision to the other nodes between beacons.
-func (p *Publisher) publishProgress() error {
-	p.beaconMu.Lock()
-	defer p.beaconMu.Unlock()
-	return p.publishJSON(p.o.Subjects.Progress(), p.beacon(p.sentSeq.Load()))
 }
 
 // beacon builds the beacon with the given number. The caller holds beaconMu.

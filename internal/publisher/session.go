@@ -2,6 +2,7 @@ package publisher
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/chain"
 	"github.com/watchcast/watchcast/internal/natserr"
+	"github.com/watchcast/watchcast/internal/private"
 	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/timing"
 )
@@ -23,14 +25,17 @@ type session struct {
 	begun      chan struct{} // closed after the first beacon was published
 	dirty      chan struct{} // one slot: something was published since the last ping
 	beacons    chan struct{} // one slot: BeaconEvents events were published since the last beacon
+	window     *window       // nil without Options.Elsewhere
 
 	// Used only by publishEvents.
-	bundling bool               // the result of Publisher.bundling for the current events
-	bundles  map[string]*bundle // unpublished bundles, by key prefix
-	changed  *prefixLog         // the changes before the current revision
-	revision []*fanout.Event    // the events of the current revision
-	matching map[string]uint32  // how many of those events are under each key prefix; nil until needed
-	endings  map[uint64]uint32  // the same for each [prefixLog.ending]
+	ringChecked time.Time          // by mustHurry
+	hurrying    bool               // its result then
+	bundling    bool               // the result of Publisher.bundling for the current events
+	bundles     map[string]*bundle // unpublished bundles, by key prefix
+	changed     *prefixLog         // the changes before the current revision
+	revision    []*fanout.Event    // the events of the current revision
+	matching    map[string]uint32  // how many of those events are under each key prefix; nil until needed
+	endings     map[uint64]uint32  // the same for each [prefixLog.ending]
 }
 
 // alive reports whether the connection on which the session began is still open.
@@ -77,7 +82,7 @@ func (s *session) publishEvents(ctx context.Context) error {
 			since, beacon = 0, seq
 		}
 		s.noteSent(events[len(events)-1].Revision)
-		if err := s.publishInSession(events); err != nil {
+		if err := s.publishInSession(ctx, events); err != nil {
 			return err
 		}
 		p.published.Store(cursor.Last())
@@ -97,17 +102,17 @@ func (s *session) publishEvents(ctx context.Context) error {
 
 // publishInSession publishes events on the session's connection, and never on a later one. There
 // they would overtake the unconfirmed events that the next session republishes.
-func (s *session) publishInSession(events []*fanout.Event) (err error) {
+func (s *session) publishInSession(ctx context.Context, events []*fanout.Event) (err error) {
 	if s.p.link == nil && !s.alive() { // this waits for a reconnect in progress
 		return errDisconnected
 	}
-	if !s.p.link.Hold(s.linkEpoch, func() { err = s.publishAll(events) }) {
+	if !s.p.link.Hold(s.linkEpoch, func() { err = s.publishAll(ctx, events) }) {
 		return errDisconnected
 	}
 	return err
 }
 
-func (s *session) publishAll(events []*fanout.Event) error {
+func (s *session) publishAll(ctx context.Context, events []*fanout.Event) error {
 	s.bundling = s.p.bundling()
 	for len(events) > 0 {
 		n := 1
@@ -119,12 +124,43 @@ func (s *session) publishAll(events []*fanout.Event) error {
 			if err := s.publish(e); err != nil {
 				return err
 			}
+			if s.window == nil {
+				continue
+			}
+			if err := s.window.count(ctx, eventHeaders+len(e.Key)+len(e.Value), s.publishProgress, s.mustHurry); err != nil {
+				return err
+			}
 		}
 		for _, e := range s.revision { // in a second pass, because an event must link to earlier revisions, not to its own
 			s.changed.record(e)
 		}
+		if s.window != nil && !s.bundling { // the other revisions may have to wait for seconds
+			s.p.published.Store(s.revision[0].Revision)
+			timing.Wake(s.dirty)
+		}
 	}
 	return s.publishBundles()
+}
+
+// mustHurry reports whether the ring might drop events if they waited any longer for the window.
+func (s *session) mustHurry() bool {
+	if time.Since(s.ringChecked) > retryPause {
+		s.hurrying = fanout.Internal(private.Key{}).IsHalfFullAfter(s.p.o.Ring, s.revision[0].Revision)
+		s.ringChecked = time.Now()
+	}
+	return s.hurrying
+}
+
+// publishProgress reports the published revision to the other nodes between beacons.
+func (s *session) publishProgress() error {
+	p := s.p
+	p.beaconMu.Lock()
+	defer p.beaconMu.Unlock()
+	data, err := json.Marshal(p.beacon(p.sentSeq.Load()))
+	if err != nil {
+		return fmt.Errorf("nats: progress: %w", err)
+	}
+	return p.o.Conn.PublishMsg(&nats.Msg{Subject: p.o.Subjects.Progress(), Reply: s.window.mark(), Data: data})
 }
 
 // waitForNodes delays the first event of the term until beacons have reached all running nodes, or
@@ -320,7 +356,7 @@ func (s *session) confirmEvents(ctx context.Context) error {
 		p.confirm(revision, seq)
 		if quiet == nil && (p.Confirmed() > published || p.Safe() > safe) && p.o.Acks.hasOthers() {
 			published, safe, quiet = p.Confirmed(), p.Safe(), time.After(progressPeriod)
-			if err := p.publishProgress(); err != nil {
+			if err := s.publishProgress(); err != nil {
 				return err
 			}
 		}

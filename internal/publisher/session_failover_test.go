@@ -47,7 +47,7 @@ func TestFailedEventIsNotSkipped(t *testing.T) {
 	b := newBridge(t, bridgeOptions{})
 	s := b.newSession()
 	b.conn.Close()
-	if err := s.publishAll([]*fanout.Event{b.event(nil)}); !errors.Is(err, nats.ErrConnectionClosed) || s.alive() {
+	if err := s.publishAll(b.ctx, []*fanout.Event{b.event(nil)}); !errors.Is(err, nats.ErrConnectionClosed) || s.alive() {
 		t.Errorf("publishAll = %v, and alive = %v; want ErrConnectionClosed and false", err, s.alive())
 	}
 }

@@ -8,9 +8,10 @@ import (
 	"time"
 )
 
-// State is the sending side of a connection. All sizes are bytes.
+// State is the state of a connection, mostly of its sending side. All sizes are bytes.
 type State struct {
 	Acknowledged int64 // by the other end's host, since the connection was opened
+	Received     int64 // from the other end, since then
 	Window       int64 // the most that the kernel sends without waiting for an acknowledgement
 	// Backoff is the pause before the next retransmission. It is 0 unless one has timed out,
 	// nothing was acknowledged since, and the other end's window is open.

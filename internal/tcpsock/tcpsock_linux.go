@@ -18,8 +18,9 @@ func StateOf(conn net.Conn) (s State) {
 		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 			s = State{
 				Acknowledged: int64(info.Bytes_acked),
+				Received:     int64(info.Bytes_received),
 				Window:       int64(info.Snd_cwnd) * int64(info.Snd_mss),
-				Waiting:      info.Notsent_bytes > 0 && info.Snd_wnd > info.Snd_mss,
+				Waiting:      waitsForNetwork(info),
 			}
 			if info.Retransmits > 0 && info.Snd_wnd > 0 {
 				s.Backoff = time.Duration(info.Rto) * time.Microsecond
@@ -29,11 +30,29 @@ func StateOf(conn net.Conn) (s State) {
 	return s
 }
 
+const recoveringFromLoss = 3 // TCP_CA_Recovery, which TCP_CA_Loss follows
+
+// waitsForNetwork reports whether data is unsent although the other end has room for it. Its window
+// includes the bytes in flight. After a loss those can fill it, although that end has read all that
+// it can.
+func waitsForNetwork(info *unix.TCPInfo) bool {
+	room := int64(info.Snd_wnd)
+	if info.Ca_state < recoveringFromLoss {
+		room -= int64(info.Bytes_sent - info.Bytes_retrans - info.Bytes_acked)
+	}
+	return info.Notsent_bytes > 0 && room > int64(info.Snd_mss)
+}
+
 // Queued returns the bytes that were written to a connection, and that the other end has not
 // acknowledged.
-func Queued(conn net.Conn) (bytes int64) {
+func Queued(conn net.Conn) int64 { return queueSize(conn, unix.SIOCOUTQ) }
+
+// Unread returns the bytes that have arrived on a connection, and that nobody has read.
+func Unread(conn net.Conn) int64 { return queueSize(conn, unix.SIOCINQ) }
+
+func queueSize(conn net.Conn, queue uint) (bytes int64) {
 	control(conn, func(fd int) {
-		if n, err := unix.IoctlGetUint32(fd, unix.SIOCOUTQ); err == nil {
+		if n, err := unix.IoctlGetUint32(fd, queue); err == nil {
 			bytes = int64(n)
 		}
 	})
@@ -50,11 +69,16 @@ func LimitRate(conn net.Conn, bytesPerSecond float64) {
 	setOption(conn, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE, limit)
 }
 
-// ResendAfter lowers the least time beyond a round trip after which a lost segment is sent again.
-// The default is 200 ms, and changing it needs Linux 6.15. While little is in flight, that time
-// also no longer doubles for the first six losses in a row.
-func ResendAfter(conn net.Conn, d time.Duration) {
-	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MIN_US, int(d.Microseconds()))
+// resendAfter replaces TCP's 200 ms between nodes. Those are most of a leader's default lease, and
+// they double with each loss, so a full link could cause an election or close a route. Linux delays
+// an acknowledgement by 40 ms.
+const resendAfter = 50 * time.Millisecond
+
+// ResendSooner lowers the least time beyond a round trip after which a lost segment is sent again,
+// which needs Linux 6.15. While little is in flight, that time also no longer doubles for the first
+// six losses in a row.
+func ResendSooner(conn net.Conn) {
+	setOption(conn, unix.IPPROTO_TCP, unix.TCP_RTO_MIN_US, int(resendAfter.Microseconds()))
 	setOption(conn, unix.IPPROTO_TCP, unix.TCP_THIN_LINEAR_TIMEOUTS, 1)
 }
 

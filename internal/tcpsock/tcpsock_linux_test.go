@@ -51,6 +51,28 @@ func TestOnlyTheNetworkCountsAsWaiting(t *testing.T) {
 	wait.Eventually(t, "all data has arrived", func() bool { return StateOf(sender).Acknowledged >= 64<<20 })
 }
 
+func TestSlowReaderIsNoFullLink(t *testing.T) {
+	const mss = 1000
+	for name, c := range map[string]struct {
+		window, inFlight uint32
+		state            uint8
+		want             bool
+	}{
+		"the network limits it":        {100 * mss, 10 * mss, 0, true},
+		"the reader limits it":         {10 * mss, 10 * mss, 0, false},
+		"a loss has filled its window": {10 * mss, 10 * mss, recoveringFromLoss, true},
+		"the reader is frozen":         {0, 0, recoveringFromLoss, false},
+	} {
+		info := unix.TCPInfo{
+			Notsent_bytes: 1, Snd_mss: mss, Snd_wnd: c.window, Ca_state: c.state,
+			Bytes_sent: 5000 + 300 + uint64(c.inFlight), Bytes_retrans: 300, Bytes_acked: 5000 + 1, // the SYN counts as acknowledged
+		}
+		if got := waitsForNetwork(&info); got != c.want {
+			t.Errorf("if %s, a connection waits for the network: %v, want %v", name, got, c.want)
+		}
+	}
+}
+
 // wantTime reads an option back, because the functions ignore errors.
 func wantTime(t *testing.T, conn net.Conn, what string, option int, unit, want time.Duration) {
 	t.Helper()
@@ -62,16 +84,15 @@ func wantTime(t *testing.T, conn net.Conn, what string, option int, unit, want t
 	} else if err != nil {
 		t.Fatal(err)
 	}
-	if got := time.Duration(value) * unit; got != want {
+	if got := time.Duration(value) * unit; got < want || got > want+10*time.Millisecond { // the kernel rounds up to its tick
 		t.Errorf("%s is %v, want %v", what, got, want)
 	}
 }
 
 func TestKernelAcceptsTheTimeToResend(t *testing.T) {
-	const want = 20 * time.Millisecond // a multiple of every kernel's tick
 	conn, _ := connect(t)
-	ResendAfter(conn, want)
-	wantTime(t, conn, "the shortest retransmission timeout", unix.TCP_RTO_MIN_US, time.Microsecond, want)
+	ResendSooner(conn)
+	wantTime(t, conn, "the shortest retransmission timeout", unix.TCP_RTO_MIN_US, time.Microsecond, resendAfter)
 }
 
 // TestLimitedBackoffComesWithATimeout: otherwise the kernel would close a connection after a few of

@@ -16,11 +16,14 @@ func StateOf(net.Conn) State { return State{} }
 // Queued returns 0.
 func Queued(net.Conn) int64 { return 0 }
 
+// Unread returns 0.
+func Unread(net.Conn) int64 { return 0 }
+
 // LimitRate does nothing.
 func LimitRate(net.Conn, float64) {}
 
-// ResendAfter does nothing.
-func ResendAfter(net.Conn, time.Duration) {}
+// ResendSooner does nothing.
+func ResendSooner(net.Conn) {}
 
 // LimitBackoff does nothing.
 func LimitBackoff(net.Conn, time.Duration) (lift func()) { return func() {} }

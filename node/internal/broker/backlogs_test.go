@@ -1,10 +1,12 @@
 package broker
 
 import (
+	"context"
 	"errors"
-	"io"
+	"log/slog"
 	"net"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -12,66 +14,150 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node/internal/uplink"
 )
 
 // large is more than the kernel buffers for a socket.
 const large = 8 << 20
 
-func publishSize(t *testing.T, b *Broker, size int) {
+// slowServer runs an embedded server without users, whose own limits for slow clients are more
+// lenient than the node's.
+func slowServer(t *testing.T) *Broker {
 	t.Helper()
-	if err := errors.Join(b.Publisher.Publish("watch.k", make([]byte, size)), b.Publisher.FlushTimeout(wait.Timeout)); err != nil {
-		t.Fatal(err)
+	o := Options{
+		ID:       "n1",
+		Logger:   slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Embedded: Embedded{Listen: "127.0.0.1:0", MaxPayload: large, MaxClients: 100},
 	}
-}
-
-// TestLargestBacklogIsFreed: a burst within the budget disconnects nobody. Beyond it, only the
-// largest backlog goes, and the server does not keep it for a last flush.
-func TestLargestBacklogIsFreed(t *testing.T) {
-	t.Parallel()
-	b := slowServer(t, large)
-	for range 2 {
-		natstest.NeverRead(t, b.Server.ClientURL())
-		publishSize(t, b, large)
-	}
-	publishSize(t, b, large)
-	clients := waitingFor(t, b, large)
-	socket := socketOf(b, clients[0])
-	l := backlogLimiter{broker: b}
-	if sum := l.check(6 * large); sum < 5*large || b.SlowClients() != 0 {
-		t.Fatalf("within the budget, %d clients were disconnected and %d bytes are left", b.SlowClients(), sum)
-	}
-	l.check(4 * large)
-	if left := waitingFor(t, b, large); !slices.Equal(left, clients[1:]) || b.SlowClients() != 1 {
-		t.Errorf("of clients %v, %v are left and %d were counted; want only the first disconnected", clients, left, b.SlowClients())
-	}
-	if err := socket.SetReadDeadline(time.Time{}); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("the socket of the disconnected client returns %v; want it closed", err)
-	}
-}
-
-// TestBacklogOfOneMessageIsSpared: a beacon does not end that protection, but a second value does,
-// even far below the largest payload. An in-process connection is always spared.
-func TestBacklogOfOneMessageIsSpared(t *testing.T) {
-	t.Parallel()
-	b := slowServer(t, 4*large)
-	own, err := b.InProcessConn()
+	settings, err := ServerOptions(&o, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer own.Close()
-	own.Read(make([]byte, 4<<10)) // INFO
-	io.WriteString(own, "CONNECT {\"verbose\":false}\r\nSUB watch.> 1\r\n")
-	wait.Eventually(t, "the in-process connection has subscribed", func() bool { return b.Interest()("watch.k") })
-	natstest.NeverRead(t, b.Server.ClientURL())
-	l := backlogLimiter{broker: b}
-	for _, step := range []struct{ size, left int }{{large, 2}, {300, 2}, {64 << 10, 1}} {
-		publishSize(t, b, step.size)
-		l.check(1)
-		if left := waitingFor(t, b, large/2); len(left) != step.left {
-			t.Fatalf("after a message of %d bytes, %d subscribers are left; want %d", step.size, len(left), step.left)
+	settings.Nkeys, settings.NoAuthUser, settings.NoLog, settings.WriteDeadline = nil, "", true, wait.Timeout
+	s, err := server.NewServer(settings)
+	if err != nil {
+		t.Fatal(err)
+	}
+	go s.Start()
+	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
+	if !s.ReadyForConnections(wait.Timeout) {
+		t.Fatalf("the NATS server was not ready within %v", wait.Timeout)
+	}
+	return &Broker{
+		Server: s, Publisher: natstest.Connect(t, s.ClientURL()), Service: natstest.Connect(t, s.ClientURL()),
+		options: o, log: o.Logger,
+	}
+}
+
+func connections(t *testing.T, b *Broker, state server.ConnState) []*server.ConnInfo {
+	t.Helper()
+	z, err := natsServer(b).Connz(&server.ConnzOptions{State: state})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return z.Conns
+}
+
+// waitingFor returns the clients whose backlog exceeds one large value.
+func waitingFor(t *testing.T, b *Broker) (clients []uint64) {
+	t.Helper()
+	for _, c := range connections(t, b, server.ConnOpen) {
+		if c.Pending > large {
+			clients = append(clients, c.Cid)
 		}
 	}
-	if !slices.ContainsFunc(connections(t, b, server.ConnOpen), func(c *server.ConnInfo) bool { return c.IP == "" }) {
-		t.Error("the in-process connection was disconnected")
+	return clients
+}
+
+// twoBacklogs returns two clients that never read, and were sent three large values and two.
+func twoBacklogs(t *testing.T, b *Broker) []uint64 {
+	t.Helper()
+	for i := range 3 {
+		if i < 2 {
+			natstest.NeverRead(t, b.Server.ClientURL())
+		}
+		if err := errors.Join(b.Publisher.Publish("watch.k", make([]byte, large-1<<20)), b.Publisher.FlushTimeout(wait.Timeout)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return waitingFor(t, b)
+}
+
+// monitor runs an [uplink.Monitor] until the test ends. budget may be nil.
+func monitor(t *testing.T, b *Broker, budget func() int64) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	t.Cleanup(func() { cancel(); running.Wait() })
+	m := uplink.New(uplink.Options{Server: b, Limits: b.Limits(), HTTP: func() []net.Conn { return nil }, Budget: budget})
+	running.Go(func() { m.Run(ctx) })
+}
+
+// wantFirstClosed waits until the first of the clients is closed, and checks that only that one is.
+func wantFirstClosed(t *testing.T, b *Broker, clients []uint64, reason server.ClosedState) {
+	t.Helper()
+	wait.Eventually(t, "a client is disconnected", func() bool { return len(connections(t, b, server.ConnClosed)) > 0 && b.SlowClients() > 0 })
+	closed := connections(t, b, server.ConnClosed)
+	if left := waitingFor(t, b); closed[0].Reason != reason.String() || !slices.Equal(left, clients[1:]) {
+		t.Errorf("of clients %v, %v are left, and one was closed with %q; want only the first, with %q", clients, left, closed[0].Reason, reason)
+	}
+}
+
+// TestSlowClientIsDisconnected: the node disconnects a client that is slow for a second. The server
+// alone would wait longer.
+func TestSlowClientIsDisconnected(t *testing.T) {
+	t.Parallel()
+	b := slowServer(t)
+	clients := twoBacklogs(t, b)
+	monitor(t, b, nil)
+	wantFirstClosed(t, b, clients, server.Kicked)
+}
+
+// TestLargestBacklogIsFreed: beyond the budget, only the largest backlog goes, and the server does
+// not keep it for a last flush.
+func TestLargestBacklogIsFreed(t *testing.T) {
+	t.Parallel()
+	b := slowServer(t)
+	clients := twoBacklogs(t, b)
+	socket := b.ClientSocket(clients[0])
+	monitor(t, b, func() int64 { return 2 * large })
+	wantFirstClosed(t, b, clients, server.Kicked)
+	wait.Eventually(t, "the socket is closed", func() bool { return errors.Is(socket.SetReadDeadline(time.Time{}), net.ErrClosed) })
+}
+
+// TestWriteDeadlineIsTheSockets: a new deadline applies to the flush in progress. Here it is
+// immediate, so it shows as a disconnect.
+func TestWriteDeadlineIsTheSockets(t *testing.T) {
+	t.Parallel()
+	b := slowServer(t)
+	clients := twoBacklogs(t, b)
+	socket := b.ClientSocket(clients[0])
+	wait.Eventually(t, "the deadline expires", func() bool { return socket.SetWriteDeadline(time.Now()) != nil })
+	wantFirstClosed(t, b, clients, server.SlowConsumerWriteDeadline)
+}
+
+func TestListRoutes(t *testing.T) {
+	t.Parallel()
+	a, b := startWithRoutes(t, ""), startNamedWithRoutes(t, "n2", "")
+	if err := a.dialRoutes([]string{b.RoutesAddr()}); err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "both ends list the route", func() bool {
+		dialed, accepted := a.ListRoutes(), b.ListRoutes()
+		return len(dialed) == 1 && len(accepted) == 1 && dialed[0].Socket.(*net.TCPConn).LocalAddr().String() == accepted[0].Socket.RemoteAddr().String()
+	})
+}
+
+// TestNoMultipathTCP: the kernel could not slow down such a client.
+func TestNoMultipathTCP(t *testing.T) {
+	t.Parallel()
+	var dialer net.Dialer
+	dialer.SetMultipathTCP(true)
+	conn, err := dialer.Dial("tcp", slowServer(t).Server.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if multipath, _ := conn.(*net.TCPConn).MultipathTCP(); multipath {
+		t.Error("the server has accepted Multipath TCP")
 	}
 }

@@ -1,12 +1,13 @@
 package broker
 
 import (
+	"cmp"
+	"math"
 	"net"
 	"slices"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
-	natsgo "github.com/nats-io/nats.go"
 )
 
 const (
@@ -28,16 +29,13 @@ func (b *Broker) InProcessConn() (net.Conn, error) {
 
 // disconnectNewest disconnects the newest clients.
 func (b *Broker) disconnectNewest(clients int) {
-	last, err := natsServer(b).Connz(&server.ConnzOptions{Sort: server.ByCid, Offset: max(0, clients-evictBatch), Limit: evictBatch})
-	if err != nil {
-		return // only if this nats-server cannot sort by Cid, which would fail the tests
-	}
-	for _, c := range last.Conns {
+	last := listConnections(b, server.ConnzOptions{Offset: max(0, clients-evictBatch), Limit: evictBatch})
+	for _, c := range last {
 		if c.IP != "" { // the node's own connections have no address
 			_ = b.Server.DisconnectClientByID(c.Cid) // an error means that the client has already left
 		}
 	}
-	b.log.Warn("disconnected clients because the NATS server is at its connection limit and the node needs a connection", "clients", len(last.Conns))
+	b.log.Warn("disconnected clients because the NATS server is at its connection limit and the node needs a connection", "clients", len(last))
 }
 
 // Clients returns the number of clients of the embedded server, and the limit.
@@ -71,30 +69,21 @@ func (b *Broker) DisconnectClients() int {
 // disconnect disconnects the embedded server's clients that meet a condition, and returns how many
 // there were.
 func disconnect(b *Broker, condition func(*server.ConnInfo) bool) (count int) {
-	if b.Server == nil {
-		return 0
-	}
-	z, err := natsServer(b).Connz(&server.ConnzOptions{Sort: server.ByCid, Subscriptions: true, Limit: b.Server.NumClients() + 1})
-	if err != nil {
-		b.log.Error("cannot list the clients of the NATS server", "error", err)
-		return 0
-	}
-	own := b.ownConnections()
-	for _, c := range z.Conns {
-		if condition(c) && !slices.Contains(own, c.Cid) && b.Server.DisconnectClientByID(c.Cid) == nil {
+	for _, c := range listConnections(b, server.ConnzOptions{Subscriptions: true}) {
+		if condition(c) && !isOwn(b, c) && b.Server.DisconnectClientByID(c.Cid) == nil {
 			count++
 		}
 	}
 	return count
 }
 
-// ownConnections returns the server's IDs for the node's connections. They change with each
-// reconnect.
-func (b *Broker) ownConnections() (own []uint64) {
-	for _, conn := range []*natsgo.Conn{b.Publisher, b.Service} {
-		if id, err := conn.GetClientID(); err == nil {
-			own = append(own, id)
-		}
+// listConnections returns the embedded server's connections, by default all and ordered by ID. It
+// locks each of them.
+func listConnections(b *Broker, o server.ConnzOptions) []*server.ConnInfo {
+	if b.Server == nil {
+		return nil
 	}
-	return own
+	o.Limit = cmp.Or(o.Limit, math.MaxInt32)
+	z, _ := natsServer(b).Connz(&o) // fails only for invalid options
+	return z.Conns
 }

@@ -3,7 +3,6 @@ package broker
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,7 +13,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -184,7 +182,7 @@ func TestQueuedBurst(t *testing.T) {
 		{"reload", false, func(s *queuedServer) error { return s.replaceUsers(s.options.Embedded.File) }},
 		{"clients", false, func(s *queuedServer) error { s.Sample(">")(census.Tally{}); return nil }},
 		{"the crowd shrinks and returns", false, func(s *queuedServer) error { s.crowd.update(minCrowd); s.crowd.update(0); return nil }},
-		{"memory limit", false, func(s *queuedServer) error { (&backlogLimiter{broker: s.Broker}).check(tightBudget); return nil }},
+		{"backlogs", false, func(s *queuedServer) error { s.ListClients(); return nil }},
 		{"stop", true, func(s *queuedServer) error { s.Close(); return nil }},
 		{"lame duck mode", true, func(s *queuedServer) error {
 			o := s.running.(*server.Options)
@@ -215,7 +213,7 @@ func TestQueuedBurst(t *testing.T) {
 	}
 }
 
-// TestFrozenWriterLeavesTheQueue: a subscriber that stops reading delays nobody, and [extendWrites]
+// TestFrozenWriterLeavesTheQueue: a subscriber that stops reading delays nobody, and its socket
 // still controls its deadline.
 func TestFrozenWriterLeavesTheQueue(t *testing.T) {
 	t.Parallel()
@@ -234,8 +232,11 @@ func TestFrozenWriterLeavesTheQueue(t *testing.T) {
 	release()
 
 	renew := func(more time.Duration) {
-		catchingUp := progress{added: math.MaxInt64}
-		extendWrites(s.Broker, map[uint64]progress{slow.id: catchingUp, frozen.id: catchingUp}, math.MaxInt64, more)
+		for _, id := range []uint64{slow.id, frozen.id} {
+			if socket := s.ClientSocket(id); socket != nil {
+				socket.SetWriteDeadline(time.Now().Add(more)) // an error means that the client has left
+			}
+		}
 	}
 	if s.bursts(t, func() error { renew(2 * wait.Timeout); return nil }) {
 		t.Fatal("a subscriber that reads was disconnected")
@@ -279,11 +280,7 @@ func TestCrowdIsQueued(t *testing.T) {
 	}
 	t.Cleanup(b.Close)
 	const budget = minCrowd * fullWrite
-	ctx, cancel := context.WithCancel(t.Context())
-	var limiter sync.WaitGroup
-	defer limiter.Wait()
-	defer cancel()
-	limiter.Go(func() { b.LimitBacklogs(ctx, func() int64 { return budget }) })
+	monitor(t, b, func() int64 { return budget })
 	var last *socketSubscriber
 	for range minCrowd {
 		last = subscribeSocket(t, b, "watch.k")

@@ -2,6 +2,7 @@
 package listen
 
 import (
+	"context"
 	"errors"
 	"net"
 	"time"
@@ -15,9 +16,14 @@ const inUseTimeout = 250 * time.Millisecond
 
 // TCP is like [net.Listen], but also succeeds if this process closed a listener on the address
 // while it was starting a child process.
+//
+// Its clients fall back from Multipath TCP to plain TCP, because only that can be slowed down on a
+// full link. go.mod does the same for the listeners of nats-server.
 func TCP(addr string) (net.Listener, error) {
+	var config net.ListenConfig
+	config.SetMultipathTCP(false)
 	for deadline := time.Now().Add(inUseTimeout); ; time.Sleep(time.Millisecond) {
-		l, err := net.Listen("tcp", addr)
+		l, err := config.Listen(context.Background(), "tcp", addr)
 		if !errors.Is(err, errno.AddrInUse) || time.Now().After(deadline) {
 			return l, err
 		}

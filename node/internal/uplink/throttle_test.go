@@ -5,7 +5,6 @@ import (
 	"math"
 	"net"
 	"slices"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,11 +26,10 @@ func (f *flow) limit() float64 { return min(cmp.Or(f.own, math.Inf(1)), cmp.Or(f
 
 // link shares its rate evenly among the flows that have a backlog.
 type link struct {
-	peer     *flow // Raft's connection
-	route    *flow
-	clients  []*flow
-	throttle *Throttle
-	now      time.Time
+	peer    *flow
+	clients []*flow
+	monitor *Monitor
+	now     time.Time
 }
 
 func only(conns ...net.Conn) func() []net.Conn {
@@ -39,7 +37,7 @@ func only(conns ...net.Conn) func() []net.Conn {
 }
 
 func newLink(peer flow, client flow) *link {
-	l := &link{peer: &peer, route: new(flow), now: time.Now()}
+	l := &link{peer: &peer, now: time.Now()}
 	for range clientCount {
 		l.clients = append(l.clients, new(client))
 	}
@@ -53,16 +51,16 @@ func newLink(peer flow, client flow) *link {
 		f := conn.(*flow)
 		return tcpsock.State{Acknowledged: int64(f.sent), Window: window, Waiting: f.backlog > 0 && !f.frozen}
 	}
-	l.throttle = New(Options{Raft: only(l.peer), Routes: only(l.route), Clients: clients})
-	l.throttle.peers.read, l.throttle.clients.read = read, read
-	l.throttle.limit = func(conn net.Conn, rate float64) { conn.(*flow).paced = rate }
+	l.monitor = New(Options{HTTP: clients})
+	l.monitor.read = read
+	l.monitor.limitRate = func(r *row, rate float64) { r.Socket.(*flow).paced = rate }
 	return l
 }
 
 // run returns the bytes that a client has received.
 func (l *link) run(d time.Duration) float64 {
 	for range d / period {
-		flows := slices.DeleteFunc(append([]*flow{l.peer, l.route}, l.clients...), func(f *flow) bool { return f.backlog == 0 || f.frozen })
+		flows := slices.DeleteFunc(append([]*flow{l.peer}, l.clients...), func(f *flow) bool { return f.backlog == 0 || f.frozen })
 		slices.SortFunc(flows, func(a, b *flow) int { return cmp.Compare(a.limit(), b.limit()) })
 		left := linkRate * period.Seconds()
 		for i, f := range flows {
@@ -70,7 +68,7 @@ func (l *link) run(d time.Duration) float64 {
 			f.backlog, f.sent, left = f.backlog-n, f.sent+n, left-n
 		}
 		l.now = l.now.Add(period)
-		l.throttle.check(l.now)
+		l.monitor.checkPeers(l.now, &Cluster{Sockets: only(l.peer)})
 	}
 	return l.clients[0].sent
 }
@@ -102,7 +100,7 @@ func TestWrongGuessesCostLittle(t *testing.T) {
 		"peer that is cut off": {flow{backlog: 1e9, own: 1e-9}, flow{backlog: 1e9}, 0.045},
 	} {
 		without := newLink(c.peer, c.client)
-		without.throttle.limit = func(net.Conn, float64) {}
+		without.monitor.limitRate = func(*row, float64) {}
 		if cost := 1 - newLink(c.peer, c.client).run(time.Minute)/without.run(time.Minute); cost > c.cost {
 			t.Errorf("%s: the clients lost %.2f of their rate; want at most %.2f", name, cost, c.cost)
 		}
@@ -119,7 +117,7 @@ func TestRestEndsIfThePeerSlowsDown(t *testing.T) {
 			c.own = 0
 		}
 		l.run(turn + period)
-		if !l.now.Before(l.throttle.restUntil) {
+		if !l.now.Before(l.monitor.throttle.restUntil) {
 			t.Fatal("the turn was not followed by a rest")
 		}
 		before := l.peer.sent
@@ -180,23 +178,24 @@ func TestThrottledTimeIsCounted(t *testing.T) {
 	free, full := newLink(flow{}, flow{backlog: 1e6}), newLink(flow{backlog: 1e6}, flow{backlog: 1e6})
 	free.run(time.Second)
 	full.run(time.Second)
-	if a, b := free.throttle.Throttled(), full.throttle.Throttled(); a != 0 || b == 0 || b > time.Second/2 {
+	if a, b := free.monitor.Throttled(), full.monitor.Throttled(); a != 0 || b == 0 || b > time.Second/2 {
 		t.Errorf("clients were throttled for %v beside an idle peer, and for %v beside a busy one; want 0, and a part of the second", a, b)
 	}
 }
 
 func TestWhenTheLinkIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newLink(flow{backlog: 1e6}, flow{})
+		l, route := newLink(flow{backlog: 1e6}, flow{}), new(flow)
+		l.monitor.o.Server = listedServer{routes: []Conn{{Socket: route}}}
 		want := func(when string, full bool) {
-			if got := l.throttle.LinkIsFull(); got != full {
+			if got := l.monitor.LinkIsFull(); got != full {
 				t.Errorf("%s, the link counts as full: %v, want %v", when, got, full)
 			}
 		}
 		want("while only Raft has a backlog", false)
-		*l.route = flow{backlog: 1e6, frozen: true}
+		*route = flow{backlog: 1e6, frozen: true}
 		want("beside a frozen follower", false)
-		l.route.frozen = false
+		route.frozen = false
 		want("while a route has a backlog", true)
 
 		l = newLink(flow{backlog: 1e6}, flow{backlog: 1e6})
@@ -208,37 +207,6 @@ func TestWhenTheLinkIsFull(t *testing.T) {
 	})
 }
 
-// TestIdleNodeChecksRarely: only a large message makes the checks follow each other quickly, and
-// only for a while.
-func TestIdleNodeChecksRarely(t *testing.T) {
-	if !tcpsock.Supported {
-		t.Skip("this system cannot limit a socket's rate")
-	}
-	synctest.Test(t, func(t *testing.T) {
-		var checks, searches atomic.Int64
-		busy := make(chan struct{}, 1)
-		counted := func(calls *atomic.Int64) func() []net.Conn {
-			return func() []net.Conn { calls.Add(1); return nil }
-		}
-		go New(Options{Raft: counted(&checks), Routes: only(), Clients: counted(&searches), Busy: busy}).Run(t.Context())
-		want := func(when string, pause time.Duration) {
-			checks.Store(0)
-			time.Sleep(alertTime)
-			if got, want := checks.Load(), int64(alertTime/pause); got < want-1 || got > want+1 {
-				t.Errorf("%s, there were %d checks; want about %d", when, got, want)
-			}
-		}
-		want("while idle", idlePeriod)
-		busy <- struct{}{}
-		want("after a large message", period)
-		time.Sleep(idlePeriod)
-		want("later", idlePeriod)
-		if n := searches.Load(); n != 1 {
-			t.Errorf("there were %d searches for stragglers; want one, after the large message", n)
-		}
-	})
-}
-
 // TestFastClientIsNotHeldToTheOthersRate: the peer and all other clients are behind narrow links,
 // so a turn is under way when it starts.
 func TestFastClientIsNotHeldToTheOthersRate(t *testing.T) {
@@ -246,49 +214,8 @@ func TestFastClientIsNotHeldToTheOthersRate(t *testing.T) {
 	l.run(turn / 2)
 	fast := &flow{backlog: 5e6}
 	l.clients = append(l.clients, fast)
+	l.monitor.census = census{} // list the clients again
 	if l.run(turn / 2); fast.backlog > 0 {
 		t.Errorf("the fast client still lacks %.0f bytes, with a limit of %.0f per second", fast.backlog, fast.paced)
-	}
-}
-
-// TestRaftDoesNotOutrunARoute: TCP gives the route less than Raft. Raft is slowed down only while
-// the route waits, and clients do too.
-func TestRaftDoesNotOutrunARoute(t *testing.T) {
-	const routeRate = linkRate / 8
-	start := func(client flow) *link {
-		l := newLink(flow{backlog: 1e9}, client)
-		l.route.backlog, l.route.own = 1e9, routeRate
-		l.run(turn / 2)
-		return l
-	}
-	if l := start(flow{}); l.peer.paced != tcpsock.Unlimited {
-		t.Errorf("without waiting clients, Raft's limit is %.0f", l.peer.paced)
-	}
-	l := start(flow{backlog: 1e9})
-	if l.peer.paced < routeRate/2 || l.peer.paced > routeRate {
-		t.Errorf("Raft's limit is %.0f; want about the route's rate, %.0f", l.peer.paced, routeRate)
-	}
-	l.route.backlog = 0
-	if l.run(period); l.peer.paced != tcpsock.Unlimited {
-		t.Errorf("after the route has drained, Raft's limit is %.0f", l.peer.paced)
-	}
-}
-
-// TestRaftKeepsAShare: a route that has stalled must not stop Raft, and a brief wait slows nothing.
-func TestRaftKeepsAShare(t *testing.T) {
-	l := newLink(flow{backlog: 1e9}, flow{backlog: 1e9})
-	l.run(turn / 4)
-	l.route.backlog, l.route.own = 1e9, 1
-	if l.run(routeGrace / 2); l.peer.paced != tcpsock.Unlimited {
-		t.Errorf("after a route's brief wait, Raft's limit is %.0f", l.peer.paced)
-	}
-	if l.run(routeGrace); l.peer.paced < 0.9*leastRaftShare*linkRate {
-		t.Errorf("beside a stalled route, Raft's limit is %.0f; want %.0f", l.peer.paced, leastRaftShare*linkRate)
-	}
-
-	l = newLink(flow{backlog: 1e9, own: 1}, flow{backlog: 1e9, own: 10})
-	l.route.backlog, l.route.own = 1e9, 1
-	if l.run(turn / 2); l.peer.paced != window/maxPause.Seconds() {
-		t.Errorf("while everything stalls, Raft's limit is %.0f; want its window of %d bytes per %v", l.peer.paced, window, maxPause)
 	}
 }

@@ -1,0 +1,144 @@
+package publisher
+
+import (
+	"context"
+	"crypto/rand"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/timing"
+)
+
+const (
+	// The window holds what has crossed a route within windowTime, and at least minWindow bytes.
+	windowTime = 500 * time.Millisecond
+	minWindow  = 32 << 10
+
+	// When the window has been full for restAfter, it drains, and the link stays free for restTime.
+	// Raft and large requests catch up then, because they also get only one subscriber's share.
+	restAfter = 1500 * time.Millisecond
+	restTime  = 200 * time.Millisecond
+
+	markPause    = 10 * time.Millisecond // between marks while there is room, because every node handles them
+	eventHeaders = 256                   // about the bytes that a message adds to an event's key and value
+
+	// echoPatience is how long a full window waits for an echo. The routes have then probably failed.
+	echoPatience = 3 * time.Second
+)
+
+// window limits the events that wait on the routes of external NATS servers. On a full link a route
+// gets only one subscriber's share, and the replies to writes and lock renewals queue behind its
+// events. The rest of a burst waits in the ring instead; see ADR 58.
+//
+// Each progress message carries a mark: the bytes of the events before it. The mark is echoed when
+// the first other server delivers it to this node, so one slow or dead server delays nothing.
+type window struct {
+	prefix   string        // of this session's marks
+	patience time.Duration // echoPatience, except in tests
+	sent     atomic.Int64  // bytes of the session's events
+	arrived  chan struct{} // one slot: an echo has arrived
+
+	// Used only by count.
+	nextMark            int64
+	marked              time.Time
+	fullSince, lastFull time.Time
+
+	mu     sync.Mutex
+	echoes []echo // the recent ones, after the last older one; empty while the window is unlimited
+}
+
+type echo struct {
+	at   time.Time
+	sent int64
+}
+
+func newWindow(patience time.Duration) *window {
+	return &window{prefix: rand.Text() + ".", patience: patience, arrived: make(chan struct{}, 1)}
+}
+
+// mark returns the current mark, in the form of a reply subject. It is empty if w is nil.
+func (w *window) mark() string {
+	if w == nil {
+		return ""
+	}
+	return w.prefix + strconv.FormatInt(w.sent.Load(), 10)
+}
+
+// receive handles a progress message that has crossed a route.
+func (w *window) receive(m *nats.Msg) {
+	_, mark, _ := strings.Cut(m.Reply, w.prefix)
+	sent, err := strconv.ParseInt(mark, 10, 64)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if n := len(w.echoes); err == nil && (n == 0 || sent > w.echoes[n-1].sent) {
+		w.echoes = append(w.echoes, echo{time.Now(), sent})
+		timing.Wake(w.arrived)
+	}
+}
+
+// measure returns the window's size, and the bytes that were not echoed. If the last echo and
+// waitingSince are both too long ago, none count until the next echo.
+func (w *window) measure(now, waitingSince time.Time) (size, pending int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for len(w.echoes) > 1 && now.Sub(w.echoes[1].at) > windowTime {
+		w.echoes = w.echoes[1:]
+	}
+	if len(w.echoes) == 0 {
+		return minWindow, 0
+	}
+	last := w.echoes[len(w.echoes)-1]
+	if min(now.Sub(last.at), now.Sub(waitingSince)) > w.patience {
+		w.echoes = nil
+		return minWindow, 0
+	}
+	return max(minWindow, last.sent-w.echoes[0].sent), w.sent.Load() - last.sent
+}
+
+// count adds an event that was just published. After each quarter of the window it calls sendMark,
+// and waits until there is room, or mustHurry returns true.
+func (w *window) count(ctx context.Context, bytes int, sendMark func() error, mustHurry func() bool) error {
+	if w.sent.Add(int64(bytes)) < w.nextMark {
+		return nil
+	}
+	began := time.Now()
+	size, pending := w.measure(began, began)
+	w.nextMark = w.sent.Load() + size/4
+	full := pending > size && !mustHurry()
+	if full || began.Sub(w.marked) >= markPause {
+		w.marked = began
+		if err := sendMark(); err != nil {
+			return err
+		}
+	}
+	if !full {
+		return nil
+	}
+	if began.Sub(w.lastFull) > windowTime {
+		w.fullSince = began
+	}
+	resting := began.Sub(w.fullSince) > restAfter
+	for (pending > size || resting && pending > 0) && !mustHurry() {
+		select {
+		case <-w.arrived:
+		case <-time.After(progressPeriod):
+			if err := sendMark(); err != nil { // the last one may have been lost
+				return err
+			}
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+		size, pending = w.measure(time.Now(), began)
+	}
+	if resting {
+		timing.Sleep(ctx, restTime)
+		w.fullSince = time.Now()
+	}
+	w.lastFull = time.Now()
+	return context.Cause(ctx)
+}

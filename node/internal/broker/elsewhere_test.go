@@ -1,0 +1,39 @@
+package broker
+
+import (
+	"context"
+	"sync"
+	"testing"
+
+	natsgo "github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+)
+
+// TestElsewhere: only what has left the publisher's server shows how long the routes take.
+func TestElsewhere(t *testing.T) {
+	t.Parallel()
+	own, _ := natstest.StartBroker(t)
+	other, _ := natstest.StartBroker(t)
+	b := &Broker{Publisher: natstest.Connect(t, own.ClientURL())}
+	if b.options.External.URL = own.ClientURL(); b.Elsewhere() != nil {
+		t.Error("the node listens elsewhere, although there is only one server")
+	}
+	if !b.listenAt(wait.Bounded(t), own.ClientURL(), "mark", nil, own.ID()) {
+		t.Error("the node has listened at the publisher's server")
+	}
+
+	b.options.External.URL += ", " + other.ClientURL()
+	ctx, cancel := context.WithCancel(t.Context())
+	var listening sync.WaitGroup
+	defer listening.Wait()
+	defer cancel()
+	received := make(chan *natsgo.Msg, 1)
+	listening.Go(func() { b.Elsewhere()(ctx, "mark", func(m *natsgo.Msg) { received <- m }) })
+	wait.Eventually(t, "the node subscribes at the other server", func() bool { return other.GlobalAccount().SubscriptionInterest("mark") })
+	if err := natstest.Connect(t, other.ClientURL()).Publish("mark", nil); err != nil {
+		t.Fatal(err)
+	}
+	wait.Receive(t, "the message", received)
+}
