@@ -16,10 +16,10 @@ type Sockets struct {
 	open []net.Conn
 }
 
-// add adds a new connection, before any TLS handshake.
+// add adds a new connection, before any TLS handshake, unless the system does not report its state.
 func (s *Sockets) add(conn net.Conn) {
 	tcpsock.ResendSooner(conn)
-	if s != nil {
+	if s != nil && tcpsock.StateOf(conn).Window > 0 {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.open = append(slices.DeleteFunc(s.open, isClosed), conn)
@@ -34,13 +34,8 @@ func (s *Sockets) List() []net.Conn {
 	return slices.Clone(s.open)
 }
 
-// isClosed needs no system call, and no wrapper around the connections of net/http. It is also true
-// for a connection that is no socket.
+// isClosed needs no system call, and no wrapper around the connections of net/http.
 func isClosed(conn net.Conn) bool {
-	socket, ok := conn.(syscall.Conn)
-	if !ok {
-		return true
-	}
-	raw, err := socket.SyscallConn()
+	raw, err := conn.(syscall.Conn).SyscallConn() // only a socket has a state
 	return err != nil || raw.Control(func(uintptr) {}) != nil
 }
