@@ -1,6 +1,7 @@
 package watch_test
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -28,8 +29,13 @@ func TestLayersShowWholeBatches(t *testing.T) {
 		return hasEvents(subject) && r.IntN(3) == 0
 	})
 	var mirrors []*nats.ReportingMirror
-	for name, source := range map[string]fanout.Source{"in-process": n, "NATS": clustertest.NewClient(t, link.URL())} {
-		m, err := nats.OpenMirror(wait.Bounded(t), source, []string{"shared.>", "idle.>", "shop.>"}, func(s *fanout.State) error {
+	client := clustertest.NewClient(t, link.URL())
+	for name, c := range map[string]struct {
+		source   fanout.Source
+		wildcard string
+	}{"in-process": {n, ">"}, "NATS": {client, ">"}, "NATS with a *": {client, "*"}} {
+		patterns := []string{"shared." + c.wildcard, "idle.>", "shop." + c.wildcard}
+		m, err := nats.OpenMirror(wait.Bounded(t), c.source, patterns, func(s *fanout.State) error {
 			a, _ := s.Get("a")
 			b, _ := s.Get("b")
 			if moved, _ := s.Get("moved"); string(a) != string(b) || string(a) != string(moved) {
@@ -67,6 +73,48 @@ func TestLayersShowWholeBatches(t *testing.T) {
 			}
 		}
 	}
+}
+
+// TestLayerWithAStarDoesNotWaitForOthers: it asks a node whenever other keys under its prefix change.
+// If each reply had to wait for the other layers, two such layers would starve while they are busy.
+func TestLayerWithAStarDoesNotWaitForOthers(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	source := &standingLayer{Client: clustertest.NewClient(t, n.NATSURL()), revision: make(chan uint64, 1)}
+	m, err := nats.OpenMirror(wait.Bounded(t), source, []string{"standing.>", "shop.*.port"}, nil, nats.MirrorOptions{Logger: wait.Logger(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(m.Close)
+	clustertest.Put(t, n, "shop.db.host", "has the prefix")
+	clustertest.Put(t, n, "other.db.port", "has the ending")
+	clustertest.Put(t, n, "shop.db.port", "5432")
+	wait.Eventually(t, "the single write appears", func() bool { return m.State().Entry("db.port") != nil })
+}
+
+// standingLayer is a source whose layer standing.> stays at the other layer's first revision.
+type standingLayer struct {
+	*nats.Client
+	revision chan uint64
+}
+
+func (s *standingLayer) Mirror(ctx context.Context, pattern string) (*fanout.Mirror, error) {
+	if pattern == "standing.>" {
+		return fanout.NewMirror(ctx, func(ctx context.Context, w *fanout.MirrorWriter) error {
+			select {
+			case revision := <-s.revision:
+				w.Commit(revision)
+			case <-ctx.Done():
+			}
+			<-ctx.Done()
+			return nil
+		})
+	}
+	m, err := s.Client.Mirror(ctx, pattern)
+	if err == nil {
+		s.revision <- m.State().Revision()
+	}
+	return m, err
 }
 
 // TestOverriddenChangeIsOnlyReported: apply has nothing to do, but rollout compares every layer.
