@@ -149,6 +149,35 @@ func TestLayersAreStaleUntilACatchUpIsShown(t *testing.T) {
 	})
 }
 
+// TestLayersShowWhatPrecedesACatchUp: a layer that keeps catching up must not hide the earlier results.
+func TestLayersShowWhatPrecedesACatchUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLayered(t)
+		l.commit("a", "", 5, 5, eventOf("a.x=1", 5, 0))
+		l.commit("a", "", 9, 9, eventOf("a.x=2", 9, 0))
+		l.commit("b", "", 6, 0)
+		l.commit("c", "", 6, 0)
+		l.shows(t, "a.x=1", false)
+	})
+}
+
+// TestLayersRollBackTogether: the store loses a batch, and keeps its cluster ID.
+func TestLayersRollBackTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLayered(t)
+		l.write("a.x=1", 9, 2)
+		l.write("b.y=1", 9, 2)
+		l.commit("a", "", 4, 4, eventOf("a.x", 4, 0))
+		l.shows(t, "a.x=1 b.y=1", false)
+		l.commit("b", "", 4, 4, eventOf("b.y", 4, 0))
+		l.commit("c", "", 4, 4)
+		l.shows(t, "", false)
+		if revision := hooks.Unmerged(l.State()).Revision(); revision != 4 {
+			t.Errorf("the cache file would get revision %d, want 4", revision)
+		}
+	})
+}
+
 // TestGuardJudgesAllLayersTogether: another cluster may lack all keys of one layer, but not most of
 // the whole, and no state mixes two clusters.
 func TestGuardJudgesAllLayersTogether(t *testing.T) {
