@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -161,33 +160,4 @@ func TestBareIPv6AddressGetsAdvice(t *testing.T) {
 			t.Errorf("%s: exit code %d, stderr %q; want advice to add brackets", args, code, stderr)
 		}
 	}
-}
-
-// TestOverridesRecipe runs the commands in docs/recipes.md.
-func TestOverridesRecipe(t *testing.T) {
-	t.Parallel()
-	recipe := regexp.MustCompile("(?s)## Share settings between applications\n.*?```sh\n(.*?)\n```.*?```sh\n(.*?)\n```").
-		FindStringSubmatch(clitest.ReadFile("../../docs/recipes.md"))
-	if recipe == nil {
-		t.Fatal("docs/recipes.md lacks the recipe")
-	}
-	url, dir := startNode(t), t.TempDir()
-	mustRunScript(t, dir, url, `watchcast put shared.level info; watchcast put shared.region eu
-		watchcast put shop.level debug; watchcast put shop.name shop; mkdir conf.d
-		printf '#!/bin/sh\necho "$LEVEL $REGION" > variables; exec sleep 1000' > server; chmod +x server`)
-	for command := range strings.Lines(recipe[1] + "\n" + recipe[2]) {
-		defer startScript(t, dir, url, "exec "+command).Stop()
-	}
-	expect := func(want string) {
-		t.Helper()
-		wait.Eventually(t, "the variables are "+want, wrote(dir, "variables", want))
-		wait.Eventually(t, "the files yield "+want, func() bool {
-			return mustRunScript(t, dir, url, `eval "$(cat conf.d/* || true)"; echo "$LEVEL $REGION"`) == want
-		})
-	}
-	expect("debug eu")
-	mustRunScript(t, dir, url, "watchcast put shared.region us")
-	expect("debug us")
-	mustRunScript(t, dir, url, "watchcast delete shop.level")
-	expect("info us")
 }

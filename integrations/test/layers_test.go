@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestKoanfLayers follows "Share settings between applications" in docs/recipes.md.
+// TestKoanfLayers: of two providers in one koanf, the later one overrides the other.
 func TestKoanfLayers(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
