@@ -4,34 +4,62 @@ package e2e
 
 import (
 	"path/filepath"
+	"regexp"
+	"strings"
 	"testing"
 )
 
-// TestDeployFromCI runs the manual's script with the rights that it names: alone, and as two
-// pipelines that have planned changes to different keys.
-func TestDeployFromCI(t *testing.T) {
-	script := mustMatch(t, "the script", readPage(t, "docs/deploys.md"), "(?s)## Deploy from CI\n.*?```sh\n(.*?)```")[1]
-	rights := mustMatch(t, "the rights", readPage(t, "docs/deploys.md"), "(?s)## Deploy from CI\n.*?`(write: .*?)`")[1]
-	users := filepath.Join(t.TempDir(), "users.conf")
-	writeExecutable(t, users, "authorization { users = [{user: ci, password: example, keys: {"+rights+"}}] }")
-	startDeploying(t, "--nats-config", users)
-	t.Setenv("WATCHCAST_USER", "ci")
-	t.Setenv("WATCHCAST_PASSWORD", "example")
-	writeExecutable(t, "deploy", script)
-	wantExit(t, `seq -f 'k%g: old' 300 > app.yaml && ./deploy`, 0, "300 keys written")
-	wantExit(t, `./deploy`, 0, "0 keys written")
+// asShop is the start of a command that runs as the user of the shop's hosts.
+const asShop = "env WATCHCAST_USER=shop "
 
-	// Each pipeline waits in jq until both have planned.
-	wantExit(t, `for k in k1 k2; do mkdir $k; sed "s/^$k: old/$k: new/" app.yaml > $k/app.yaml; mkfifo $k/go; done`, 0, "")
-	var pipelines []*process
-	for _, dir := range []string{"k1", "k2"} {
-		p := start(t, "sh", "-c", "cd "+dir+` && jq() { echo planned >&2; read -r _ < go; command jq "$@"; } && . ../deploy`)
-		p.waitFor("planned")
-		pipelines = append(pipelines, p)
+// startPipeline starts a node with the users of docs/production.md, and logs in as shop-ci. It
+// returns the manual's deploy script, for two hosts, and the command of a host.
+func startPipeline(t *testing.T) (script, sync string) {
+	t.Helper()
+	blocks := mustMatch(t, "the script", readPage(t, "docs/deploys.md"), "(?s)## Deploy from CI\n.*?```sh\n(.*?)```.*?```sh\n(.*?)\n```")
+	users := mustMatch(t, "the users", readPage(t, "docs/production.md"), "(?ms)^authorization {\n.*?^}\n")[0]
+	config := filepath.Join(t.TempDir(), "users.conf")
+	save(t, config, regexp.MustCompile(`\$\(cat \S+\)`).ReplaceAllString(users, "example"))
+	startDeploying(t, "--nats-config", config)
+	t.Setenv("WATCHCAST_USER", "shop-ci")
+	t.Setenv("WATCHCAST_PASSWORD", "example")
+	return strings.ReplaceAll(blocks[1], "status.shop 40", "status.shop 2"), blocks[2]
+}
+
+// TestDeployFromCI runs the manual's script with a good change, one that only the second host
+// rejects, a file that cannot be imported, and a rollback that does not help.
+func TestDeployFromCI(t *testing.T) {
+	script, sync := startPipeline(t)
+	writeExecutable(t, "deploy", script)
+	writeExecutable(t, "first/validate", "#!/bin/sh\n")
+	writeExecutable(t, "second/validate", "#!/bin/sh\n! grep PORT=none \"$1\"\n")
+	for _, host := range []string{"first", "second"} {
+		start(t, "sh", "-c", "cd "+host+" && exec "+asShop+sync)
 	}
-	wantExit(t, `echo > k1/go; echo > k2/go`, 0, "")
-	if first, second := pipelines[0].exit(), pipelines[1].exit(); min(first, second) != 0 || max(first, second) != 4 {
-		t.Errorf("the pipelines exited with %d and %d, want 0 and 4:\n%s%s", first, second, pipelines[0].output(), pipelines[1].output())
+	wantEverywhere := func(want string) {
+		t.Helper()
+		for _, command := range []string{"watchcast export 'shop.>' --format env", "cat first/shop.env", "cat second/shop.env"} {
+			if got := succeed(t, "sh", "-c", command+" | grep -v '^#' | xargs"); got != want+"\n" {
+				t.Fatalf("%s prints %q, want %q", command, got, want)
+			}
+		}
 	}
-	wantExit(t, `watchcast export 'app.>' | grep -c new`, 0, "1\n")
+
+	save(t, "shop.yaml", "{port: 8000, workers: 4}")
+	wantExit(t, "./deploy shop.yaml", 0, "2 keys written\n2 of 2 are current")
+	wantEverywhere("PORT=8000 WORKERS=4")
+
+	save(t, "shop.yaml", "{port: none, debug: true}")
+	wantExit(t, "./deploy shop.yaml", 1, "failing … PORT=none\nrolling back\n2 of 2 are current")
+	wantEverywhere("PORT=8000 WORKERS=4")
+
+	save(t, "shop.yaml", "{port: ")
+	wantExit(t, "./deploy shop.yaml", 1, "nothing to change")
+
+	save(t, "shop.yaml", "{port: 9000}")
+	wantExit(t, "./deploy shop.yaml", 0, "2 of 2 are current")
+	wantEverywhere("PORT=9000")
+
+	save(t, "shop.yaml", "{port: none, workers: 8}")
+	wantExit(t, "watchcast put shop.port none && ./deploy shop.yaml", 2, "the rollback is not confirmed")
 }

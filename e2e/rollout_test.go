@@ -101,17 +101,18 @@ func TestRolloutWithNginx(t *testing.T) {
 	wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 6, "watchcast-reload-nginx failed")
 }
 
-// TestCanaryRecipe runs the recipe's script with a good change, one that the canary rejects, one
+// TestCanaryRecipe runs the deploy script with a good change, one that the canary rejects, one
 // that only the other host rejects, a renamed file, and two deploys that overlap.
 func TestCanaryRecipe(t *testing.T) {
-	recipe := mustMatch(t, "the recipe", readPage(t, "docs/recipes.md"), "(?s)## Deploy to a canary first\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```")
-	syncs := strings.Split(strings.ReplaceAll(recipe[1], "/etc/nginx/", ""), "\n")
-	startDeploying(t)
-	writeExecutable(t, "deploy", strings.NewReplacer("status.canary 2", "status.canary 1", "status.web 38", "status.web 1").Replace(recipe[2]))
+	recipe := mustMatch(t, "the recipe", readPage(t, "docs/deploys.md"), "(?s)## Deploy to a canary first\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```")
+	syncs := strings.Split(asShop+strings.NewReplacer("/etc/nginx/", "", "\n", "\n"+asShop).Replace(recipe[1]), "\n")
+	push := strings.NewReplacer("canary 2", "canary 1", "web 38", "web 1").Replace(recipe[2])
+	script, _ := startPipeline(t)
+	writeExecutable(t, "deploy", strings.Replace(script, mustMatch(t, "the line to replace", script, "(?m)^push shop .*\n")[0], push, 1))
 	canary, rest := startWebHost(t, "canary", syncs[0]), startWebHost(t, "web", syncs[1])
 	wantAllServe := func(want string) {
 		t.Helper()
-		wantExit(t, "watchcast rollout status --wait 1m --expect 2", 0, "2 of 2 are current")
+		wantExit(t, "watchcast rollout status.shop --wait 1m --expect 2", 0, "2 of 2 are current")
 		canary.wantServes(t, want)
 		rest.wantServes(t, want)
 	}
@@ -140,7 +141,7 @@ func TestCanaryRecipe(t *testing.T) {
 	writeExecutable(t, "good/renamed.conf", "server { include listen.inc; return 200 fifth; }")
 	writeExecutable(t, "bad/renamed.conf", "retrun")
 	good := start(t, "./deploy", "good/")
-	wantExit(t, "until watchcast get canary.nginx.renamed.conf | grep fifth; do sleep 0.05; done", 0, "")
+	wantExit(t, "until watchcast get shop.canary.renamed.conf | grep fifth; do sleep 0.05; done", 0, "")
 	bad := start(t, "./deploy", "bad/")
 	bad.waitFor("waiting for")
 	canary.sync.Signal(syscall.SIGCONT)
