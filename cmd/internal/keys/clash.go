@@ -36,7 +36,8 @@ func parents(key string) iter.Seq[string] {
 }
 
 // clashAbove looks for a stored value among the parents of key that are shorter than limit bytes.
-// It stops where the user's rights end. A read that fails counts as no clash.
+// It stops where the user's rights end, for which NATS may log a permissions violation. A read that
+// fails counts as no clash.
 func clashAbove(ctx context.Context, c *connect.Session, key string, limit int) (clash, bool) {
 	for parent := range parents(key) {
 		if len(parent) >= limit {
