@@ -91,15 +91,13 @@ func (a *application) ranWith(want ...values) {
 	}
 }
 
-// rejects puts a bad value, and waits until the rejection names the stored key. run cannot know which
-// key has made its program fail.
+// rejects puts a bad value, and waits until the rejection names the stored key.
 func (s service) rejects(a *application, at *site, key string) {
 	s.t.Helper()
 	verdict := fmt.Sprintf("revision %d rejected", at.put(key, "bad"))
 	switch s.language {
-	case runCommand:
-	case syncCommand:
-		a.awaitLog("keys: " + key)
+	case runCommand, syncCommand:
+		at.awaitVerdict("keys: " + key)
 	default:
 		verdict += ": " + key + " is bad"
 	}
