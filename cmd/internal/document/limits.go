@@ -15,7 +15,14 @@ const (
 	maxListed = 1_000_000
 	// maxDepth is the maximum number of maps and lists around a value. The libraries have the same.
 	maxDepth = 10_000
+	// MaxExpandedBytes limits the keys and values of a file, in which each key repeats the names of
+	// its maps.
+	MaxExpandedBytes = 512 << 20
 )
+
+// ErrTooManyKeys is returned for a file that exceeds MaxValues or MaxExpandedBytes once it is
+// flattened.
+var ErrTooManyKeys = fmt.Errorf("the file expands to more than %d keys or %d MiB; split it", MaxValues, MaxExpandedBytes>>20)
 
 // budget counts the values of a file.
 type budget struct{ values, listed int }
@@ -37,6 +44,37 @@ func (b *budget) spend(depth int, inList bool) error {
 	return nil
 }
 
+// keyCounter adds up the least that the keys of a file can take, each written in full.
+type keyCounter struct {
+	path  []int // length of the key of each open member, the outermost first
+	total int
+}
+
+// add counts a member that is inside depth other members, and in no list. name is as it is written.
+func (c *keyCounter) add(depth int, name []byte) error {
+	const longestEscape = len(`\U00000000`)
+	if depth < 0 || depth > len(c.path) {
+		return nil
+	}
+	isFirst := depth == len(c.path)
+	c.path, name = c.path[:depth], bytes.Trim(name, " \t\"'")
+	if bytes.HasPrefix(name, []byte("$")) { // $value and $ttl are parts of one value
+		return nil
+	}
+	length := max(0, len(name)-longestEscape*bytes.Count(name, []byte(`\`)))
+	if depth > 0 {
+		length += c.path[depth-1] + len(".")
+		if isFirst { // the parent is no key after all
+			c.total -= c.path[depth-1]
+		}
+	}
+	c.path, c.total = append(c.path, length), c.total+length
+	if c.total > MaxExpandedBytes {
+		return ErrTooManyKeys
+	}
+	return nil
+}
+
 // errorAt attributes err to the line that contains an offset.
 func errorAt(data []byte, offset int, err error) error {
 	return Errorf(lineAt(data, offset), "%w", err)
@@ -50,6 +88,7 @@ func lineAt(data []byte, offset int) int {
 func countJSON(data []byte) error {
 	var (
 		b     budget
+		keys  keyCounter
 		last  byte   // of the previous token
 		name  []byte // the last string, with its opening quote
 		depth int
@@ -78,6 +117,13 @@ func countJSON(data []byte) error {
 			start := i
 			i = closingQuote(data, i)
 			name = data[start:i]
+		case ':':
+			if list == 0 && records == 0 {
+				if err := keys.add(depth-1, name); err != nil {
+					return errorAt(data, i, err)
+				}
+			}
+			name = name[:min(len(name), len(`"kvs"`))] // so that stray colons do not count it again
 		case '{':
 			depth++
 		case '[':

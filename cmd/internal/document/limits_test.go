@@ -20,6 +20,8 @@ func readTOML(data []byte) error { _, err := ParseTOML(data); return err }
 // Input past a limit is rejected before its values take any memory.
 func TestLimitsApplyBeforeParsing(t *testing.T) {
 	const listed, values, depth = "more than 1000000 values", "more than 5000000 values", "more than 10000 levels"
+	const aliases, keys = "the aliases expand to more than 64 MiB", "keys or 512 MiB"
+	long := strings.Repeat("a", 1000)
 	for _, c := range []struct {
 		read        func([]byte) error
 		start, item string
@@ -41,10 +43,15 @@ func TestLimitsApplyBeforeParsing(t *testing.T) {
 		{readYAML, "", "? a\n", values},
 		{readYAML, "", "---\n", values},
 		{readYAML, "", "- ", depth},
+		{readYAML, "a: &a " + strings.Repeat("x", 100) + "\n", "b: *a\n", aliases},
+		{readYAML, "a: &a\n- b: 1\nc: [", "*a,", aliases},
+		{readJSON, `{"` + long + `":{`, `"b":1,`, keys},
+		{readYAML, long + ":\n", "  b: 1\n", keys},
+		{readYAML, "a: {" + long + ": {", "b: 1,", keys},
 		{CountEnv, "A=it's\n", "A=\n", values},
 		{CountProperties, "a=\\\\\n", "a\r", values},
 	} {
-		data := []byte(c.start + strings.Repeat(c.item, 1+map[string]int{listed: maxListed, values: MaxValues, depth: maxDepth + 1}[c.want]))
+		data := []byte(c.start + strings.Repeat(c.item, 1+map[string]int{listed: maxListed, aliases: maxAliasBytes / 128, keys: MaxExpandedBytes / len(long), values: MaxValues, depth: maxDepth + 1}[c.want]))
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		err := c.read(data)
@@ -69,6 +76,7 @@ func TestTOMLLimits(t *testing.T) {
 
 func TestInputWithinTheLimitsIsNotRejected(t *testing.T) {
 	items := strings.Repeat("1,", maxListed)
+	long := strings.Repeat("a", 1000)
 	lines := strings.Repeat("a\n", MaxValues)
 	for _, c := range []struct {
 		count func([]byte) error
@@ -80,6 +88,8 @@ func TestInputWithinTheLimitsIsNotRejected(t *testing.T) {
 		{countYAML, "a: \"\n [1," + items + `]"`},
 		{countYAML, "a: &a |\n  [1," + items + "]\n"},
 		{countYAML, "# [1," + items + "\na: 1"},
+		{countJSON, `{"` + long + `":{` + strings.Repeat(`"b":{"c":{"$value":1,"$ttl":"1s"}},`, MaxExpandedBytes/1004) + "}}"},
+		{countYAML, long + ":\n" + strings.Repeat(" b:\n  c:\n  - d: 1\n", maxListed/2) + long + "a: 1"},
 		{CountEnv, "A = 'it'\\''s\n" + lines + "'"},
 		{CountEnv, "A=\n" + strings.Repeat("#\n", MaxValues)},
 		{CountProperties, "!\n" + lines},
@@ -124,6 +134,26 @@ func TestYAMLCountMatchesTheLibrary(t *testing.T) {
 		extra := c.values - want.values // a document marker may count
 		if err == io.EOF && (c.listed != want.listed || extra < 0 || extra > bytes.Count(data, []byte("---"))) {
 			t.Errorf("%q: counted %+v, want %+v", data, c.budget, want)
+		}
+	}
+}
+
+// An anchor covers its node and no more, so aliases cost the same before and after parsing.
+func TestAliasCountMatchesTheReader(t *testing.T) {
+	for _, text := range []string{
+		"a: &x text\nb: 1", "a: &x 'text' # comment\nb: 1", "a: &x\nb: 1", "a: &x |\n  one\n  two\nb: 1", "a: !!str &x 1\nb: 1",
+		"a: &x\n  b: 1\n  c:\n  - 2\nd: 3", "a: &x\n- 1\n- b: 2\n-c: 3", "a:\n  &x\n  b: 1\nc: 2", "a:\n- &x\n- 1", "a:\n- &x\n  b: 1\n- 2",
+		"a:\n  &x b: 1\n  c: 2", "a:\n- &x b: 1\n  c: 2", "&x a: [1]", "? &x a\n: [1]", "a: &x [1, {b: 2}]\nc: 3", "a: [&x [1, 2], 3]",
+		"a: {&x b: [1], c: 2}", "a: {b: &x {c: 1}}\nd: 2", "a: &y [1]\nb: &x [*y, *y]", "a: &x [&x 1, 2]", "a: &x [1]\nb: &x 2",
+	} {
+		data := []byte(text + "\nz: *x\n")
+		var document yaml.Node
+		c, r := newYAMLCounter(data), yamlReader{room: maxAliasBytes}
+		if err := errors.Join(yaml.Unmarshal(data, &document), c.count()); err != nil {
+			t.Fatalf("%q: %v", data, err)
+		}
+		if _, err := r.node(document.Content[0], false); err != nil || c.aliases.expanded != maxAliasBytes-r.room {
+			t.Errorf("%q: counted %d bytes, want %d; %v", data, c.aliases.expanded, maxAliasBytes-r.room, err)
 		}
 	}
 }

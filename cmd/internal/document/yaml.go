@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"regexp"
 	"slices"
@@ -58,6 +59,11 @@ var version12 = regexp.MustCompile(`(?m)^(%YAML[ \t]+1\.)2\b`)
 // memory.
 const maxAliasBytes = 64 << 20
 
+// nodeBytes is what each repeated name or value counts for, in addition to its text.
+const nodeBytes = 64
+
+var errAliasBytes = fmt.Errorf("the aliases expand to more than %d MiB; write the values out", maxAliasBytes>>20)
+
 // yamlReader converts the parser's nodes.
 type yamlReader struct {
 	room    int          // bytes that aliases may still add
@@ -98,11 +104,11 @@ func (r *yamlReader) node(y *yaml.Node, flow bool) (n Node, err error) {
 	return n, err
 }
 
-// expand accounts for a node that an alias repeats.
+// expand accounts for a node that an alias repeats. [aliasCounter] has only estimated that.
 func (r *yamlReader) expand(y *yaml.Node) error {
-	r.room -= 64 + len(y.Value)
+	r.room -= nodeBytes + len(y.Value)
 	if r.room < 0 {
-		return Errorf(y.Line, "the aliases expand to more than %d MiB; write the values out", maxAliasBytes>>20)
+		return Errorf(y.Line, "%w", errAliasBytes)
 	}
 	return nil
 }

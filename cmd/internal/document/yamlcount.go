@@ -1,6 +1,9 @@
 package document
 
-import "bytes"
+import (
+	"bytes"
+	"cmp"
+)
 
 // countYAML enforces the limits. The library builds its whole tree in one call, and exports no
 // scanner, so this finds the tokens by the same rules. It leaves syntax errors to the library.
@@ -9,6 +12,9 @@ func countYAML(data []byte) error { return newYAMLCounter(data).count() }
 
 type yamlCounter struct {
 	budget
+	keys      keyCounter
+	lastAt    int // offset of the previous token
+	aliases   aliasCounter
 	data      []byte
 	at        int    // offset of the next byte
 	lineStart int    // offset of the current line
@@ -18,6 +24,7 @@ type yamlCounter struct {
 	list      int    // column of the outermost open block list, or -1
 	flow      []byte // the open brackets and braces
 	flowLists int    // number of open brackets
+	inMap     bool   // the last block indicator was not a dash
 	inPair    bool   // the current item of such a list is a name with a value
 }
 
@@ -37,54 +44,89 @@ func (c *yamlCounter) count() error {
 
 // token moves past the next token, and counts the value that it announces.
 func (c *yamlCounter) token() error {
-	b, last, column, inFlow := c.data[c.at], c.last, c.at-c.lineStart, len(c.flow) > 0
+	start := c.at
+	b, last, column, inFlow := c.data[start], c.last, start-c.lineStart, len(c.flow) > 0
 	switch {
 	case b == '#', b == '%' && column == 0:
 		c.skipLine()
 		return nil
 	case c.atDocumentMarker():
 		c.at, c.indents, c.list = c.at+3, c.indents[:1], -1
+		c.aliases.end(func(anchor) bool { return true })
 		return c.value()
 	case !inFlow:
 		c.closeBlocks(column)
+		c.aliases.end(func(a anchor) bool {
+			dash := b == '-' && c.isBlank(start+1) // a list may be indented like the map that contains it
+			return column < a.indent || column == a.indent && !(dash && a.inMap)
+		})
 	case startsItem(last, b):
 		c.inPair = false
 		if err := c.value(); err != nil {
 			return err
 		}
 	}
-	c.at, c.last = c.at+1, b
+	name := c.data[c.lastAt:start]
+	c.at, c.last, c.lastAt = c.at+1, b, start
 	alone := c.isBlank(c.at) || b == ':' && inFlow && endsItem(c.data[c.at])
 	followsName := last != ':' && last != '?' && !startsItem(last, b) // as in {"a":1}
 	switch {
 	case b == '[', b == '{', b == ']', b == '}', b == ',':
 		c.flowIndicator(b)
 	case inFlow && (b == '?' && alone || b == ':' && (alone || followsName)):
+		c.endFlowAnchors()
+		if b == ':' {
+			c.aliases.size += nodeBytes
+		}
 		if c.flow[len(c.flow)-1] == '[' && !c.inPair { // [a: b] contains a map
 			c.inPair = true
 			return c.value()
 		}
+		return c.member(b, last, name)
 	case alone && (b == '-' || b == '?' || b == ':'):
-		return c.blockIndicator(b, column)
+		if c.key == column { // no name precedes it in this line
+			name = nil
+		}
+		return cmp.Or(c.blockIndicator(b, column), c.member(b, last, name))
 	case b == '&', b == '*', b == '!':
 		for !c.isBlank(c.at) && !isFlowIndicator(c.data[c.at]) {
 			c.at++
 		}
+		if name := c.data[start+1 : c.at]; b == '*' {
+			return c.aliases.repeat(name)
+		} else if b == '&' {
+			c.aliases.begin(anchor{name: name, at: start, indent: c.indent(), flow: len(c.flow), inMap: c.inMap})
+		}
 	case b == '"', b == '\'':
-		c.at = closingQuote(c.data, c.at-1) + 1
+		c.at = closingQuote(c.data, start) + 1
+		c.aliases.size += c.at - start - len(`""`)
 	case !inFlow && (b == '|' || b == '>'):
 		for c.skipLine(); c.skipToContinuation(); {
+			text := c.at
 			c.skipLine()
+			c.aliases.size += c.at - text + len("\n")
 		}
 	default:
 		c.last = 0
 		c.skipPlain()
+		if len(c.aliases.open) > 0 {
+			c.aliases.size += len(bytes.TrimSpace(c.data[start:c.at]))
+		}
 	}
 	return nil
 }
 
 func (c *yamlCounter) value() error {
+	c.aliases.size += nodeBytes
 	return c.spend(len(c.indents)-1+len(c.flow), c.list >= 0 || c.flowLists > 0)
+}
+
+// member counts the key of a map's member, if b is the colon after a scalar.
+func (c *yamlCounter) member(b, last byte, name []byte) error {
+	if b != ':' || last != 0 && last != '"' && last != '\'' || c.list >= 0 || c.flowLists > 0 {
+		return nil
+	}
+	return c.keys.add(len(c.indents)-2+len(c.flow), name)
 }
 
 // closeBlocks ends the maps and lists that do not contain a token in this column.
@@ -105,7 +147,11 @@ func (c *yamlCounter) indent() int { return c.indents[len(c.indents)-1] }
 // blockIndicator handles a dash, a question mark or a colon.
 func (c *yamlCounter) blockIndicator(b byte, column int) error {
 	start := c.key
-	c.key = -1
+	c.key, c.inMap = -1, b != '-'
+	if b == ':' {
+		c.aliases.end(func(a anchor) bool { return a.at >= c.lineStart+start }) // those of the name
+		c.aliases.size += nodeBytes
+	}
 	if start > c.indent() {
 		c.indents = append(c.indents, start)
 	}
@@ -118,7 +164,15 @@ func (c *yamlCounter) blockIndicator(b byte, column int) error {
 	return c.value()
 }
 
+// endFlowAnchors ends the anchors inside the innermost brackets or braces.
+func (c *yamlCounter) endFlowAnchors() {
+	c.aliases.end(func(a anchor) bool { return a.flow >= len(c.flow) })
+}
+
 func (c *yamlCounter) flowIndicator(b byte) {
+	if endsItem(b) {
+		c.endFlowAnchors()
+	}
 	switch {
 	case b == '[':
 		c.flow, c.flowLists = append(c.flow, b), c.flowLists+1
@@ -139,16 +193,30 @@ func isFlowIndicator(b byte) bool { return b == '[' || b == '{' || endsItem(b) }
 // skipPlain moves past the rest of an unquoted scalar, which may have many words and lines.
 func (c *yamlCounter) skipPlain() {
 	for inFlow := len(c.flow) > 0; ; {
-		for ; !c.isBlank(c.at); c.at++ {
+		for c.skipWord(); !c.isBlank(c.at); c.skipWord() {
 			if b := c.data[c.at]; b == ':' && (c.isBlank(c.at+1) || inFlow && endsItem(c.data[c.at+1])) || inFlow && isFlowIndicator(b) {
 				return
 			}
+			c.at++
 		}
 		if !c.skipToContinuation() || c.data[c.at] == '#' {
 			return
 		}
 	}
 }
+
+// skipWord quickly moves past bytes that cannot end a scalar.
+func (c *yamlCounter) skipWord() {
+	for i, b := range c.data[c.at:] {
+		if mayEndScalar[b] {
+			c.at += i
+			return
+		}
+	}
+	c.at = len(c.data)
+}
+
+var mayEndScalar = [256]bool{' ': true, '\t': true, '\n': true, '\r': true, 0xc2: true, 0xe2: true, ':': true, ',': true, '[': true, ']': true, '{': true, '}': true}
 
 // skipToContinuation skips whitespace, and reports whether the next word may belong to the current
 // scalar.

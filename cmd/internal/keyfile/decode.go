@@ -135,8 +135,8 @@ func (d *decoder) add(line int32, e Entry) error {
 		return emptyName(line)
 	case len(e.Key) > fanout.MaxKeyBytes:
 		return document.Errorf(line, "the key %.40q… is %d bytes long; the limit is %d", e.Key, len(e.Key), fanout.MaxKeyBytes)
-	case d.size > maxExpandedBytes || len(d.Entries) == document.MaxValues:
-		return tooManyKeys(line)
+	case d.size > document.MaxExpandedBytes || len(d.Entries) == document.MaxValues:
+		return document.Errorf(line, "%w", document.ErrTooManyKeys)
 	case d.profile != "" && len(d.Entries) > 0 && d.seen[d.Entries[0].Key].document != d.document:
 		return document.Errorf(line, "the file has one document per Spring profile (%s), and merging them would apply every profile", typed.FlatName(d.profile))
 	case twice && d.isHarmlessRepeat(d.Entries[first.entry], e):
@@ -178,14 +178,6 @@ func isProfileKey(key string) bool {
 
 func alreadySet(line int32, key string, first int32) error {
 	return document.Errorf(line, "%s is already set in line %d; remove one of them", fanout.SubjectForm(key), first)
-}
-
-// maxExpandedBytes limits the keys and values of a file, in which each key repeats the names of its
-// maps.
-const maxExpandedBytes = 2 * MaxBytes
-
-func tooManyKeys(line int32) error {
-	return document.Errorf(line, "the file expands to more than %d keys or %d MiB; split it", document.MaxValues, maxExpandedBytes>>20)
 }
 
 func emptyName(line int32) error {

@@ -25,11 +25,11 @@ func FileName(short string) string {
 	name := escape(short, func(at int, r rune) bool {
 		switch {
 		case at == 0:
-			return reserved || r == '.' || r == ' ' || unsafe(r)
+			return reserved || r == '.' || r == ' ' || isUnsafe(r)
 		case at == len(short)-1:
-			return r == '.' || r == ' ' || unsafe(r)
+			return r == '.' || r == ' ' || isUnsafe(r)
 		}
-		return unsafe(r)
+		return isUnsafe(r)
 	})
 	if len(name) <= maxFileNameBytes {
 		return name
@@ -42,8 +42,8 @@ func FileName(short string) string {
 // device matches the names that Windows reserves, also with an extension.
 var device = regexp.MustCompile(`(?i)^(con|prn|aux|nul|com[0-9¹²³]|lpt[0-9¹²³]|conin\$|conout\$) *(\.|$)`)
 
-// unsafe reports whether a character is forbidden in file names on some system.
-func unsafe(r rune) bool { return strings.ContainsRune(`/\<>:"|?*`, r) || !unicode.IsPrint(r) }
+// isUnsafe reports whether a character is forbidden in file names on some system.
+func isUnsafe(r rune) bool { return strings.ContainsRune(`/\<>:"|?*`, r) || !unicode.IsPrint(r) }
 
 // KeyOfFile returns the key for the name of a file. A name without escapes is its own key.
 func KeyOfFile(name string) (string, error) {

@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+	"unsafe"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 )
@@ -111,6 +112,10 @@ func bufferFor(entries []Entry) []byte {
 	}
 	return make([]byte, 0, size)
 }
+
+// borrowString returns data as a string without copying it. The string must not outlive the call
+// of the [Codec] that received data.
+func borrowString(data []byte) string { return unsafe.String(unsafe.SliceData(data), len(data)) }
 
 func checkDistinct(entries []Entry) error {
 	ascending := true

@@ -57,7 +57,7 @@ func nestedBelow(entries []Entry, rest []string, levels int) (all []document.Nod
 			continue
 		}
 		for end = max(end, i+1); i < end; i++ {
-			n := wrap(entries[i], stringNode("", string(entries[i].Value)))
+			n := wrap(entries[i], stringNode("", borrowString(entries[i].Value)))
 			n.Name = nameOf(rest[i])
 			all = append(all, n)
 		}

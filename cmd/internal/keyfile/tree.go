@@ -24,8 +24,8 @@ func isWrapperName(name string) bool {
 
 // addDocument adds the entries of a top-level map, unless their keys would take too much memory.
 func (d *decoder) addDocument(root document.Node) error {
-	if int64(d.size)+d.keyBytes(0, root) > maxExpandedBytes {
-		return tooManyKeys(0)
+	if int64(d.size)+d.keyBytes(0, root) > document.MaxExpandedBytes {
+		return document.ErrTooManyKeys
 	}
 	return d.addMembers("", root)
 }
