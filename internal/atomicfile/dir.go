@@ -2,6 +2,7 @@ package atomicfile
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -65,8 +67,19 @@ func (d *Dir) Contains(f File) bool {
 	if err != nil || !info.Mode().IsRegular() || info.Size() != int64(len(f.Data)) || !f.Owner.matches(info) {
 		return false
 	}
-	data, err := d.ReadFile(f.Name)
-	return err == nil && bytes.Equal(data, f.Data)
+	file, err := d.Open(f.Name)
+	if err != nil {
+		return false
+	}
+	defer file.Close()
+	buffer := make([]byte, min(len(f.Data)+1, 64<<10)) // a copy of a large file would cost more than reading it
+	for rest := f.Data; ; {
+		n, err := file.Read(buffer)
+		if err != nil || !bytes.HasPrefix(rest, buffer[:n]) {
+			return err == io.EOF && len(rest) == 0
+		}
+		rest = rest[n:]
+	}
 }
 
 // Save returns what [Dir.Replace] needs to recreate a regular file with the same access.
@@ -119,17 +132,48 @@ func (d *Dir) ReplaceNested(f File) error {
 	return syncDir(filepath.Dir(path))
 }
 
+// MarkNested durably creates an empty file in a subdirectory, unless it exists. It cannot be
+// partial, so it needs no temporary file, and all its syncs wait for the disk at the same time.
+func (d *Dir) MarkNested(name string) error {
+	created, err := d.makeSubdir(filepath.Dir(name))
+	if err != nil {
+		return err
+	}
+	var markErr, parentErr error
+	var wg sync.WaitGroup
+	if mark, err := d.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err == nil {
+		defer mark.Close()
+		wg.Go(func() { markErr = fsync(mark) })
+	} else if !errors.Is(err, fs.ErrExist) {
+		return pathError("write", d.Path(name), err)
+	}
+	if created {
+		wg.Go(func() { parentErr = syncDir(d.Name()) })
+	}
+	err = syncDir(filepath.Dir(d.Path(name)))
+	wg.Wait()
+	return pathError("write", d.Path(name), cmp.Or(markErr, err, parentErr))
+}
+
 // MakeSubdir creates a subdirectory unless it exists. Where possible it gets the access of d, so
 // that the users who may delete d still can.
 func (d *Dir) MakeSubdir(name string) error {
+	if created, err := d.makeSubdir(name); !created {
+		return err
+	}
+	return syncDir(d.Name())
+}
+
+// makeSubdir leaves it to the caller to sync d.
+func (d *Dir) makeSubdir(name string) (created bool, _ error) {
 	if err := d.Mkdir(name, 0o700); errors.Is(err, fs.ErrExist) {
-		return nil
+		return false, nil
 	} else if err != nil {
-		return pathError("write in", d.Name(), err)
+		return false, pathError("write in", d.Name(), err)
 	}
 	sub, err := d.Open(name)
 	if err != nil {
-		return pathError("open", d.Path(name), err)
+		return false, pathError("open", d.Path(name), err)
 	}
 	defer sub.Close()
 	// In a sticky directory, users must not replace each other's files. If sub is not empty, somebody
@@ -142,7 +186,7 @@ func (d *Dir) MakeSubdir(name string) error {
 			admit(sub, OwnerOf(info).UID)
 		}
 	}
-	return syncDir(d.Name())
+	return true, nil
 }
 
 // RemoveNested removes a file in a subdirectory if it exists, and then the subdirectory if that is

@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -52,6 +53,43 @@ func TestSyncOrder(t *testing.T) {
 		must(t, write(t, path, "new"))
 		if want := []string{"new|old", "|new"}; !slices.Equal(got, want) {
 			t.Errorf("%s: synced file|destination were %q, want %q", name, got, want)
+		}
+	}
+}
+
+// A mark survives a power failure only if it, its directory and a new directory's parent are synced.
+func TestMarkIsSynced(t *testing.T) {
+	dir, err := Lock(t.TempDir())
+	must(t, err)
+	defer dir.Close()
+	name := filepath.Join("state", "due")
+	var synced sync.Map
+	defer func() { fsync = (*os.File).Sync }()
+	fsync = func(f *os.File) error {
+		synced.Store(filepath.Clean(f.Name()), dir.Exists(name))
+		return nil
+	}
+	must(t, dir.MarkNested(name), dir.MarkNested(name))
+	want := []string{name, "state", ""}
+	if runtime.GOOS == "windows" { // which cannot fsync a directory
+		want = want[:1]
+	}
+	for _, name := range want {
+		if withMark, _ := synced.Load(dir.Path(name)); withMark != true {
+			t.Errorf("%s was not synced after the mark was created", dir.Path(name))
+		}
+	}
+}
+
+func TestContainsComparesTheWholeFile(t *testing.T) {
+	dir, err := Lock(t.TempDir())
+	must(t, err)
+	defer dir.Close()
+	text := strings.Repeat("a", 200_000)
+	must(t, dir.WriteFile("a", []byte(text+"b"), 0o600))
+	for end, want := range map[string]bool{"b": true, "c": false, "": false, "bb": false} {
+		if got := dir.Contains(File{Name: "a", Data: []byte(text + end)}); got != want {
+			t.Errorf("Contains with the end %q = %v", end, got)
 		}
 	}
 }

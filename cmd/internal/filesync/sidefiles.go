@@ -90,7 +90,7 @@ func writeSideFile(dir *atomicfile.Dir, name string, data []byte) error {
 // markDue is called before the first file changes, so that the command also runs if the process is
 // killed in between.
 func markDue(dir *atomicfile.Dir, file string) error {
-	return writeSideFile(dir, sideName(dueMark, file), nil)
+	return dir.MarkNested(sideName(dueMark, file))
 }
 
 func commandDue(dir, file string) (bool, error) {
