@@ -75,11 +75,14 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	edited := filepath.Join(dir, "k7000")
 	clitest.WriteFile(t, edited, "edited")
 	pending := func() bool { return true }
-	if d.drift(pending); d.index.cursor != 0 {
+	if d.drift(driftInterval, pending); d.index.cursor != 0 {
 		t.Errorf("a poll made a change wait for %d files", d.index.cursor)
 	}
+	if d.drift(driftInterval/100, pending); d.index.cursor > driftFiles/100+1 {
+		t.Errorf("a poll that was behind made a change wait for %d files", d.index.cursor)
+	}
 	for range driftPolls {
-		d.drift(pending)
+		d.drift(driftInterval, pending)
 	}
 	change(fanout.Put, "first")
 	if got := clitest.ReadFile(edited); got != "" {

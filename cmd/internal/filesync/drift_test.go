@@ -51,7 +51,7 @@ func TestDriftInALargeDirectory(t *testing.T) {
 	}
 	poll := func() (paths []string) {
 		for i := 0; i < driftPolls && paths == nil; i++ {
-			paths = d.drift(func() bool { return false })
+			paths = d.drift(driftInterval, func() bool { return false })
 		}
 		return paths
 	}
@@ -62,7 +62,7 @@ func TestDriftInALargeDirectory(t *testing.T) {
 	}
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	d.drift(func() bool { return false })
+	d.drift(driftInterval, func() bool { return false })
 	runtime.ReadMemStats(&after)
 	if n := after.Mallocs - before.Mallocs; n > 4*driftFiles {
 		t.Errorf("a poll took %d allocations with %d files", n, keys)

@@ -4,10 +4,12 @@ import (
 	"encoding/json"
 	"io/fs"
 	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
@@ -77,19 +79,19 @@ func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, more func() b
 	return drifted
 }
 
-// poll inspects one poll's share of the files. It stops early for a pending change, but first
-// finishes the previous poll's share, so that changes cannot hide drift.
-func (x *dirIndex) poll(in *inspector, owner *atomicfile.Owner, changePending func() bool) (drifted []string) {
+// poll inspects the files that have fallen due in the elapsed time. It stops early for a pending
+// change, unless it is more than an interval behind, so that changes cannot hide drift.
+func (x *dirIndex) poll(in *inspector, owner *atomicfile.Owner, elapsed time.Duration, changePending func() bool) (drifted []string) {
 	share := max(driftFiles, len(x.files)/driftPolls+1)
-	overdue := x.skipped
-	x.skipped = min(overdue+share, len(x.files))
+	owed := x.skipped + int(math.Ceil(float64(share)*min(1, elapsed.Seconds()/driftInterval.Seconds())))
+	x.skipped = 0
 	return x.inspect(in, owner, func() bool {
-		if x.skipped == 0 || overdue <= 0 && changePending() {
+		if 0 < owed && owed <= share && changePending() {
+			x.skipped = owed
 			return false
 		}
-		x.skipped--
-		overdue--
-		return true
+		owed--
+		return owed >= 0
 	})
 }
 
