@@ -151,7 +151,7 @@ func (j *join) prompt(ctx context.Context) {
 			pause = refreshDelay
 		default: // a member that seems to be ahead may have yet to notice that the store was replaced
 			j.ask(math.MaxUint64)
-			pause = 10 * refreshDelay
+			pause = min(waited, maxLayerWait)
 		}
 	}
 }
