@@ -2,7 +2,6 @@ package fanout
 
 import (
 	"fmt"
-	"iter"
 	"strings"
 
 	"github.com/watchcast/watchcast/internal/keytree"
@@ -42,40 +41,64 @@ func (l *layer) has(key string) bool {
 // merger turns the changes of stored keys into those of their names.
 type merger struct {
 	layers []layer
-	stored keytree.Tree[*Event] // of all layers, including the keys that are overridden
-	top    int                  // the last layer that has had a key
-	newest uint64               // the highest revision of any change
+	stored []keytree.Tree[*Event] // for each layer, including the keys that are overridden
+	newest uint64                 // the highest revision of any change
+}
+
+func newMerger(layers []layer) *merger {
+	return &merger{layers: layers, stored: make([]keytree.Tree[*Event], len(layers))}
+}
+
+// load adds all keys of the next layer to merged. It shares their tree instead of building one.
+func (m *merger) load(i int, keys *State, merged *keytree.Tree[*Event]) {
+	shared := *keys.entries // Copy modifies its receiver
+	m.stored[i], m.newest = shared.Copy(), max(m.newest, keys.revision)
+	var block []Event // an allocation for each key would take a third of the time
+	for key, e := range keys.entries.All("", "", 0) {
+		if len(block) == 0 {
+			block = make([]Event, 16)
+		}
+		renamed := &block[0]
+		*renamed, block = *e, block[1:]
+		renamed.Key, renamed.layer = key[len(m.layers[i].prefix):], uint8(i)
+		merged.Set(renamed.Key, e.Revision, renamed)
+	}
 }
 
 // apply records the change of a stored key. It returns the resulting change of merged, or nil if a
 // later layer overrides the key.
 func (m *merger) apply(e *Event, merged *keytree.Tree[*Event]) *Event {
-	m.newest = max(m.newest, e.Revision)
-	if e.Op == Put {
-		m.stored.Set(e.Key, e.Revision, e)
-	} else {
-		m.stored.Delete(e.Key)
-	}
 	i := 0
 	for !m.layers[i].has(e.Key) {
 		i++
 	}
+	m.newest = max(m.newest, e.Revision)
+	if e.Op == Put {
+		m.stored[i].Set(e.Key, e.Revision, e)
+	} else {
+		m.stored[i].Delete(e.Key)
+	}
 	name := e.Key[len(m.layers[i].prefix):]
-	if m.top = max(m.top, i); i < m.top {
-		if shown := merged.Get(name); shown != nil && int(shown.layer) > i {
-			return nil
-		}
+	if shown := merged.Get(name); shown != nil && int(shown.layer) > i {
+		return nil
 	}
 	for below := i - 1; below >= 0 && e.Op != Put; below-- {
-		if l := &m.layers[below]; l.has(l.prefix + name) {
-			if overridden := m.stored.Get(l.prefix + name); overridden != nil {
-				e, i = overridden, below
-			}
+		if overridden := m.stored[below].Get(m.layers[below].prefix + name); overridden != nil {
+			e, i = overridden, below
 		}
 	}
 	renamed := *e
 	renamed.Key, renamed.layer = name, uint8(i)
 	return &renamed
+}
+
+// state returns the stored keys, which include every change up to a revision.
+func (m *merger) state(revision uint64) *State {
+	s := &State{revision: max(revision, m.newest), parts: make([]keytree.Tree[*Event], len(m.stored))}
+	for i := range m.stored {
+		s.parts[i] = m.stored[i].Copy()
+	}
+	return s
 }
 
 // StoredKey returns the key in the store from which a state of layers takes the value of key, such
@@ -96,15 +119,4 @@ func (s *State) unmerged() *State {
 		return s.stored
 	}
 	return s
-}
-
-// storedIn returns the stored keys of a layer of s.
-func (s *State) storedIn(l *layer) iter.Seq[*Event] {
-	return func(yield func(*Event) bool) {
-		for key, e := range s.stored.entries.All(l.prefix, "", 0) {
-			if l.has(key) && !yield(e) {
-				return
-			}
-		}
-	}
 }

@@ -84,7 +84,7 @@ func mirrorLayers(ctx context.Context, patterns []string, open func(context.Cont
 		return nil, err
 	}
 	return NewMirror(ctx, func(ctx context.Context, w *MirrorWriter) error {
-		j.w, w.merger = w, &merger{layers: layers}
+		j.w, w.merger = w, newMerger(layers)
 		return j.run(ctx)
 	})
 }
@@ -224,11 +224,9 @@ func (j *join) reload() {
 	j.w.Restart()
 	j.skipped, j.held, j.w.deleted = j.newest(), 0, 0
 	clear(j.missing)
-	for _, m := range j.members {
+	for i, m := range j.members {
 		m.queue, j.w.deleted = nil, max(j.w.deleted, m.latest.deleted)
-		for e := range m.latest.All() {
-			j.w.Apply(e)
-		}
+		j.w.merger.load(i, m.latest, &j.w.entries)
 	}
 }
 

@@ -25,7 +25,7 @@ type document struct {
 	Servers  []string   `json:"servers,omitempty"` // see addresses
 	Revision *uint64    `json:"revision"`
 	Saved    *time.Time `json:"saved"`
-	Keys     []entry    `json:"keys"` // sorted
+	Keys     []entry    `json:"keys"` // sorted within each layer
 }
 
 // entry is a key as the HTTP API lists it.
