@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
 	"github.com/watchcast/watchcast/internal/private"
 	"github.com/watchcast/watchcast/internal/timing"
@@ -37,9 +39,21 @@ type progress struct {
 	unreported bool
 }
 
-// push queues an update for the consumer.
-func (w *Watch) push(u Update) {
-	w.backlog.push(u)
+// pushRevision queues the changes of a revision, and does not keep the slice. A mirror applies them
+// together anyway, so it gets a large batch as one update.
+func (w *Watch) pushRevision(events []*fanout.Event, asked bool) {
+	if last := len(events) - 1; w.wholeBatches && last >= blockSize {
+		w.push(Update{Kind: Changed, Event: events[last], Asked: asked}, slices.Clone(events[:last])...)
+		return
+	}
+	for _, e := range events {
+		w.push(Update{Kind: Changed, Event: e, Asked: asked})
+	}
+}
+
+// push queues an update for the consumer, with the changes that precede its event, if any.
+func (w *Watch) push(u Update, earlier ...*fanout.Event) {
+	w.backlog.push(u, earlier...)
 	if w.synced && u.Kind == Changed {
 		w.backlog.newest().lateAt = w.consumer.clock + maxWait
 	}

@@ -109,9 +109,7 @@ func (w *Watch) deliver(events []*fanout.Event, asked bool) {
 	if w.keys != nil {
 		w.keys.ApplyEvents(events)
 	}
-	for _, e := range events {
-		w.push(Update{Kind: Changed, Event: e, Asked: asked})
-	}
+	w.pushRevision(events, asked)
 	w.through = events[0].Revision
 	w.backlog.newest().Revision = w.through
 	w.markPosition()
