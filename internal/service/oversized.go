@@ -47,7 +47,7 @@ func (o *oversized) add(e oversizedEntry) {
 
 // check returns an error if the reply to q would contain an entry that is known not to fit.
 func (o *oversized) check(store Store, q *listingRequest, maxPayload int64) error {
-	if q.timeline != nil || q.history || q.after != "" || q.revisionOnly() {
+	if q.timeline != nil || q.history || q.noValues || q.after != "" || q.revisionOnly() {
 		return nil
 	}
 	for {

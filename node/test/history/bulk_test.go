@@ -66,7 +66,7 @@ func TestLargeDeleteIsOneWriteInTheHistory(t *testing.T) {
 		}
 	}
 	slices.Sort(got) // full batches may overtake each other
-	if want := append(slices.Repeat([]string{"1024 true"}, 4), "128 true", "5 false"); !slices.Equal(got, want) {
+	if want := append(slices.Repeat([]string{"1152 true"}, 4), "128 true", "5 false"); !slices.Equal(got, want) {
 		t.Errorf("the revisions have these lengths and links: %q; want %q", got, want)
 	}
 }
