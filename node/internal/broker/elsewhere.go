@@ -52,6 +52,9 @@ func (b *Broker) listenAt(ctx context.Context, url, subject string, handle natsg
 	if err != nil {
 		return false
 	}
+	if b.Service.Opts.Secure { // one tls:// URL secures a whole list, but this one is dialed alone
+		options = append(options, natsgo.Secure())
+	}
 	conn, err := natsgo.Connect(url, append(options, natsgo.Name(b.connName("echo")), natsgo.NoReconnect(),
 		natsgo.SkipHostLookup(), natsgo.SetCustomDialer(boundDialer{ctx, b.names}),
 		natsgo.ErrorHandler(func(*natsgo.Conn, *natsgo.Subscription, error) {}),

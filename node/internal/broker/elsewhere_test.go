@@ -16,7 +16,8 @@ func TestElsewhere(t *testing.T) {
 	t.Parallel()
 	own, _ := natstest.StartBroker(t)
 	other, _ := natstest.StartBroker(t)
-	b := &Broker{Publisher: natstest.Connect(t, own.ClientURL())}
+	conn := natstest.Connect(t, own.ClientURL())
+	b := &Broker{Publisher: conn, Service: conn}
 	if b.options.External.URL = own.ClientURL(); b.Elsewhere() != nil {
 		t.Error("the node listens elsewhere, although there is only one server")
 	}
@@ -36,4 +37,14 @@ func TestElsewhere(t *testing.T) {
 		t.Fatal(err)
 	}
 	wait.Receive(t, "the message", received)
+}
+
+// TestElsewhereKeepsTLS: a URL without a scheme must not expose the login of a list that needs TLS.
+func TestElsewhereKeepsTLS(t *testing.T) {
+	t.Parallel()
+	plain, _ := natstest.StartBroker(t)
+	b := &Broker{Service: &natsgo.Conn{Opts: natsgo.Options{Secure: true}}}
+	if b.listenAt(wait.Bounded(t), plain.Addr().String(), "mark", nil, plain.ID()) {
+		t.Error("the node has logged in without TLS")
+	}
 }
