@@ -59,7 +59,8 @@ type Options struct {
 	// Default: all events are published.
 	Interest func(subject string) bool
 	// Elsewhere, if not nil, receives a subject's messages at other NATS servers than that of Conn,
-	// until ctx is done. The publisher then keeps a burst from queueing on the routes to those.
+	// until ctx is done, and passes nil to handle whenever it loses the last of them. The publisher
+	// then keeps a burst from queueing on the routes to those.
 	// Default: it publishes as fast as its server accepts the events.
 	Elsewhere func(ctx context.Context, subject string, handle nats.MsgHandler)
 	// Bundles makes the publisher also publish the events in bundles, for watches of many keys; see

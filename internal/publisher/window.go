@@ -69,12 +69,18 @@ func (w *window) mark() string {
 	return w.prefix + strconv.FormatInt(w.sent.Load(), 10)
 }
 
-// receive handles a progress message that has crossed a route.
+// receive handles a progress message that has crossed a route. Nil means that no server is left to
+// send one, so the window is unlimited until the next echo.
 func (w *window) receive(m *nats.Msg) {
-	_, mark, _ := strings.Cut(m.Reply, w.prefix)
-	sent, err := strconv.ParseInt(mark, 10, 64)
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if m == nil {
+		w.echoes = nil
+		timing.Wake(w.arrived)
+		return
+	}
+	_, mark, _ := strings.Cut(m.Reply, w.prefix)
+	sent, err := strconv.ParseInt(mark, 10, 64)
 	if n := len(w.echoes); err == nil && (n == 0 || sent > w.echoes[n-1].sent) {
 		w.echoes = append(w.echoes, echo{time.Now(), sent})
 		timing.Wake(w.arrived)

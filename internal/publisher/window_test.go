@@ -81,6 +81,19 @@ func TestFailedRoutesStopNothing(t *testing.T) {
 	b.waitConfirmed(b.revision)
 }
 
+func TestWaitEndsWithTheLastServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lostAfter = progressPeriod / 2
+		w, began := newWindow(echoPatience), time.Now()
+		w.receive(&nats.Msg{Reply: w.mark()})
+		time.AfterFunc(lostAfter, func() { w.receive(nil) })
+		err := w.count(t.Context(), 2*minWindow, func() error { return nil }, func() bool { return false })
+		if waited := time.Since(began); err != nil || waited != lostAfter {
+			t.Errorf("count returned %v after %v, want nil after %v", err, waited, lostAfter)
+		}
+	})
+}
+
 // TestWindowLeavesHalfOfTheRingFree: otherwise waiting would lose events.
 func TestWindowLeavesHalfOfTheRingFree(t *testing.T) {
 	t.Parallel()

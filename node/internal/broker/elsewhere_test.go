@@ -15,13 +15,14 @@ import (
 func TestElsewhere(t *testing.T) {
 	t.Parallel()
 	own, _ := natstest.StartBroker(t)
-	other, _ := natstest.StartBroker(t)
+	other, stopOther := natstest.StartBroker(t)
+	third, stopThird := natstest.StartBroker(t)
 	conn := natstest.Connect(t, own.ClientURL())
 	b := &Broker{Publisher: conn, Service: conn}
-	if b.options.External.URL = own.ClientURL(); b.Elsewhere() != nil {
-		t.Error("the node listens elsewhere, although there is only one server")
+	if b.options.External.URL = own.ClientURL() + "," + third.ClientURL(); b.Elsewhere() != nil {
+		t.Error("the node listens elsewhere, although there is only one other server")
 	}
-	if !b.listenAt(wait.Bounded(t), own.ClientURL(), "mark", nil, own.ID()) {
+	if !b.listenAt(wait.Bounded(t), own.ClientURL(), &listener{skip: own.ID()}) {
 		t.Error("the node has listened at the publisher's server")
 	}
 
@@ -30,13 +31,22 @@ func TestElsewhere(t *testing.T) {
 	var listening sync.WaitGroup
 	defer listening.Wait()
 	defer cancel()
-	received := make(chan *natsgo.Msg, 1)
+	received := make(chan *natsgo.Msg, 3)
 	listening.Go(func() { b.Elsewhere()(ctx, "mark", func(m *natsgo.Msg) { received <- m }) })
-	wait.Eventually(t, "the node subscribes at the other server", func() bool { return other.GlobalAccount().SubscriptionInterest("mark") })
+	wait.Eventually(t, "the node subscribes at the other servers", func() bool {
+		return other.GlobalAccount().SubscriptionInterest("mark") && third.GlobalAccount().SubscriptionInterest("mark")
+	})
+	stopThird()
 	if err := natstest.Connect(t, other.ClientURL()).Publish("mark", nil); err != nil {
 		t.Fatal(err)
 	}
-	wait.Receive(t, "the message", received)
+	if wait.Receive(t, "the message", received) == nil {
+		t.Error("the node has reported the loss of all servers, although one is left")
+	}
+	stopOther()
+	if m := wait.Receive(t, "the loss of the last server", received); m != nil {
+		t.Errorf("received %v, want nil", m)
+	}
 }
 
 // TestElsewhereKeepsTLS: a URL without a scheme must not expose the login of a list that needs TLS.
@@ -44,7 +54,7 @@ func TestElsewhereKeepsTLS(t *testing.T) {
 	t.Parallel()
 	plain, _ := natstest.StartBroker(t)
 	b := &Broker{Service: &natsgo.Conn{Opts: natsgo.Options{Secure: true}}}
-	if b.listenAt(wait.Bounded(t), plain.Addr().String(), "mark", nil, plain.ID()) {
+	if b.listenAt(wait.Bounded(t), plain.Addr().String(), &listener{skip: plain.ID()}) {
 		t.Error("the node has logged in without TLS")
 	}
 }
