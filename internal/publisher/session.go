@@ -120,14 +120,16 @@ func (s *session) publishAll(ctx context.Context, events []*fanout.Event) error 
 			n++
 		}
 		s.revision, s.matching, s.endings, events = events[:n], nil, nil, events[n:]
-		for _, e := range s.revision {
+		for i, e := range s.revision {
 			if err := s.publish(e); err != nil {
 				return err
 			}
 			if s.window == nil {
 				continue
 			}
-			if err := s.window.count(ctx, eventHeaders+len(e.Key)+len(e.Value), s.publishProgress, s.mustHurry); err != nil {
+			// Some watches ask a node if a batch pauses, so only a bulk change may do that.
+			mayWait := i == n-1 || n > protocol.MaxOperations
+			if err := s.window.count(ctx, eventHeaders+len(e.Key)+len(e.Value), mayWait, s.publishProgress, s.mustHurry); err != nil {
 				return err
 			}
 		}

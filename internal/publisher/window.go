@@ -45,6 +45,7 @@ type window struct {
 
 	// Used only by count.
 	nextMark            int64
+	overdue             bool // the window was full at an event after which it could not wait
 	marked              time.Time
 	fullSince, lastFull time.Time
 
@@ -107,9 +108,11 @@ func (w *window) measure(now, waitingSince time.Time) (size, pending int64) {
 }
 
 // count adds an event that was just published. After each quarter of the window it calls sendMark,
-// and waits until there is room, or mustHurry returns true.
-func (w *window) count(ctx context.Context, bytes int, sendMark func() error, mustHurry func() bool) error {
-	if w.sent.Add(int64(bytes)) < w.nextMark {
+// and waits until there is room, or mustHurry returns true. Without mayWait, it leaves the waiting to
+// a later call.
+func (w *window) count(ctx context.Context, bytes int, mayWait bool, sendMark func() error, mustHurry func() bool) error {
+	catchUp := mayWait && w.overdue
+	if w.sent.Add(int64(bytes)) < w.nextMark && !catchUp {
 		return nil
 	}
 	began := time.Now()
@@ -122,7 +125,8 @@ func (w *window) count(ctx context.Context, bytes int, sendMark func() error, mu
 			return err
 		}
 	}
-	if !full {
+	w.overdue = full && !mayWait
+	if !full || !mayWait {
 		return nil
 	}
 	if began.Sub(w.lastFull) > windowTime {
@@ -142,7 +146,9 @@ func (w *window) count(ctx context.Context, bytes int, sendMark func() error, mu
 		size, pending = w.measure(time.Now(), began)
 	}
 	if resting {
-		timing.Sleep(ctx, restTime)
+		for end := time.Now().Add(restTime); time.Now().Before(end) && ctx.Err() == nil && !mustHurry(); {
+			timing.Sleep(ctx, retryPause)
+		}
 		w.fullSince = time.Now()
 	}
 	w.lastFull = time.Now()

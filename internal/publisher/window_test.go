@@ -2,6 +2,7 @@ package publisher
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -9,6 +10,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
@@ -74,6 +77,26 @@ func TestBurstWaitsForTheRoutes(t *testing.T) {
 	b.waitConfirmed(b.revision)
 }
 
+// TestOnlyBulkChangesPause: a watch with a * would ask a node for the rest of a batch.
+func TestOnlyBulkChangesPause(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{protocol.MaxOperations, protocol.MaxOperations + 1} {
+		b, r := startWindowed(t, 0, time.Hour)
+		for range 2 {
+			b.revision++
+			for i := range size {
+				b.ring.Push(&fanout.Event{Op: fanout.Put, Key: fmt.Sprint("key.", i), Value: make([]byte, 1000), Revision: b.revision, Batch: uint32(i), BatchSize: uint32(size)})
+			}
+		}
+		b.ring.Flush()
+		wait.Eventually(t, "the publisher waits", func() bool { return r.repeats.Load() > 1 })
+		events := int(b.publisher.Events()) - 1
+		if whole := size <= protocol.MaxOperations; events > size || (events == size) != whole {
+			t.Errorf("the publisher waits after %d events of revisions of %d", events, size)
+		}
+	}
+}
+
 func TestFailedRoutesStopNothing(t *testing.T) {
 	t.Parallel()
 	b, _ := startWindowed(t, 0, time.Millisecond)
@@ -87,7 +110,7 @@ func TestWaitEndsWithTheLastServer(t *testing.T) {
 		w, began := newWindow(echoPatience), time.Now()
 		w.receive(&nats.Msg{Reply: w.mark()})
 		time.AfterFunc(lostAfter, func() { w.receive(nil) })
-		err := w.count(t.Context(), 2*minWindow, func() error { return nil }, func() bool { return false })
+		err := w.count(t.Context(), 2*minWindow, true, func() error { return nil }, func() bool { return false })
 		if waited := time.Since(began); err != nil || waited != lostAfter {
 			t.Errorf("count returned %v after %v, want nil after %v", err, waited, lostAfter)
 		}
@@ -100,6 +123,22 @@ func TestWindowLeavesHalfOfTheRingFree(t *testing.T) {
 	b, _ := startWindowed(t, 256, time.Hour)
 	b.pushBurst(250)
 	b.waitConfirmed(b.revision - 256/2 - 1)
+}
+
+func TestRestEndsBeforeTheRingOverflows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, began := newWindow(echoPatience), time.Now()
+		w.fullSince, w.lastFull = began.Add(-2*restAfter), began
+		w.receive(&nats.Msg{Reply: w.mark()})
+		echoAtOnce := func() error {
+			w.receive(&nats.Msg{Reply: w.mark()})
+			return nil
+		}
+		err := w.count(t.Context(), 2*minWindow, true, echoAtOnce, func() bool { return time.Now().After(began) })
+		if rested := time.Since(began); err != nil || rested != retryPause {
+			t.Errorf("count returned %v after %v, want nil after %v", err, rested, retryPause)
+		}
+	})
 }
 
 func TestWindowFollowsTheRoutesRate(t *testing.T) {
@@ -133,7 +172,7 @@ func TestFullWindowLeavesRoom(t *testing.T) {
 		}
 		w.receive(&nats.Msg{Reply: w.mark()})
 		for range bytes / 1000 {
-			if err := w.count(t.Context(), 1000, sendMark, func() bool { return false }); err != nil {
+			if err := w.count(t.Context(), 1000, true, sendMark, func() bool { return false }); err != nil {
 				t.Fatal(err)
 			}
 		}
