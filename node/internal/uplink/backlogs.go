@@ -208,15 +208,16 @@ type routeState struct {
 
 // next returns the route's state after another sample, and whether it deserves more time. It does
 // if a large revision is crossing it as fast as the network allows, because pings and pongs wait
-// behind that. A route gets none if its receiver cannot keep up, or if its sender is no longer the
-// leader, whose old events must not arrive after its successor's.
-func (last routeState) next(now time.Time, pings int, tcp tcpsock.State, unread int64, leader bool) (s routeState, busy bool) {
+// behind that. A route gets none if its receiver cannot keep up. Nor does it while a node other than
+// the leader has data queued on it, because a former leader's events must not arrive after its
+// successor's.
+func (last routeState) next(now time.Time, pings int, tcp tcpsock.State, unread, queued int64, leader bool) (s routeState, busy bool) {
 	s = routeState{tcp, last.idle}
 	if pings == 0 && !tcp.Waiting || s.idle.IsZero() {
 		return routeState{tcp, now}, false
 	}
 	const packet = 1 << 10 // more than pings and beacons
 	sending := leader && tcp.Waiting && tcp.Acknowledged-last.tcp.Acknowledged > packet
-	receiving := unread < fitsSocket && tcp.Received-last.tcp.Received > packet
+	receiving := (leader || queued < fitsSocket) && unread < fitsSocket && tcp.Received-last.tcp.Received > packet
 	return s, (sending || receiving) && now.Sub(s.idle) < routeGrace
 }

@@ -156,6 +156,7 @@ func TestWhichRouteIsBusy(t *testing.T) {
 	for name, c := range map[string]struct {
 		tcp          tcpsock.State
 		unread       int64
+		queued       int64
 		lasted       time.Duration
 		leader, want bool
 	}{
@@ -165,11 +166,13 @@ func TestWhichRouteIsBusy(t *testing.T) {
 		"the follower is cut off":        {tcp: tcpsock.State{Waiting: true}, leader: true},
 		"the follower reads slowly":      {tcp: tcpsock.State{Acknowledged: 50_000}, leader: true},
 		"a follower receives":            {tcp: receiving, want: true},
+		"a former leader also receives":  {tcp: receiving, queued: 100_000},
+		"the leader also receives":       {tcp: receiving, queued: 100_000, leader: true, want: true},
 		"a follower cannot keep up":      {tcp: receiving, unread: 100_000},
 		"a follower receives only pings": {tcp: tcpsock.State{Received: 6}},
 	} {
 		last := routeState{idle: time.Now()}
-		if _, got := last.next(last.idle.Add(c.lasted), 2, c.tcp, c.unread, c.leader); got != c.want {
+		if _, got := last.next(last.idle.Add(c.lasted), 2, c.tcp, c.unread, c.queued, c.leader); got != c.want {
 			t.Errorf("%s: the route gets more time: %v, want %v", name, got, c.want)
 		}
 	}

@@ -403,7 +403,7 @@ func (m *Monitor) checkRoute(r *row, now time.Time, leader bool) {
 		tcpsock.ResendSooner(r.Socket)
 	}
 	var busy bool
-	if r.route, busy = r.route.next(now, r.Pings, r.tcp, tcpsock.Unread(r.Socket), leader); busy {
+	if r.route, busy = r.route.next(now, r.Pings, r.tcp, tcpsock.Unread(r.Socket), tcpsock.Queued(r.Socket), leader); busy {
 		r.ForgetPings()
 		r.renewDeadline(now.Add(m.o.Limits.RouteWrite))
 	}
