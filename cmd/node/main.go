@@ -1,3 +1,6 @@
+// The kernel cannot pace the clients of a Multipath TCP listener, and nats-server has no such option.
+//go:debug multipathtcp=0
+
 // Command node runs a Watchcast node; see node --help.
 package main
 

@@ -18,7 +18,7 @@ const inUseTimeout = 250 * time.Millisecond
 // while it was starting a child process.
 //
 // Its clients fall back from Multipath TCP to plain TCP, because only that can be slowed down on a
-// full link. go.mod does the same for the listeners of nats-server.
+// full link. The commands' go:debug lines do the same for the listeners of nats-server.
 func TCP(addr string) (net.Listener, error) {
 	var config net.ListenConfig
 	config.SetMultipathTCP(false)
