@@ -128,7 +128,7 @@ type Publisher struct {
 	pingTimeout  time.Duration // confirmTimeout, except in tests
 	beaconPeriod time.Duration // protocol.BeaconPeriod, except in tests
 	waitTimeout  time.Duration // MeetPatience, except in tests
-	echoTimeout  time.Duration // echoPatience, except in tests
+	echoTimeout  time.Duration // maxEchoWait, except in tests
 	began        time.Time     // when publishing started in this term
 	pace         pace
 	changes      changeLog
@@ -200,7 +200,7 @@ func New(o Options) (*Publisher, error) {
 		pingTimeout:   confirmTimeout,
 		beaconPeriod:  protocol.BeaconPeriod,
 		waitTimeout:   MeetPatience,
-		echoTimeout:   echoPatience,
+		echoTimeout:   maxEchoWait,
 		lost:          o.Lost,
 		progress:      make(chan struct{}),
 		urgent:        make(chan struct{}, 1),

@@ -27,8 +27,8 @@ const (
 	markPause    = 10 * time.Millisecond // between marks while there is room, because every node handles them
 	eventHeaders = 256                   // about the bytes that a message adds to an event's key and value
 
-	// echoPatience is how long a full window waits for an echo. The routes have then probably failed.
-	echoPatience = 3 * time.Second
+	// maxEchoWait is how long a full window waits for an echo. The routes have then probably failed.
+	maxEchoWait = 3 * time.Second
 )
 
 // window limits the events that wait on the routes of external NATS servers. On a full link a route
@@ -38,10 +38,10 @@ const (
 // Each progress message carries a mark: the bytes of the events before it. The mark is echoed when
 // the first other server delivers it to this node, so one slow or dead server delays nothing.
 type window struct {
-	prefix   string        // of this session's marks
-	patience time.Duration // echoPatience, except in tests
-	sent     atomic.Int64  // bytes of the session's events
-	arrived  chan struct{} // one slot: an echo has arrived
+	prefix  string        // of this session's marks
+	timeout time.Duration // maxEchoWait, except in tests
+	sent    atomic.Int64  // bytes of the session's events
+	arrived chan struct{} // one slot: an echo has arrived
 
 	// Used only by count.
 	nextMark            int64
@@ -58,8 +58,8 @@ type echo struct {
 	sent int64
 }
 
-func newWindow(patience time.Duration) *window {
-	return &window{prefix: rand.Text() + ".", patience: patience, arrived: make(chan struct{}, 1)}
+func newWindow(timeout time.Duration) *window {
+	return &window{prefix: rand.Text() + ".", timeout: timeout, arrived: make(chan struct{}, 1)}
 }
 
 // mark returns the current mark, in the form of a reply subject. It is empty if w is nil.
@@ -100,7 +100,7 @@ func (w *window) measure(now, waitingSince time.Time) (size, pending int64) {
 		return minWindow, 0
 	}
 	last := w.echoes[len(w.echoes)-1]
-	if min(now.Sub(last.at), now.Sub(waitingSince)) > w.patience {
+	if min(now.Sub(last.at), now.Sub(waitingSince)) > w.timeout {
 		w.echoes = nil
 		return minWindow, 0
 	}

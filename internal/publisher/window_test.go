@@ -24,7 +24,7 @@ type heldRoute struct {
 }
 
 // startWindowed runs a publisher whose window has had an echo.
-func startWindowed(t *testing.T, slots int, patience time.Duration) (*bridge, *heldRoute) {
+func startWindowed(t *testing.T, slots int, timeout time.Duration) (*bridge, *heldRoute) {
 	b, r := newBridge(t, bridgeOptions{slots: slots}), new(heldRoute)
 	marks := make(chan *nats.Msg, 10_000)
 	conn := natstest.Dial(t, b.broker.ClientURL())
@@ -33,7 +33,7 @@ func startWindowed(t *testing.T, slots int, patience time.Duration) (*bridge, *h
 	}
 	natstest.Flush(t, b.ctx, conn)
 	var echoed atomic.Bool
-	b.publisher.echoTimeout = patience
+	b.publisher.echoTimeout = timeout
 	b.publisher.o.Elsewhere = func(ctx context.Context, _ string, handle nats.MsgHandler) {
 		for last := ""; ; {
 			select {
@@ -107,7 +107,7 @@ func TestFailedRoutesStopNothing(t *testing.T) {
 func TestWaitEndsWithTheLastServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const lostAfter = progressPeriod / 2
-		w, began := newWindow(echoPatience), time.Now()
+		w, began := newWindow(maxEchoWait), time.Now()
 		w.receive(&nats.Msg{Reply: w.mark()})
 		time.AfterFunc(lostAfter, func() { w.receive(nil) })
 		err := w.count(t.Context(), 2*minWindow, true, func() error { return nil }, func() bool { return false })
@@ -127,7 +127,7 @@ func TestWindowLeavesHalfOfTheRingFree(t *testing.T) {
 
 func TestRestEndsBeforeTheRingOverflows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, began := newWindow(echoPatience), time.Now()
+		w, began := newWindow(maxEchoWait), time.Now()
 		w.fullSince, w.lastFull = began.Add(-2*restAfter), began
 		w.receive(&nats.Msg{Reply: w.mark()})
 		echoAtOnce := func() error {
@@ -142,7 +142,7 @@ func TestRestEndsBeforeTheRingOverflows(t *testing.T) {
 }
 
 func TestWindowFollowsTheRoutesRate(t *testing.T) {
-	w, now := newWindow(echoPatience), time.Now()
+	w, now := newWindow(maxEchoWait), time.Now()
 	w.echoes = []echo{{now.Add(-3 * windowTime), 0}, {now.Add(-2 * windowTime), 1 << 20}, {now, 3 << 20}}
 	w.sent.Store(4 << 20)
 	if size, pending := w.measure(now, now); size != 2<<20 || pending != 1<<20 {
@@ -158,7 +158,7 @@ func TestWindowFollowsTheRoutesRate(t *testing.T) {
 func TestFullWindowLeavesRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const bytes, perByte = 2_000_000, 10 * time.Microsecond
-		w, began := newWindow(echoPatience), time.Now()
+		w, began := newWindow(maxEchoWait), time.Now()
 		free, marked, longest := began, int64(0), time.Duration(0)
 		sendMark := func() error {
 			if now := time.Now(); free.Before(now) {
