@@ -97,6 +97,7 @@ func (s service) rejects(a *application, at *site, key string) {
 	verdict := fmt.Sprintf("revision %d rejected", at.put(key, "bad"))
 	switch s.language {
 	case runCommand, syncCommand:
+		a.awaitLog("keys: " + key)
 		at.awaitVerdict("keys: " + key)
 	default:
 		verdict += ": " + key + " is bad"
