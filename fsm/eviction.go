@@ -20,7 +20,7 @@ func (h *history) queueOf(key string) string {
 	return prefixOf(key)
 }
 
-// Shares of the history's budget, as divisors; see ADR 40. All replicas must agree on them.
+// Shares of the history's budget, as divisors; see ADR 36. All replicas must agree on them.
 const (
 	recentShare = 4 // the newest changes are never evicted while they fit in this share
 	poolShare   = 2 // small prefixes together keep this share, or quiet ones would lose to busy ones

@@ -22,7 +22,7 @@ const (
 	marginTTL   = 5 * time.Minute
 )
 
-// prefixLimits is a fixed set of quotas for prefixes; see ADR 54. A prefix covers that key and all
+// prefixLimits is a fixed set of quotas for prefixes; see ADR 34. A prefix covers that key and all
 // keys under it. Like the store's limit, the quotas are not part of the replicated state. A nil set
 // is empty.
 type prefixLimits struct {

@@ -15,7 +15,7 @@ import (
 //
 // A beacon proves something only if it came over a known route between the NATS servers: the leader
 // knew of the route when it built the beacon, and the route still exists when the beacon arrives.
-// NATS servers drop nothing on a route that stays up (docs/adr/0021). Suppose that two beacons came
+// NATS servers drop nothing on a route that stays up (ADR 21). Suppose that two beacons came
 // over the same route, and that the second one's predecessor is no later than the first. Then
 // everything that the leader published between the two has arrived, and so has everything that the
 // second beacon reports as published.

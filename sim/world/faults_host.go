@@ -18,7 +18,7 @@ var hostFaults = []fault{
 	{"cut-in-sync", stormOnly | needsProcess, inSync(find(faults, "power-cut"))},
 	{"kill-in-sync", stormOnly | needsProcess, inSync(find(faults, "kill"))},
 	{"blackout", stormOnly, blackout},
-	{"lose-records", stormOnly, func(m *member) func() { // by ADR 4, a node must also work without this file
+	{"lose-records", stormOnly, func(m *member) func() { // by ADR 2, a node must also work without this file
 		end := blackout(m)
 		for _, m := range members {
 			if m.isOff() {
