@@ -3,6 +3,9 @@ package dial
 import (
 	"crypto/tls"
 	"errors"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
 
@@ -33,6 +37,40 @@ func TestRejectedLoginCallsItsHandlerOnce(t *testing.T) {
 		_, err := Connect(t.Context(), broker.ClientURL(), []nats.Option{login})
 		if !errors.Is(err, nats.ErrAuthorization) || !strings.Contains(err.Error(), "ends with a newline") || calls != 1 {
 			t.Errorf("%s: %v after %d calls; want a hint after 1", name, err, calls)
+		}
+	}
+}
+
+// TestHangUpIsRetriedBeforeARefusal: nats.Connect reports only the last server's error.
+func TestHangUpIsRetriedBeforeARefusal(t *testing.T) {
+	t.Parallel()
+	good, _ := natstest.Serve(t, &server.Options{})
+	hangsUp := httptest.NewUnstartedServer(nil)
+	hangsUp.Config.ConnState = func(c net.Conn, _ http.ConnState) { c.Close() }
+	hangsUp.Start()
+	defer hangsUp.Close()
+	rude, down := hangsUp.Listener.Addr().String(), freeport.Address(t)
+	for name, c := range map[string]struct {
+		first, later string
+		attempts     int
+		want         error
+	}{
+		"one hang-up":     {rude, good.Addr().String(), 2, nil},
+		"always hangs up": {rude, rude, 1 + maxHangUps, nats.ErrNoServers},
+		"all are down":    {down, down, 1, nats.ErrNoServers},
+	} {
+		attempts := 0
+		options := append(Options(), nats.DontRandomize(), func(o *nats.Options) error {
+			o.Servers = []string{c.later, down}
+			if attempts++; attempts == 1 {
+				o.Servers[0] = c.first
+			}
+			return nil
+		})
+		conn, err := Connect(natstest.Context(t), "", options)
+		conn.Close() // accepts nil
+		if !errors.Is(err, c.want) || attempts != c.attempts {
+			t.Errorf("%s: %v after %d attempts; want %v after %d", name, err, attempts, c.want, c.attempts)
 		}
 	}
 }
