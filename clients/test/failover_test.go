@@ -102,6 +102,34 @@ func TestLastingResponseNotFromNode(t *testing.T) {
 	})
 }
 
+// TestRedirectedWrite: a write never follows a redirect, which fetch may turn into a GET. It moves
+// to the next URL, or fails with the remedy.
+func TestRedirectedWrite(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		for _, status := range []int{http.StatusMovedPermanently, http.StatusFound, http.StatusSeeOther} {
+			t.Run(fmt.Sprint(status), func(t *testing.T) {
+				n := nodetest.Start(t)
+				put(t, n, "a", `{"revision":1}`) // a GET of it looks like the response to a write
+				redirecting := intercept(t, n, func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+					http.Redirect(w, r, n.HTTPURL()+r.RequestURI, status)
+				})
+				d := startDriver(t, l, options{"timeout": 2}, redirecting)
+				d.send("hold", "held", "", longTTL)
+				r := d.receive() // the timeout may also interrupt an attempt
+				if !strings.Contains(r.Message, "pass the URL that it leads to") && r.Error != "UnknownOutcome" && r.Error != "Unavailable" {
+					t.Errorf("hold = %s %s, want an error with the remedy", r.Error, r.Message)
+				}
+				for _, write := range [][]any{{"put", "a", "2"}, {"batch", values{"a": "3"}}} {
+					d.do("connect", []string{redirecting, n.HTTPURL()}, options{})
+					if revision := result[uint64](d, write...); revision == 1 || revision != n.Revision() {
+						t.Errorf("%v = revision %d, but it has written nothing", write, revision)
+					}
+				}
+			})
+		}
+	})
+}
+
 // TestRejectedRetry: a write whose response was lost stays in doubt if its retry gets a rejection
 // that the store does not remember.
 func TestRejectedRetry(t *testing.T) {

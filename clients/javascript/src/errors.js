@@ -60,6 +60,8 @@ export function fromResponse(url, status, body, secret, hint = "") {
   if (text === undefined) Kind ??= status >= 300 && status < 500 ? WatchcastError : UnknownOutcome;
   else Kind ??= status === late ? Unavailable : verdicts[status] ?? WatchcastError;
   if (secret) body = body.split(secret).join("***");
+  // The target of a redirect is not quoted, because that of a login page may contain a secret.
+  if (status >= 300 && status < 400) body = "the URL redirects; pass the URL that it leads to";
   const error = new Kind(`${redact(url)}: ${status} ${text ?? body.slice(0, 300).trim().replace(/\s+/g, " ")}${hint}`);
   if (text === undefined) proxyErrors.add(error);
   return Object.assign(error, { status });

@@ -87,6 +87,8 @@ def from_response(url: str, status: int, body: bytes, secret: str, hint: str) ->
         if secret:
             body = body.replace(secret.encode("latin-1"), b"***")
         text = " ".join(body[:300].decode(errors="replace").split())
+        if 300 <= status < 400:  # its target is not quoted, because that of a login page may contain a secret
+            text = "the URL redirects; pass the URL that it leads to"
         kind = (_REJECTIONS | _OUTAGES).get(status, Error if 300 <= status < 500 else UnknownOutcome)
     else:
         kind = (_REJECTIONS | _OUTAGES | _VERDICTS | {LATE: Unavailable}).get(status, Error)
