@@ -1,8 +1,11 @@
 // A URL, and the addresses that its host name stands for.
 
 const maxLookup = 200; // how long a retry waits for the resolver, which may hang
+const minLookupPause = 1000; // lets retries use the answer of a slow resolver
+const refreshInterval = 60_000;
 
-const { process } = /** @type {any} */ (globalThis);
+const global = /** @type {any} */ (globalThis);
+const sharedDispatcher = Symbol.for("undici.globalDispatcher.1");
 
 /**
  * Lets fetch connect by name, unless that is stuck: one name may stand for all nodes, and the host of a frozen node still
@@ -10,22 +13,64 @@ const { process } = /** @type {any} */ (globalThis);
  *
  * That is a guess, because a proxy's exceptions may list only the name, and a firewall may drop some of the addresses. So
  * it returns to the name as soon as a pinned address fails.
+ *
+ * While DNS is failing or slow, it uses the name's last addresses. An answer always wins, even a late one or "no such
+ * host", because the old address may now belong to someone else.
  */
 export class Endpoint {
   /** The number of nodes behind the name, as far as it is known. */
   size = 1;
-  /** @type {string | undefined} undefined while fetch chooses */
-  address;
 
+  /** @type {string | undefined} */
+  #pinned;
+  /** @type {string[]} the last answer; IPv4 comes first, because IPv6 is filtered more often */
+  #known = [];
   /** @type {string[]} the address that failed last comes last */
   #failed = [];
-  /** @type {Promise<void> | undefined} */
-  #resolving;
+  #unanswered = false; // the latest lookup has failed or is overdue
+  #lookupEnded = -Infinity; // Infinity while one is in flight
+  #lookup = Promise.resolve();
+  #name; // "" for an IP address
 
   /** @param {string} url */
   constructor(url) {
     checkURL(url);
     this.url = url;
+    const { hostname } = new URL(url);
+    this.#name = /^\[|^[\d.]+$/.test(hostname) ? "" : hostname;
+  }
+
+  /** @returns {string | undefined} undefined while fetch chooses */
+  get address() {
+    if (this.#pinned || !this.#unanswered) return this.#pinned;
+    return this.#known.find(address => !this.#failed.includes(address)) ?? this.#failed[0];
+  }
+
+  /** Keeps the addresses current, because fetch does not share the results of its own lookups. */
+  refresh() {
+    this.lookUp(refreshInterval);
+  }
+
+  /** Looks up the name unless the last lookup is recent. Resolves when the lookup has ended or is overdue. */
+  lookUp(maxAge = minLookupPause) {
+    if (!this.#name || performance.now() - this.#lookupEnded < maxAge) return this.#lookup;
+    const dns = global[sharedDispatcher] && global.process?.getBuiltinModule?.("node:dns");
+    if (!dns) return this.#lookup;
+    this.#lookupEnded = Infinity;
+    this.#lookup = new Promise(resolve => {
+      const timer = setTimeout(() => {
+        this.#unanswered = true;
+        resolve();
+      }, maxLookup);
+      dns.lookup(this.#name, { all: true }, (/** @type {any} */ error, /** @type {{address: string}[]} */ found) => {
+        this.#lookupEnded = performance.now();
+        this.#unanswered = Boolean(error) && error.code !== "ENOTFOUND";
+        if (!this.#unanswered) this.#adopt(error ? [] : found.map(entry => entry.address));
+        clearTimeout(timer);
+        resolve();
+      });
+    });
+    return this.#lookup;
   }
 
   /**
@@ -34,23 +79,15 @@ export class Endpoint {
    * @param {"stuck" | "refused" | "other"} failure
    */
   async leave(address, failure) {
-    const dns = process?.getBuiltinModule?.("node:dns");
-    if (!dns || address !== this.address) return;
+    if (address !== this.address) return;
     if (address) this.#markFailed([address]);
-    if (failure !== (address ? "refused" : "stuck")) { // trying the next address after a refusal costs no time
-      this.address = undefined;
+    const pinned = this.#pinned;
+    if (failure !== (pinned ? "refused" : "stuck")) { // trying the next address after a refusal costs no time
+      this.#pinned = undefined;
       return;
     }
-    this.#resolving ??= new Promise(resolve => {
-      const timer = setTimeout(resolve, maxLookup);
-      dns.lookup(new URL(this.url).hostname, { all: true }, (/** @type {unknown} */ error, /** @type {any[]} */ found) => {
-        this.#choose(error ? [] : [...new Set(found.map(entry => entry.address))]);
-        clearTimeout(timer);
-        resolve();
-        queueMicrotask(() => (this.#resolving = undefined));
-      });
-    });
-    await this.#resolving;
+    await this.lookUp();
+    if (pinned === this.#pinned) this.#choose(); // unless another request already has
   }
 
   /**
@@ -58,10 +95,10 @@ export class Endpoint {
    * @param {string | undefined} address
    * @param {any} dispatcher the application's, or else the one that Node.js shares with the package undici
    */
-  route(address, dispatcher = /** @type {any} */ (globalThis)[Symbol.for("undici.globalDispatcher.1")]) {
+  route(address, dispatcher = global[sharedDispatcher]) {
     if (!address || !dispatcher) return {};
     const to = new URL(this.url), { host } = to;
-    to.hostname = address.includes(":") ? `[${address}]` : address;
+    to.hostname = isIPv6(address) ? `[${address}]` : address;
     /** @type {(request: any, handler: unknown) => boolean} */
     const dispatch = (request, handler) => {
       const redirected = new URL(request.origin).origin !== new URL(this.url).origin;
@@ -71,25 +108,33 @@ export class Endpoint {
     return { dispatcher: { dispatch } };
   }
 
-  /**
-   * Pins the address that has gone longest without a failure. IPv4 comes first, because IPv6 is filtered more often.
-   * @param {string[]} all
-   */
-  #choose(all) {
-    const ipv4 = all.filter(address => !address.includes(":")), ipv6 = all.filter(address => address.includes(":"));
+  /** @param {string[]} answer */
+  #adopt(answer) {
+    this.#known = [...new Set([...answer.filter(address => !isIPv6(address)), ...answer])];
+    this.#failed = this.#failed.filter(address => answer.includes(address));
+    if (this.#pinned && !answer.includes(this.#pinned)) this.#pinned = undefined;
+  }
+
+  /** Pins the address that has gone longest without a failure. */
+  #choose() {
+    const ipv4 = this.#known.filter(address => !isIPv6(address)), ipv6 = this.#known.filter(isIPv6);
     this.size = Math.max(1, ipv4.length, ipv6.length); // a node may have both
-    if (!this.address) this.#markFailed([...ipv4.slice(0, 1), ...ipv6.slice(0, 1)]); // fetch has probably used one of them
-    this.#failed = this.#failed.filter(address => all.includes(address));
+    if (!this.#pinned) this.#markFailed([...ipv4.slice(0, 1), ...ipv6.slice(0, 1)]); // fetch has probably used one of them
     const candidates = ipv4.length === this.size ? ipv4 : ipv6;
     const untried = candidates.find(address => !this.#failed.includes(address));
-    const oldest = this.address ? undefined : this.#failed.find(address => candidates.includes(address));
-    this.address = this.size > 1 ? untried ?? oldest : undefined;
+    const oldest = this.#pinned ? undefined : this.#failed.find(address => candidates.includes(address));
+    this.#pinned = this.size > 1 ? untried ?? oldest : undefined;
   }
 
   /** @param {string[]} addresses */
   #markFailed(addresses) {
     this.#failed = [...this.#failed.filter(address => !addresses.includes(address)), ...addresses];
   }
+}
+
+/** @param {string} address */
+function isIPv6(address) {
+  return address.includes(":");
 }
 
 /**

@@ -1,8 +1,10 @@
 export class Endpoint {
     constructor(url: string);
     size: number;
-    address: string | undefined;
     url: string;
+    get address(): string | undefined;
+    refresh(): void;
+    lookUp(maxAge?: number): Promise<void>;
     leave(address: string | undefined, failure: "stuck" | "refused" | "other"): Promise<void>;
     route(address: string | undefined, dispatcher?: any): {
         dispatcher?: undefined;

@@ -229,6 +229,23 @@ class Addresses(unittest.TestCase):
             with self.assertRaisesRegex(ValueError, "in brackets"):
                 type(client)(url)
 
+    def test_late_answer_ends_the_use_of_an_old_address(self) -> None:
+        nodes = type(client)(node.replace("127.0.0.1", "kv.test"))._nodes
+        resolve, answered, addresses = socket.getaddrinfo, threading.Event(), ["127.0.0.1", "127.0.0.2"]
+        self.addCleanup(answered.set)
+
+        def look_up(_: str, *arguments: Any) -> object:
+            if len(addresses) == 1:
+                answered.wait()
+            return resolve(addresses.pop(0), *arguments)
+
+        with mock.patch("socket.getaddrinfo", look_up):
+            nodes.connect(nodes.current, 60)
+            connection = nodes.connect(nodes.current, 60)
+            self.assertTrue(nodes.is_current(connection))
+            answered.set()
+            eventually(lambda: not nodes.is_current(connection))
+
 
 class CacheFile(unittest.TestCase):
     def setUp(self) -> None:
