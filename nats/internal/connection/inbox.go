@@ -125,6 +125,10 @@ func (a *replyMux) inbox() string {
 	return a.subject
 }
 
+// HasPrivateInbox reports whether replies go to another inbox than the default one, as they do for
+// a user with keys. It is a sign that the user's permissions are restricted.
+func (c *Conn) HasPrivateInbox() bool { return !strings.HasPrefix(c.replies.inbox(), nats.InboxPrefix) }
+
 // moveTo changes the subject of the subscription. Open requests use it from their next attempt on.
 func (a *replyMux) moveTo(subject string) {
 	a.mu.Lock()

@@ -86,6 +86,40 @@ func TestOneLineUser(t *testing.T) {
 	}
 }
 
+// TestLayersStayWithinRights: a layered consumer needs only the right to read each layer. It starts,
+// catches up after reconnects, and completes batches without a permission error in the node's log.
+func TestLayersStayWithinRights(t *testing.T) {
+	t.Parallel()
+	n, log := startWithUsers(t, `{user: admin, password: p}`,
+		`{user: shop, password: p, keys: {read: ["shared", "shop", "region.all", "region.eu"], write: "status.shop"}}`)
+	ctx, admin := wait.Bounded(t), clientAs(t, n, "admin")
+	conn := clustertest.Connect(t, n.NATSURL(), append(nats.ClientConn(), natsgo.UserInfo("shop", "p"))...)
+	type config struct{ Workers int }
+	settings, err := nats.OpenSettings(ctx, clustertest.ClientOn(t, conn), []string{"shared", "shop", "region.all", "region.eu"},
+		config{}, nil, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: "status.shop"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer settings.Close()
+	for workers := 1; workers <= 6; workers++ {
+		if workers%2 == 0 {
+			if err := conn.ForceReconnect(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		revision, err := admin.Batch(ctx, []nats.Operation{{Key: "shared.workers", Value: fmt.Append(nil, workers)}, {Key: "other.key"}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := settings.WaitApplied(ctx, revision); err != nil || settings.Get().Workers != workers {
+			t.Fatalf("WaitApplied = %v with %d workers, want %d", err, settings.Get().Workers, workers)
+		}
+	}
+	if lines := log.Lines("Violation"); lines != nil {
+		t.Errorf("the node logged %q, want no such line", lines)
+	}
+}
+
 // TestWritesStayInScope tries to change keys outside the writable prefixes, by every route.
 func TestWritesStayInScope(t *testing.T) {
 	t.Parallel()
