@@ -76,6 +76,22 @@ func subscribe(t *testing.T, url, subject string, handle natsgo.MsgHandler) {
 	natstest.Flush(t, wait.Bounded(t), conn)
 }
 
+// observePuts counts puts without their retries, and notes whether one has had a value.
+func observePuts(t *testing.T, url string) (puts *atomic.Int64, sent *atomic.Bool) {
+	t.Helper()
+	var ids sync.Map
+	puts, sent = new(atomic.Int64), new(atomic.Bool)
+	subscribe(t, url, "kv.put.>", func(m *natsgo.Msg) {
+		if _, isRetry := ids.LoadOrStore(m.Header.Get(protocol.HeaderRequestID), true); !isRetry {
+			puts.Add(1)
+		}
+		if len(m.Data) > 0 {
+			sent.Store(true)
+		}
+	})
+	return puts, sent
+}
+
 func TestHoldInAnAccountThatImportsOnlyWrites(t *testing.T) {
 	t.Parallel()
 	for _, overheard := range []bool{false, true} {
@@ -88,7 +104,7 @@ func TestHoldInAnAccountThatImportsOnlyWrites(t *testing.T) {
 	}
 }
 
-// TestHoldThatCannotReadReportsAFullStore: that rejection also shows that there is a leader.
+// TestHoldThatCannotReadReportsAFullStore: that rejection also shows that the key is absent.
 func TestHoldThatCannotReadReportsAFullStore(t *testing.T) {
 	t.Parallel()
 	n, url := writeOnlyAccount(t, true, func(c *node.Config) { c.MaxDataBytes = 1_000_000 })
@@ -112,17 +128,8 @@ func TestHoldChecksForASealedValueAfterAnOutage(t *testing.T) {
 		hub, _ := natstest.StartBroker(t)
 		n := nodetest.Start(t, func(c *node.Config) { c.NATS, c.NATSURL = "", hub.ClientURL() })
 		clitest.Put(t, n, "svc.web", typed.SealedPrefix)
-		var ids sync.Map
-		var puts atomic.Int64
-		var sent, repaired atomic.Bool
-		subscribe(t, hub.ClientURL(), "kv.put.>", func(m *natsgo.Msg) {
-			if _, isRetry := ids.LoadOrStore(m.Header.Get(protocol.HeaderRequestID), true); !isRetry {
-				puts.Add(1)
-			}
-			if len(m.Data) > 0 {
-				sent.Store(true)
-			}
-		})
+		puts, sent := observePuts(t, hub.ClientURL())
+		var repaired atomic.Bool
 		link := faultnet.NewLossyLink(t, hub.Addr().String(), func(subject string) bool {
 			return !repaired.Load() && strings.HasPrefix(subject, "_INBOX")
 		})
@@ -140,5 +147,24 @@ func TestHoldChecksForASealedValueAfterAnOutage(t *testing.T) {
 			t.Errorf("hold returned %v, want an error about the sealed value", err)
 		}
 		return nil
+	})
+}
+
+// TestHoldChecksForASealedValueAfterASecondOutage: a leader replies to the writes between two reads,
+// but both reads are lost.
+func TestHoldChecksForASealedValueAfterASecondOutage(t *testing.T) {
+	t.Parallel()
+	n, url := writeOnlyAccount(t, true)
+	clitest.Put(t, n, "svc.web", typed.SealedPrefix)
+	puts, sent := observePuts(t, url)
+	startHolding(t, url)
+	wait.Eventually(t, "hold has found a leader three times", func() bool { return puts.Load() >= 3 || sent.Load() })
+	if sent.Load() {
+		t.Fatal("hold has sent clear text for a key that it has not read")
+	}
+	clitest.Delete(t, n, "svc.web")
+	wait.Eventually(t, "the key is held", func() bool {
+		_, err := n.Get(t.Context(), "svc.web")
+		return err == nil
 	})
 }
