@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 
@@ -60,5 +61,25 @@ func TestRollbackOnFullDisk(t *testing.T) {
 		if !strings.Contains(output, "as it was") || !strings.Contains(clitest.ReadFile(dir+file), good) {
 			t.Errorf("%s was not rolled back: %s", target, output)
 		}
+	}
+}
+
+// The server has the old file open, so replacing it frees no space.
+func TestNoCheckWithoutRoomForItsRollback(t *testing.T) {
+	t.Parallel()
+	n, disk, good := clitest.StartNode(t), smalldisk.New(t, 1<<20), strings.Repeat("good", 10*blockSize/4)
+	clitest.Put(t, n, "app.a", good)
+	mustSync(t, n, "app.>", disk.Dir+"/conf/")
+	inUse, err := os.Open(disk.Dir + "/conf/a")
+	must(t, err)
+	defer inUse.Close()
+	clitest.Put(t, n, "app.a", "typo")
+	disk.Fill(20 * blockSize) // enough for the undo record and the new file
+	code, output := syncOnce(t, n, "app.>", disk.Dir+"/conf/", "--check", "false")
+	if code != cli.Failed || !strings.Contains(output, "no space") || clitest.ReadFile(disk.Dir+"/conf/a") != good {
+		t.Errorf("exit code %d: %s; the files are %.20s", code, output, files(t, disk.Dir+"/conf"))
+	}
+	if free := disk.Free(); free < 19*blockSize {
+		t.Errorf("%d bytes are free, so the undo record was left behind", free)
 	}
 }

@@ -253,7 +253,7 @@ func TestUndoPaddingTakesNoMemory(t *testing.T) {
 	plantSideFile(t, dir.Name(), undoFile, "", "{}")
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	padUndo(dir, "", blocks)
+	must(t, padUndo(dir, "", blocks))
 	must(t, undo(dir, ""))
 	runtime.ReadMemStats(&after)
 	if used := after.TotalAlloc - before.TotalAlloc; used >= blocks*blockSize {

@@ -54,26 +54,28 @@ func saveUndo(dir *atomicfile.Dir, u update) (blocks int, _ error) {
 
 // padUndo sets the number of blocks of whitespace after the record, which reserve space for a
 // rollback in case the disk fills up during the check. Hard links to the old files would be plain
-// copies to a recursive check. Errors are ignored, because most rollbacks need no reserve.
-func padUndo(dir *atomicfile.Dir, file string, blocks int) {
+// copies to a recursive check.
+func padUndo(dir *atomicfile.Dir, file string, blocks int) error {
 	f, err := dir.OpenFile(sideName(undoFile, file), os.O_RDWR, 0)
 	if err != nil {
-		return
+		return err
 	}
 	defer f.Close()
-	if record := json.NewDecoder(f); record.Decode(&struct{}{}) == nil {
-		f.Truncate(record.InputOffset())
-		block := bytes.Repeat([]byte(" "), blockSize)
-		for i := range int64(blocks) {
-			f.WriteAt(block, record.InputOffset()+i*blockSize)
-		}
+	record := json.NewDecoder(f)
+	if err = record.Decode(&struct{}{}); err == nil {
+		err = f.Truncate(record.InputOffset())
 	}
+	block := bytes.Repeat([]byte(" "), blockSize)
+	for i := int64(0); i < int64(blocks) && err == nil; i++ {
+		_, err = f.WriteAt(block, record.InputOffset()+i*blockSize)
+	}
+	return err
 }
 
 // undo restores the last good files of a target, if unchecked ones are in place.
 func undo(dir *atomicfile.Dir, file string) error {
 	name := sideName(undoFile, file)
-	padUndo(dir, file, 0)
+	_ = padUndo(dir, file, 0) // a missing or corrupt record is handled below
 	data, err := dir.ReadFile(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
