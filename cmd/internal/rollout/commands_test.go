@@ -92,31 +92,33 @@ func TestSyncReports(t *testing.T) {
 	wantRollout(t, n, "", cli.NotFound)
 }
 
-// TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted: the store is back at the keys of the last
-// report, but the consumer is not.
-func TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted(t *testing.T) {
-	t.Parallel()
-	for name, start := range map[string]func(*testing.T, *node.Node, gate){
-		"sync": func(t *testing.T, n *node.Node, g gate) {
-			startConsumer(t, n, filesync.Sync, "cfg.>", t.TempDir(), "--", "sh", "-c", g.String())
-		},
-		"run": func(t *testing.T, n *node.Node, g gate) {
-			startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--kill-after", "1h", "--", "sh", "-c",
-				fmt.Sprintf(`trap "%v; exit" TERM; while :; do sleep 0.05; done`, g))
-		},
-		"watch": func(t *testing.T, n *node.Node, g gate) {
-			startConsumer(t, n, watch.Watch, "cfg.>", "--", "sh", "-c", g.String())
-		},
-		"mirror": func(t *testing.T, n *node.Node, g gate) {
-			m, err := nats.OpenMirror(t.Context(), dial(t, n.NATSURL()), "cfg.>", func(*fanout.State) error {
-				return proctest.Run(exec.CommandContext(t.Context(), "sh", "-c", g.String()))
-			}, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: prefix}})
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(m.Close)
-		},
-	} {
+// gatedConsumers start consumers of cfg.> that hang on a change while the gate is closed.
+var gatedConsumers = map[string]func(*testing.T, *node.Node, gate){
+	"sync": func(t *testing.T, n *node.Node, g gate) {
+		startConsumer(t, n, filesync.Sync, "cfg.>", t.TempDir(), "--", "sh", "-c", g.String())
+	},
+	"run": func(t *testing.T, n *node.Node, g gate) {
+		startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--kill-after", "1h", "--", "sh", "-c",
+			fmt.Sprintf(`trap "%v; exit" TERM; while :; do sleep 0.05; done`, g))
+	},
+	"watch": func(t *testing.T, n *node.Node, g gate) {
+		startConsumer(t, n, watch.Watch, "cfg.>", "--", "sh", "-c", g.String())
+	},
+	"mirror": func(t *testing.T, n *node.Node, g gate) {
+		m, err := nats.OpenMirror(t.Context(), dial(t, n.NATSURL()), "cfg.>", func(*fanout.State) error {
+			return proctest.Run(exec.CommandContext(t.Context(), "sh", "-c", g.String()))
+		}, nats.MirrorOptions{Report: nats.ReportOptions{Prefix: prefix}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(m.Close)
+	},
+}
+
+// testBusyConsumers makes each consumer hang on a put of key. undo then brings back the keys of its
+// last report.
+func testBusyConsumers(t *testing.T, key string, undo func(t *testing.T, n *node.Node, restore func(*node.Node))) {
+	for name, start := range gatedConsumers {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, g := clitest.StartNode(t), newGate(t)
@@ -128,21 +130,32 @@ func TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted(t *testing.T) {
 			}
 			defer reports.Close()
 			wantRollout(t, n, "--wait 1h", cli.OK)
+			restore := reportcases.Backup(t, n)
 			g.set("closed")
 			defer g.set("open")
-			clitest.Put(t, n, "cfg.b", "2")
+			clitest.Put(t, n, key, "2")
 			wait.Eventually(t, "the report is withdrawn", func() bool {
 				for e := range reports.State().All() {
 					return bytes.Contains(e.Value, []byte("0-ffffffff"))
 				}
 				return false
 			})
-			clitest.Delete(t, n, "cfg.b")
-			wantRollout(t, n, "", cli.Behind)
+			undo(t, n, restore)
+			wantRollout(t, n, "", cli.Behind, "has revision")
 			g.set("open")
 			wantRollout(t, n, "--wait 1h", cli.OK)
 		})
 	}
+}
+
+func TestBusyConsumerIsBehindAfterItsNewKeyIsDeleted(t *testing.T) {
+	t.Parallel()
+	testBusyConsumers(t, "cfg.b", func(t *testing.T, n *node.Node, _ func(*node.Node)) { clitest.Delete(t, n, "cfg.b") })
+}
+
+func TestBusyConsumerIsBehindAfterARestore(t *testing.T) {
+	t.Parallel()
+	testBusyConsumers(t, "cfg.a", func(_ *testing.T, n *node.Node, restore func(*node.Node)) { restore(n) })
 }
 
 // TestRunReports: run is current only once the change has taken effect.

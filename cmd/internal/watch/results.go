@@ -6,6 +6,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/private"
 	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -58,13 +59,14 @@ func (r *results) note(u nats.Update) {
 
 // begin is called before the command runs for a change.
 func (r *results) begin(e *fanout.Event) {
-	if r == nil || e.Op != fanout.Put {
+	if r == nil {
 		return
 	}
+	nats.Internal(private.Key{}).Applying(r.reporter)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, filter := range r.filters {
-		if filter.Match(e.Key) && !r.digests[i].Has(e.Key) {
+		if e.Op == fanout.Put && filter.Match(e.Key) && !r.digests[i].Has(e.Key) {
 			r.reporter.AddingKeys()
 		}
 	}
