@@ -2,7 +2,11 @@ package admin
 
 import (
 	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
@@ -29,6 +33,35 @@ func TestMembersAtRemovedNode(t *testing.T) {
 	f.inTurn(wait.Bounded(t), func(error) {}, func() error { restarts = true; return errors.New("no restart") })
 	if !restarts {
 		t.Error("a node that the cluster does not need waited for its turn to restart")
+	}
+}
+
+// TestMembersMarksUnreachableNodes: operators pick the ID for remove from this table, so it marks a
+// dead follower and a dead former leader. A follower's own list has no contacts, and marks nobody.
+func TestMembersMarksUnreachableNodes(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		fromLeader     bool
+		contact, table string
+	}{
+		{true, `{"ago_ms":12,"last_index":7}`, "n2 b:7000 voter 12ms ago 7"},
+		{true, `{"ago_ms":30364,"last_index":7}`, "n2 b:7000 voter unreachable for 30s 7"},
+		{true, "null", "n2 b:7000 voter unreachable"},
+		{false, "null", "n2 b:7000 voter"},
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Query().Has("leader") && !c.fromLeader {
+				w.WriteHeader(http.StatusServiceUnavailable)
+				return
+			}
+			fmt.Fprintf(w, `{"leader":"n1","members":[{"id":"n1","raft":"a:7000","voter":true,"leader":true},
+				{"id":"n2","raft":"b:7000","voter":true,"contact":%s}]}`, c.contact)
+		}))
+		t.Cleanup(server.Close)
+		out, _ := clitest.MustRun(t, nil, cli.OK, "members", "--http", server.URL)
+		if got, want := strings.Join(strings.Fields(out), " "), "ID RAFT ROLE HEARD LOG n1 a:7000 leader "+c.table; got != want {
+			t.Errorf("members printed %q, want %q", got, want)
+		}
 	}
 }
 
