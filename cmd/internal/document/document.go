@@ -8,6 +8,7 @@ package document
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"math/big"
@@ -95,6 +96,14 @@ func Errorf[L int | int32](line L, format string, args ...any) error {
 	}
 	return fmt.Errorf("line %d: %w", line, fmt.Errorf(format, args...))
 }
+
+// syntaxError marks a file that is not valid in its format.
+type syntaxError struct{ error }
+
+func (e syntaxError) Unwrap() error { return e.error }
+
+// IsSyntaxError reports whether a file was rejected for its syntax, as opposed to its contents.
+func IsSyntaxError(err error) bool { return errors.As(err, new(syntaxError)) }
 
 // nameSet contains the line of each name in a map.
 type nameSet map[string]int32

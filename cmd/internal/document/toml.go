@@ -46,7 +46,8 @@ func ParseTOML(data []byte) (Node, error) {
 		}
 	}
 	if syntax, ok := errors.AsType[*unstable.ParserError](r.Error()); ok {
-		r.at, err = r.Range(syntax.Highlight).Offset, syntax
+		r.at = r.Range(syntax.Highlight).Offset
+		return Node{}, syntaxError{r.describe(syntax)}
 	}
 	if err = cmp.Or(err, r.Error()); err != nil {
 		return Node{}, r.describe(err)

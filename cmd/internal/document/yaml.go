@@ -39,7 +39,7 @@ func ParseYAML(data []byte) (documents []Node, err error) {
 		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
 			return documents, nil
 		} else if err != nil {
-			return nil, yamlSyntaxError(data, err)
+			return nil, syntaxError{yamlSyntaxError(data, err)}
 		}
 		root, err := r.node(document.Content[0], false)
 		if err != nil {

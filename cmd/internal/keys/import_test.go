@@ -54,7 +54,6 @@ func TestImportNamesAWayThatWorks(t *testing.T) {
 	n := clitest.StartNode(t)
 	for name, text := range map[string]string{
 		"profiles.yaml": "port: 80\n---\nspring.config.activate.on-profile: dev\nport: 81\n",
-		"maven.yaml":    "version: @project.version@\n",
 		"secret.yaml":   "url: !secret url\n",
 		"list.yaml":     "- alias: on\n",
 		"list.json":     "[1]",
@@ -69,6 +68,22 @@ func TestImportNamesAWayThatWorks(t *testing.T) {
 		want := fmt.Sprintf("watchcast put app.%s --file %s && watchcast sync 'app.>' DIR/", name, cli.ShellQuote(path))
 		if !strings.Contains(c.Stderr.String(), want) || keyfile.FileName(keyfile.Short("app.>", "app."+name)) != name {
 			t.Errorf("%s: import printed %q, want %q", name, c.Stderr, want)
+		}
+	}
+}
+
+// TestImportDoesNotRecommendStoringABrokenFile: the error names the line to fix, and nothing else.
+func TestImportDoesNotRecommendStoringABrokenFile(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	for name, text := range map[string]string{
+		"app.yaml": "port: 80\n host: db1\n",
+		"app.json": "{\n\"port\" 80}",
+		"app.toml": "port = 80\nhost db1\n",
+	} {
+		c := clitest.StartReading(t, Import, nil, n.NATSURL(), clitest.TempFile(t, name, text), "--prefix", "app")
+		if code, stderr := c.Wait(), c.Stderr.String(); code != cli.Usage || !strings.Contains(stderr, "line 2") || strings.Contains(stderr, "--file") {
+			t.Errorf("%s: exit code %d, stderr %q; want a usage error for line 2, without --file", name, code, stderr)
 		}
 	}
 }
