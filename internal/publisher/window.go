@@ -20,7 +20,8 @@ const (
 	minWindow  = 32 << 10
 
 	// When the window has been full for restAfter, it drains, and the link stays free for restTime.
-	// Raft and large requests catch up then, because they also get only one subscriber's share.
+	// Raft and large requests catch up then, because they also get only one subscriber's share. So do
+	// the slower routes, which may extend the rest to restAfter.
 	restAfter = 1500 * time.Millisecond
 	restTime  = 200 * time.Millisecond
 
@@ -50,7 +51,8 @@ type window struct {
 	fullSince, lastFull time.Time
 
 	mu     sync.Mutex
-	echoes []echo // the recent ones, after the last older one; empty while the window is unlimited
+	echoes []echo                      // the recent ones, after the last older one; empty while the window is unlimited
+	routes map[*nats.Subscription]echo // the latest from each server
 }
 
 type echo struct {
@@ -59,7 +61,7 @@ type echo struct {
 }
 
 func newWindow(timeout time.Duration) *window {
-	return &window{prefix: rand.Text() + ".", timeout: timeout, arrived: make(chan struct{}, 1)}
+	return &window{prefix: rand.Text() + ".", timeout: timeout, arrived: make(chan struct{}, 1), routes: make(map[*nats.Subscription]echo)}
 }
 
 // mark returns the current mark, in the form of a reply subject. It is empty if w is nil.
@@ -82,10 +84,29 @@ func (w *window) receive(m *nats.Msg) {
 	}
 	_, mark, _ := strings.Cut(m.Reply, w.prefix)
 	sent, err := strconv.ParseInt(mark, 10, 64)
-	if n := len(w.echoes); err == nil && (n == 0 || sent > w.echoes[n-1].sent) {
-		w.echoes = append(w.echoes, echo{time.Now(), sent})
+	if err != nil {
+		return
+	}
+	e := echo{time.Now(), sent}
+	w.routes[m.Sub] = e
+	if n := len(w.echoes); n == 0 || sent > w.echoes[n-1].sent {
+		w.echoes = append(w.echoes, e)
 		timing.Wake(w.arrived)
 	}
+}
+
+// anyRouteLags reports whether events still wait on a route that has recently delivered a mark.
+func (w *window) anyRouteLags() (lags bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for server, last := range w.routes {
+		if time.Since(last.at) > w.timeout {
+			delete(w.routes, server)
+		} else if last.sent < w.sent.Load() {
+			lags = true
+		}
+	}
+	return lags
 }
 
 // measure returns the window's size, and the bytes that were not echoed. If the last echo and
@@ -146,8 +167,10 @@ func (w *window) count(ctx context.Context, bytes int, mayWait bool, sendMark fu
 		size, pending = w.measure(time.Now(), began)
 	}
 	if resting {
-		for end := time.Now().Add(restTime); time.Now().Before(end) && ctx.Err() == nil && !mustHurry(); {
-			timing.Sleep(ctx, retryPause)
+		for drained := time.Now(); ctx.Err() == nil && !mustHurry(); timing.Sleep(ctx, retryPause) {
+			if rested := time.Since(drained); rested >= restAfter || rested >= restTime && !w.anyRouteLags() {
+				break
+			}
 		}
 		w.fullSince = time.Now()
 	}

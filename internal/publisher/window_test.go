@@ -141,6 +141,28 @@ func TestRestEndsBeforeTheRingOverflows(t *testing.T) {
 	})
 }
 
+// TestRestWaitsForSlowerRoutes: a route that also carries large requests would otherwise fall further
+// behind with every turn. One that never catches up must not stop the others.
+func TestRestWaitsForSlowerRoutes(t *testing.T) {
+	for lag, want := range map[time.Duration]time.Duration{0: restTime, time.Second: time.Second, time.Hour: restAfter} {
+		synctest.Test(t, func(t *testing.T) {
+			w, began := newWindow(maxEchoWait), time.Now()
+			w.fullSince, w.lastFull = began.Add(-2*restAfter), began
+			fast, slow := new(nats.Subscription), new(nats.Subscription)
+			w.receive(&nats.Msg{Sub: slow, Reply: w.mark()})
+			echo := func() error {
+				w.receive(&nats.Msg{Sub: fast, Reply: w.mark()})
+				time.AfterFunc(lag, func() { w.receive(&nats.Msg{Sub: slow, Reply: w.mark()}) })
+				return nil
+			}
+			err := w.count(t.Context(), 2*minWindow, true, echo, func() bool { return false })
+			if rested := time.Since(began); err != nil || rested < want || rested > want+retryPause {
+				t.Errorf("with a route that lags by %v, count returned %v after %v, want nil after %v", lag, err, rested, want)
+			}
+		})
+	}
+}
+
 func TestWindowFollowsTheRoutesRate(t *testing.T) {
 	w, now := newWindow(maxEchoWait), time.Now()
 	w.echoes = []echo{{now.Add(-3 * windowTime), 0}, {now.Add(-2 * windowTime), 1 << 20}, {now, 3 << 20}}
