@@ -23,7 +23,7 @@ func startPipeline(t *testing.T) (script, sync string) {
 	startDeploying(t, "--nats-config", config)
 	t.Setenv("WATCHCAST_USER", "shop-ci")
 	t.Setenv("WATCHCAST_PASSWORD", "example")
-	return strings.ReplaceAll(blocks[1], "status.shop 40", "status.shop 2"), blocks[2]
+	return strings.ReplaceAll(blocks[1], "hosts=40", "hosts=2"), blocks[2]
 }
 
 // TestDeployFromCI runs the manual's script with a good change, one that only the second host
@@ -33,14 +33,16 @@ func TestDeployFromCI(t *testing.T) {
 	writeExecutable(t, "deploy", script)
 	writeExecutable(t, "first/validate", "#!/bin/sh\n")
 	writeExecutable(t, "second/validate", "#!/bin/sh\n! grep PORT=none \"$1\"\n")
+	wantExit(t, "age-keygen -o shop.key && age-keygen -y shop.key > shop.pub && watchcast put shop.db.password secret --seal shop.pub", 0, "")
+	hosts := make(map[string]*process)
 	for _, host := range []string{"first", "second"} {
-		start(t, "sh", "-c", "cd "+host+" && exec "+asShop+sync)
+		hosts[host] = start(t, "sh", "-c", "cd "+host+" && cp ../shop.key . && exec "+asShop+sync)
 	}
 	wantEverywhere := func(want string) {
 		t.Helper()
-		for _, command := range []string{"watchcast export 'shop.>' --format env", "cat first/shop.env", "cat second/shop.env"} {
-			if got := succeed(t, "sh", "-c", command+" | grep -v '^#' | xargs"); got != want+"\n" {
-				t.Fatalf("%s prints %q, want %q", command, got, want)
+		for _, command := range []string{"watchcast run 'shop.>' --identity shop.key --once", "cat first/shop.env", "cat second/shop.env"} {
+			if got := succeed(t, "sh", "-c", command+" | grep -v '^#' | xargs"); got != "DB_PASSWORD=secret "+want+"\n" {
+				t.Fatalf("%s prints %q, want the password and %q", command, got, want)
 			}
 		}
 	}
@@ -50,14 +52,15 @@ func TestDeployFromCI(t *testing.T) {
 	wantEverywhere("PORT=8000 WORKERS=4")
 
 	save(t, "shop.yaml", "{port: none, debug: true}")
-	wantExit(t, "./deploy shop.yaml", 1, "failing … PORT=none\nrolling back\n2 of 2 are current")
+	wantExit(t, "./deploy shop.yaml", 1, "failing … the check failed\nrolling back\n2 of 2 are current")
+	hosts["second"].waitFor("PORT=none")
 	wantEverywhere("PORT=8000 WORKERS=4")
 
 	save(t, "shop.yaml", "{port: ")
 	wantExit(t, "./deploy shop.yaml", 1, "nothing to change")
 
 	save(t, "shop.yaml", "{port: 9000}")
-	wantExit(t, "./deploy shop.yaml", 0, "2 of 2 are current")
+	wantExit(t, "sh deploy shop.yaml", 0, "2 of 2 are current")
 	wantEverywhere("PORT=9000")
 
 	save(t, "shop.yaml", "{port: none, workers: 8}")

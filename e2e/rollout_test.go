@@ -106,7 +106,7 @@ func TestRolloutWithNginx(t *testing.T) {
 func TestCanaryRecipe(t *testing.T) {
 	recipe := mustMatch(t, "the recipe", readPage(t, "docs/deploys.md"), "(?s)## Deploy to a canary first\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```")
 	syncs := strings.Split(asShop+strings.NewReplacer("/etc/nginx/", "", "\n", "\n"+asShop).Replace(recipe[1]), "\n")
-	push := strings.NewReplacer("canary 2", "canary 1", "web 38", "web 1").Replace(recipe[2])
+	push := strings.NewReplacer("canary 2", "canary 1", "hosts - 2", "hosts - 1").Replace(recipe[2])
 	script, _ := startPipeline(t)
 	writeExecutable(t, "deploy", strings.Replace(script, mustMatch(t, "the line to replace", script, "(?m)^push shop .*\n")[0], push, 1))
 	canary, rest := startWebHost(t, "canary", syncs[0]), startWebHost(t, "web", syncs[1])
