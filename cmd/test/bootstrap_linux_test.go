@@ -137,7 +137,7 @@ func TestMinimalJoinCommand(t *testing.T) {
 			clitest.StartProcess(t, env[0], "--id", "n1", "--peers", "n1="+first, "--dev", "--nats", hosts[0]+":4222", "--http", url).AwaitReady()
 			second := clitest.StartProcess(t, env[1], onMachine(hosts[1], "--id", "n2", "--raft", hosts[1], "--join", join, "--dev")...)
 			second.AwaitReady()
-			second.AwaitStderr("join=" + join) // without http:// for a Raft port, which may be encrypted
+			second.AwaitStderr("join=" + join)                                      // without http:// for a Raft port, which may be encrypted
 			clitest.PutSome(t, clitest.Dial(t, "nats://"+hosts[1]+":4222"), "k", 1) // uses the routes, because n1 is the leader
 			if !c.http && !certified {                                              // join through a follower
 				clitest.StartProcess(t, env[1], onMachine(hosts[2], "--id", "n3", "--raft", hosts[2], "--join", hosts[1], "--dev")...).AwaitReady()
