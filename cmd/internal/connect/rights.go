@@ -11,7 +11,6 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/internal/natserr"
-	"github.com/watchcast/watchcast/nats"
 )
 
 // rightsTimeout limits the request for the user's rights, to which external NATS does not reply.
@@ -62,7 +61,3 @@ func (s *Session) MayRead(ctx context.Context, key string) bool {
 
 // probeToken ends the subjects that [Session.MayRead] subscribes to. Nothing is published to them.
 const probeToken = "_probe"
-
-func isProbe(subject string, s nats.Subjects) bool {
-	return strings.HasPrefix(subject, strings.TrimSuffix(s.AllBundles(), ">")) && strings.HasSuffix(subject, "."+probeToken)
-}

@@ -450,6 +450,11 @@ func TestReportsWithKeyRights(t *testing.T) {
 	want(as("operator", Rollout, prefix, "--wait", "1h"), cli.OK, "1 of 1 is current")
 	want(as("operator", Rollout, prefix, "--wait", "4s", "--expect", "2"), cli.Behind, "no report from 1")
 	want(as("outsider", Rollout, prefix), cli.Behind, "unknown  cannot read cfg.>")
+	outsider := as("outsider", Rollout, prefix, "--wait", "1h")
+	const line = `watchcast rollout: cannot read cfg.>: permission denied; add "cfg" to the prefixes that this user may read` + "\n"
+	if code, output := outsider.Wait(), outsider.Stdout.String()+outsider.Stderr.String(); code != cli.Failed || output != line {
+		t.Errorf("--wait without the right to read the keys: exit code %d, output %q; want %d and %q", code, output, cli.Failed, line)
+	}
 	want(as("mute", Rollout, prefix), cli.Failed, "cannot read status.web.>")
 	if log := mute.Stderr.String(); strings.Count(log, prefix) > 2 || strings.Count(log, "cannot write the report") != 1 {
 		t.Errorf("want one warning:\n%s", log)

@@ -7,12 +7,15 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/report"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/natserr"
 	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/nats"
@@ -136,11 +139,21 @@ func (f *fleet) watch(ctx context.Context, pattern string, maxKeys int, failed *
 		if errors.Is(err, nats.ErrTooManyKeys) {
 			err = fmt.Errorf("it matches more than %d keys", maxKeys)
 		}
+		if denied, ok := errors.AsType[*natserr.Forbidden](err); ok && strings.HasSuffix(denied.Subject, "."+fanout.EscapeBlanks(pattern)) {
+			err = missingRight(cmp.Or(protocol.CommonScope([]string{pattern}), ">"))
+		}
 		f.mu.Lock()
-		*failed = fmt.Errorf("cannot read %s: %s", pattern, connect.ErrorText(err))
+		*failed = kverr.New(fmt.Sprintf("cannot read %s: %s", pattern, connect.ErrorText(err)), err)
 		f.mu.Unlock()
 		timing.Wake(f.changed)
 	})
+}
+
+// missingRight is a prefix that the user may not read.
+type missingRight string
+
+func (prefix missingRight) Error() string {
+	return fmt.Sprintf("permission denied; add %q to the prefixes that this user may read", string(prefix))
 }
 
 // record handles a change of a report. The caller must hold f.mu.
@@ -386,7 +399,8 @@ type summary struct {
 	unsettled  bool // a verdict is about to change
 	unsearched bool // a failing consumer's keys or report arrived after the last findDeletions, so its revision may be wrong
 	failing    bool
-	rejected   bool // a consumer is failing because of its keys, not its health
+	rejected   bool   // a consumer is failing because of its keys, not its health
+	denial     string // why a consumer stays unknown: the user may not read its keys
 }
 
 // summarize judges all consumers, of which at least expect must have a report.
@@ -415,6 +429,9 @@ func (f *fleet) summarize(expect int) (summary, error) {
 			lagging[p] = true
 		}
 		s.unsettled = s.unsettled || v.Detail == stillLoading || v.Detail == unconfirmed || v.consumer.expired && !v.consumer.examined
+		if v.Status == unknown {
+			s.denial = cmp.Or(s.denial, f.denialOf(v.consumer))
+		}
 		s.failing = s.failing || v.Status == failing
 		s.rejected = s.rejected || v.Status == failing && len(v.consumer.Digests) > 0
 	}
@@ -423,6 +440,17 @@ func (f *fleet) summarize(expect int) (summary, error) {
 	s.Missing = max(expect-len(reporting), 0)
 	s.Expired = doubtfulLosses(replaced, s.Total-s.processes)
 	return s, f.err
+}
+
+// denialOf describes a right that the user lacks to judge a consumer, or returns "". The caller must
+// hold f.mu.
+func (f *fleet) denialOf(c *consumer) string {
+	for _, pattern := range c.patterns {
+		if h := f.patterns[pattern]; h != nil && errors.As(h.err, new(missingRight)) {
+			return protocol.Printable(h.err.Error(), protocol.MaxReportReason)
+		}
+	}
+	return ""
 }
 
 // arrange names and sorts the verdicts for display. That takes longer than judging, so summarize

@@ -31,7 +31,7 @@ Consumers report under the prefix if you pass --report to sync, run, watch or ho
 
 A consumer is a process, which is current once all its reports are. The report of one that has died expires after 30 s, and it is then listed as gone until another one replaces it. With --expect, that number decides instead, unless the consumer was lost during the wait or just before the latest change.
 
-Exit codes: 0 all are current; 1 no node, rejected by the server, or interrupted; 2 usage error; 3 no reports; 6 a consumer is failing; 7 a consumer is behind, gone or missing, or its report is malformed.`
+Exit codes: 0 all are current; 1 no node, rejected by the server, interrupted, or --wait lacks the right to read a consumer's keys; 2 usage error; 3 no reports; 6 a consumer is failing; 7 a consumer is behind, gone or missing, or its report is malformed.`
 
 const (
 	judgeInterval          = 50 * time.Millisecond  // the shortest time between two passes over all reports
@@ -145,6 +145,8 @@ func (f *rolloutFlags) await(ctx context.Context, all *fleet, began time.Time) (
 		switch {
 		case err != nil:
 			return s, err
+		case s.denial != "" && f.Wait > 0: // waiting cannot help
+			return s, errors.New(s.denial)
 		case s.loaded:
 			progress(fmt.Sprintf("%s after %v", s.headline(), time.Since(began).Truncate(time.Second)))
 		case time.Since(began) >= max(f.Wait, f.Timeout):
