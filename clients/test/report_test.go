@@ -109,6 +109,48 @@ func reportAfterApply(t *testing.T, c cluster, drivers []*driver) {
 	}
 }
 
+// TestBusyConsumerWithdrawsItsReport: a consumer that hangs on a change is not current, even if
+// the store returns to the state that it last reported.
+func TestBusyConsumerWithdrawsItsReport(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		value, status string // of app.a at first, and the verdict on that
+		change        values
+	}{
+		"delete":                    {"1", "current", values{"app.b": "hang"}},
+		"restore":                   {"1", "current", values{"app.a": "hang"}},
+		"restore of a rejected key": {"bad", "failing", values{"app.a": "1", "app.b": "hang"}}, // only the new key withdraws it
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c, backup := startCluster(t, 1), filepath.Join(t.TempDir(), "backup")
+			writer := c.connect(t, python)
+			drivers := []*driver{c.connect(t, python), c.connect(t, asyncio), c.connect(t, javascript)}
+			writer.do("put", "app.a", test.value)
+			for _, d := range drivers {
+				d.do("report", "app.>", "status", d.language)
+			}
+			c.awaitVerdicts(t, drivers, test.status, "")
+			run(t, ".", watchcast(t), "backup", backup, "--http", c[0].http)
+			writer.do("batch", test.change)
+			for _, d := range drivers {
+				d.awaitLog("hanging")
+			}
+			wait.Eventually(t, "every report is withdrawn", func() bool {
+				return strings.Count(fmt.Sprint(result[values](writer, "entries", "status.>")), "0-ffffffff") == len(drivers)
+			})
+			if name == "delete" {
+				writer.do("delete", "app.b")
+			} else {
+				run(t, ".", watchcast(t), "restore", backup, "--http", c[0].http)
+			}
+			if all := c.verdicts(t); len(all) != len(drivers) || strings.Contains(fmt.Sprint(all), "current") {
+				t.Errorf("verdicts = %v, want %d and none current", all, len(drivers))
+			}
+		})
+	}
+}
+
 // TestRejectedReport: a report that cannot be written delays no change, causes one warning, and is
 // written later.
 func TestRejectedReport(t *testing.T) {

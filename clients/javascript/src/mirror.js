@@ -292,8 +292,10 @@ export class Mirror {
       const state = { values, revision, cluster: this.#cluster, digest, confirmed: cache?.confirmed };
       // A put of the same value, or to an overridden key, changes only the digest.
       const isNew = !previous || this.#differences(previous, values).length > 0;
+      const addsKeys = values.size > (previous?.size ?? 0);
       previous = values;
       if (apply && (isNew || performance.now() >= retryAt)) {
+        this.#reporter?.applying(addsKeys);
         rejection = await this.#call(apply, values, change, isNew ? undefined : rejection);
         pause = isNew ? firstRetry : Math.min(2 * pause, maxRetry);
         retryAt = rejection === undefined ? Infinity : performance.now() + pause;

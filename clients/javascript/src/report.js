@@ -9,6 +9,7 @@ const minInterval = 1000; // between writes, so that a burst of changes costs fe
 const renewInterval = 10_000;
 const closeTimeout = 2000;
 const maxName = 63, maxReason = 300; // characters
+const noDigest = "0-ffffffff"; // matches no set of keys, because the sum of no keys is 0
 
 const { process } = /** @type {any} */ (globalThis);
 
@@ -61,6 +62,9 @@ export class Reporter {
   #name;
   #key;
   #newest = "";
+  #busy = false; // apply has been called since the newest report
+  /** @type {ReturnType<typeof setTimeout> | undefined} withdraws that report */
+  #slow;
   #started = performance.now();
   #news = new AbortController();
   #closed = new AbortController();
@@ -102,15 +106,37 @@ export class Reporter {
     const verdict = rejection === undefined ? { state: "ok" } : { state: "failing", reason: truncate(rejection, maxReason) };
     const digests = Object.fromEntries(digest.split(" ").map((part, layer) => [this.#patterns[layer], part]));
     this.#newest = JSON.stringify({ name: this.#name, ...verdict, revision, digests });
+    this.#busy = false;
+    clearTimeout(this.#slow);
     this.#news.abort();
     this.#running ??= this.#run();
+  }
+
+  /**
+   * Announces a call of apply, during which the store may return to the reported state. Unless another report follows,
+   * this one is withdrawn: after a second if deleting the new keys would be enough, and otherwise at its renewal, which
+   * would vouch for it after a restore.
+   * @param {boolean} addsKeys
+   */
+  applying(addsKeys) {
+    if (!this.#newest) return;
+    this.#busy = true;
+    if (addsKeys) this.#slow = setTimeout(() => this.#withdraw(), minInterval);
   }
 
   /** Resolves when the key is deleted, or left to expire. */
   async close() {
     this.#closed.abort();
+    clearTimeout(this.#slow);
     this.#news.abort();
     await waitAtMost(3 * closeTimeout, this.#running); // an attempt in flight may last for renewInterval
+  }
+
+  /** Makes the newest report match no keys. */
+  #withdraw() {
+    const digests = Object.fromEntries(this.#patterns.map(pattern => [pattern, noDigest]));
+    this.#newest = JSON.stringify({ ...JSON.parse(this.#newest), digests });
+    this.#news.abort();
   }
 
   async #run() {
@@ -123,6 +149,8 @@ export class Reporter {
     // This fails if the key has expired, or a restore has replaced it with an older report.
     const renew = () => store.batch([{ op: "renew", key, ttl, ifRevision }]).then(() => true, () => false);
     while (!signal.aborted) {
+      const isRenewal = !this.#news.signal.aborted;
+      if (isRenewal && this.#busy && JSON.parse(this.#newest).state === "ok") this.#withdraw();
       this.#news = new AbortController();
       const report = this.#newest;
       try {

@@ -9,6 +9,7 @@ export class Digest {
 export class Reporter {
     constructor(nodes: import("./nodes.js").Nodes, prefix: string, name: string | undefined, patterns: string[]);
     send(digest: string, revision: number, rejection: string | undefined): void;
+    applying(addsKeys: boolean): void;
     close(): Promise<void>;
     #private;
 }

@@ -411,7 +411,7 @@ class BaseMirror(Mapping[str, Any]):
     def _follow(self, previous: dict[str, bytes] | None, stop: Signal) -> None:
         """Passes the newest state to the application, and only then reports it, so a report is never ahead."""
         apply, cache, rejection = self._consumer.apply, self._cache, None
-        retry_at, pause = math.inf, FIRST_RETRY
+        retry_at, pause, reported_keys = math.inf, FIRST_RETRY, 0
         while True:
             self._await(lambda: self._stream.position and not self._is_applied(), retry_at, stop)
             if self._closed or stop.fired:
@@ -423,6 +423,8 @@ class BaseMirror(Mapping[str, Any]):
             values = self._bytes(stored) if apply else {}
             is_new = values != previous  # a put of the same value, or to an overridden key, changes only the digest
             if apply and (is_new or time.monotonic() >= retry_at):
+                if self._reporter:
+                    self._reporter.applying(adds_keys=len(stored) > reported_keys)
                 error, logged = self._call(apply, stored), None if is_new else rejection
                 previous, rejection = values, None if error is None else _reason(error)
                 if rejection is not None and rejection != logged:
@@ -447,6 +449,7 @@ class BaseMirror(Mapping[str, Any]):
                     self._rejection = ""
             if self._reporter:
                 self._reporter.send(digest, revision if rejection is None else change, rejection)
+                reported_keys = len(stored)
             with self._changed:
                 self._applied, self._applied_revision, self._applied_expires = digest, revision, expires
                 self._changed.notify_all()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import functools
 import json
+import math
 import os
 import re
 import secrets
@@ -29,6 +30,7 @@ MIN_INTERVAL = 1.0  # between writes, so that a burst of changes costs few; see 
 RENEW_INTERVAL = 10.0
 CLOSE_TIMEOUT = 2.0
 MAX_NAME, MAX_REASON = 63, 300  # characters
+NO_DIGEST = "0-ffffffff"  # matches no set of keys, because the sum of no keys is 0
 PROCESS_ID = secrets.token_hex(8)  # containers can share both a host name and a PID
 
 _running: set[Reporter] = set()
@@ -72,6 +74,7 @@ class Reporter:
         self._name = (name or socket.gethostname())[:MAX_NAME]
         self._key = f"{prefix}.{re.sub('[^A-Za-z0-9_-]', '-', self._name)}.{os.getpid()}-{secrets.token_hex(2)}"
         self._newest: dict[str, object] = {}
+        self._renew_at, self._outdated_at = 0.0, math.inf  # from the latter on, the newest report matches no keys
         self._crash = ""  # why the process is exiting, if that is an error
         self._started = time.monotonic()
         self._news, self._done = threading.Event(), threading.Event()
@@ -86,7 +89,20 @@ class Reporter:
         if rejection is not None:
             report |= {"state": "failing", "reason": rejection[:MAX_REASON]}
         self._newest = report
+        self._outdated_at = math.inf  # last, so that an outdated report never becomes valid again
         self._news.set()
+
+    def applying(self, adds_keys: bool) -> None:
+        """Announces a call of apply, during which the store may return to the reported state.
+
+        Unless another report follows, this one stops matching: after a second if deleting the new keys would be enough,
+        and otherwise at its renewal, which would vouch for it after a restore.
+        """
+        if adds_keys and self._newest:
+            self._outdated_at = time.monotonic() + MIN_INTERVAL
+            self._news.set()
+        elif self._newest.get("state") == "ok":
+            self._outdated_at = self._renew_at
 
     def join(self, timeout: float) -> None:
         """Waits until the report is withdrawn, after the signal has fired."""
@@ -114,7 +130,13 @@ class Reporter:
         while True:
             self._news.clear()
             self._stop.check()
-            report = self._newest
+            now, outdated_at, report = time.monotonic(), self._outdated_at, self._newest
+            if now >= outdated_at:
+                report, outdated_at = report | {"digests": dict.fromkeys(self._patterns, NO_DIGEST)}, math.inf
+            if report == written and now < self._renew_at:
+                self._news.wait(min(self._renew_at, outdated_at) - now)
+                continue
+            self._renew_at = now + RENEW_INTERVAL - jitter(2)
             try:
                 if report != written or not self._renew(store, revision):
                     written = {}
@@ -127,7 +149,6 @@ class Reporter:
             log.recover()
             backoff.reset()
             self._stop.wait(MIN_INTERVAL)
-            self._news.wait(RENEW_INTERVAL - MIN_INTERVAL - jitter(2))
 
     def _withdraw(self, store: Store) -> None:
         """Deletes the report. After a crash it remains until it expires, so that a rollout sees a lost consumer."""
