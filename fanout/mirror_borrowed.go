@@ -56,7 +56,7 @@ func (b *borrowedValues) remove(e *Event) {
 
 // compact gives each entry its own value, if too much memory is wasted.
 func (b *borrowedValues) compact(entries *keytree.Tree[*Event]) {
-	if b.wasted <= b.live {
+	if b.wasted <= max(0, b.live) { // live omits the entries that a merger has loaded
 		return
 	}
 	before := entries.Copy()
