@@ -75,11 +75,12 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	edited := filepath.Join(dir, "k7000")
 	clitest.WriteFile(t, edited, "edited")
 	pending := func() bool { return true }
-	if d.drift(driftInterval, pending); d.index.cursor != 0 {
-		t.Errorf("a poll made a change wait for %d files", d.index.cursor)
+	cursor := d.index.cursor
+	if d.drift(driftInterval, pending); d.index.cursor != cursor {
+		t.Errorf("a poll made a change wait for %d files", d.index.cursor-cursor)
 	}
-	if d.drift(driftInterval/100, pending); d.index.cursor > driftFiles/100+1 {
-		t.Errorf("a poll that was behind made a change wait for %d files", d.index.cursor)
+	if d.drift(driftInterval/100, pending); d.index.cursor-cursor > driftFiles/100+1 {
+		t.Errorf("a poll that was behind made a change wait for %d files", d.index.cursor-cursor)
 	}
 	for range driftPolls {
 		d.drift(driftInterval, pending)
@@ -94,5 +95,13 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	change(fanout.Put, "first")
 	if clitest.ReadFile(edited) != "" {
 		t.Error("after the list was removed, a missing file was not restored")
+	}
+
+	for i := range keys / 2 { // as if somebody ran rm k[0-3]*
+		os.Remove(filepath.Join(dir, fmt.Sprintf("k%04d", i)))
+	}
+	change(fanout.Put, "first")
+	if _, err := os.Stat(filepath.Join(dir, "k3999")); err != nil {
+		t.Errorf("the command would run with half of the files missing: %v", err)
 	}
 }

@@ -21,9 +21,10 @@ import (
 
 var hooks = fanout.Internal(private.Key{})
 
-// smallDirectory is the number of files up to which each change inspects all of them for drift, so
-// that the check and the command never see any. Larger directories rely on the poll.
-const smallDirectory = 200
+// Up to smallDirectory files, each change inspects all of them for drift, so that the check and the
+// command never see any. A larger directory relies on the poll, and on a sample, which reveals a
+// mistake that has hit many files.
+const smallDirectory, driftSample = 200, 16
 
 // keyFile is a key and its file.
 type keyFile struct {
@@ -77,6 +78,15 @@ func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, more func() b
 		}
 	}
 	return drifted
+}
+
+// sample inspects the files that a change should not leave to the poll.
+func (x *dirIndex) sample(in *inspector, owner *atomicfile.Owner) {
+	inspected := 0
+	x.inspect(in, owner, func() bool {
+		inspected++
+		return inspected <= driftSample || len(x.files) <= smallDirectory
+	})
 }
 
 // poll inspects the files that have fallen due in the elapsed time. It stops early for a pending
