@@ -128,9 +128,9 @@ func (w *window) measure(now, waitingSince time.Time) (size, pending int64) {
 	return max(minWindow, last.sent-w.echoes[0].sent), w.sent.Load() - last.sent
 }
 
-// count adds an event that was just published. After each quarter of the window it calls sendMark,
-// and waits until there is room, or mustHurry returns true. Without mayWait, it leaves the waiting to
-// a later call.
+// count adds an event that was just published. At least four times per window, it calls
+// sendMark, and waits until there is room, or mustHurry returns true. Without mayWait, it leaves the
+// waiting to a later call.
 func (w *window) count(ctx context.Context, bytes int, mayWait bool, sendMark func() error, mustHurry func() bool) error {
 	catchUp := mayWait && w.overdue
 	if w.sent.Add(int64(bytes)) < w.nextMark && !catchUp {
@@ -138,7 +138,7 @@ func (w *window) count(ctx context.Context, bytes int, mayWait bool, sendMark fu
 	}
 	began := time.Now()
 	size, pending := w.measure(began, began)
-	w.nextMark = w.sent.Load() + size/4
+	w.nextMark = w.sent.Load() + min(size/4, minWindow) // the window may have shrunk by then
 	full := pending > size && !mustHurry()
 	if full || began.Sub(w.marked) >= markPause {
 		w.marked = began

@@ -175,6 +175,30 @@ func TestWindowFollowsTheRoutesRate(t *testing.T) {
 	}
 }
 
+// TestEarlierBurstDoesNotWidenTheWindow: it may have been fast only because nobody watched its keys.
+func TestEarlierBurstDoesNotWidenTheWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWindow(maxEchoWait)
+		w.receive(&nats.Msg{Reply: w.mark()})
+		w.sent.Store(100 << 20)
+		w.receive(&nats.Msg{Reply: w.mark()})
+		send := func() {
+			if err := w.count(t.Context(), 1000, true, func() error { return nil }, func() bool { return false }); err != nil {
+				t.Fatal(err)
+			}
+		}
+		send()
+		time.Sleep(time.Minute)
+		events := 0
+		for began := time.Now(); time.Since(began) == 0; events++ {
+			send()
+		}
+		if events > 2*minWindow/1000 {
+			t.Errorf("%d events of 1 kB were published without an echo", events)
+		}
+	})
+}
+
 // TestFullWindowLeavesRoom models a route of 100 kB/s, which a long burst must neither fill all the
 // time nor leave idle for long.
 func TestFullWindowLeavesRoom(t *testing.T) {
