@@ -10,6 +10,7 @@ import (
 	"net/http/httputil"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -88,6 +89,19 @@ func TestFailoverWithoutDNS(t *testing.T) {
 			})
 		}
 	})
+}
+
+// TestSpareNamesAreLookedUpOneAtATime: Node.js runs only two lookups at once, so two that hang would
+// keep fetch from connecting to a node that works.
+func TestSpareNamesAreLookedUpOneAtATime(t *testing.T) {
+	t.Parallel()
+	n := startNamedNodes(t, javascript, 3, options{}, "SILENT_NAME=n2.test")
+	n.do("put", "a", "1")
+	n.awaitLog("looked up n2.test")
+	n.do("get", "a")
+	if log := n.stderr.String(); strings.Contains(log, "n3.test") {
+		t.Errorf("log = %q, want no lookup of n3.test while that of n2.test hangs", log)
+	}
 }
 
 // TestRemovedNameIsNotDialed: "no such host" is an answer, and the name's last address may now

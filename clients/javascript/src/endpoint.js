@@ -1,8 +1,11 @@
 // A URL, and the addresses that its host name stands for.
 
+import { waitAtMost } from "./background.js";
+
 const maxLookup = 200; // how long a retry waits for the resolver, which may hang
 const minLookupPause = 1000; // lets retries use the answer of a slow resolver
 const refreshInterval = 60_000;
+const refreshDelay = 1000; // spares short scripts, because Node.js cannot exit during a lookup
 
 const global = /** @type {any} */ (globalThis);
 const sharedDispatcher = Symbol.for("undici.globalDispatcher.1");
@@ -18,6 +21,9 @@ const sharedDispatcher = Symbol.for("undici.globalDispatcher.1");
  * host", because the old address may now belong to someone else.
  */
 export class Endpoint {
+  /** @type {Endpoint[]} to be refreshed one at a time: Node.js runs only two lookups at once, and fetch needs one */
+  static #due = [];
+
   /** The number of nodes behind the name, as far as it is known. */
   size = 1;
 
@@ -29,7 +35,8 @@ export class Endpoint {
   #failed = [];
   #unanswered = false; // the latest lookup has failed or is overdue
   #lookupEnded = -Infinity; // Infinity while one is in flight
-  #lookup = Promise.resolve();
+  #query = Promise.resolve(); // resolves when the latest lookup has ended
+  #lookup = Promise.resolve(); // also resolves when it is overdue
   #name; // "" for an IP address
 
   /** @param {string} url */
@@ -48,29 +55,13 @@ export class Endpoint {
 
   /** Keeps the addresses current, because fetch does not share the results of its own lookups. */
   refresh() {
-    this.lookUp(refreshInterval);
+    if (!this.#mayLookUp(refreshInterval) || Endpoint.#due.includes(this)) return;
+    if (Endpoint.#due.push(this) === 1) Endpoint.#refreshNext(refreshDelay);
   }
 
-  /** Looks up the name unless the last lookup is recent. Resolves when the lookup has ended or is overdue. */
-  lookUp(maxAge = minLookupPause) {
-    if (!this.#name || performance.now() - this.#lookupEnded < maxAge) return this.#lookup;
-    const dns = global[sharedDispatcher] && global.process?.getBuiltinModule?.("node:dns");
-    if (!dns) return this.#lookup;
-    this.#lookupEnded = Infinity;
-    this.#lookup = new Promise(resolve => {
-      const timer = setTimeout(() => {
-        this.#unanswered = true;
-        resolve();
-      }, maxLookup);
-      dns.lookup(this.#name, { all: true }, (/** @type {any} */ error, /** @type {{address: string}[]} */ found) => {
-        this.#lookupEnded = performance.now();
-        this.#unanswered = Boolean(error) && error.code !== "ENOTFOUND";
-        if (!this.#unanswered) this.#adopt(error ? [] : found.map(entry => entry.address));
-        clearTimeout(timer);
-        resolve();
-      });
-    });
-    return this.#lookup;
+  /** Finds out whether the last addresses are needed, if there are any. */
+  async checkDNS() {
+    if (this.#known.length > 0) await this.#lookUp();
   }
 
   /**
@@ -86,7 +77,7 @@ export class Endpoint {
       this.#pinned = undefined;
       return;
     }
-    await this.lookUp();
+    await this.#lookUp();
     if (pinned === this.#pinned) this.#choose(); // unless another request already has
   }
 
@@ -106,6 +97,41 @@ export class Endpoint {
       return dispatcher.dispatch(redirected ? request : routed, handler);
     };
     return { dispatcher: { dispatch } };
+  }
+
+  /** @param {number} delay */
+  static #refreshNext(delay) {
+    const timer = global.setTimeout(async () => {
+      const [endpoint] = Endpoint.#due;
+      endpoint.#lookUp();
+      await endpoint.#query;
+      Endpoint.#due.shift();
+      if (Endpoint.#due.length > 0) Endpoint.#refreshNext(0);
+    }, delay);
+    timer.unref?.();
+  }
+
+  /** @param {number} maxAge of the last lookup */
+  #mayLookUp(maxAge) {
+    return this.#name && performance.now() - this.#lookupEnded >= maxAge && resolver();
+  }
+
+  /** Looks up the name unless the last lookup is recent. Resolves when the lookup has ended or is overdue. */
+  #lookUp() {
+    if (!this.#mayLookUp(minLookupPause)) return this.#lookup;
+    this.#lookupEnded = Infinity;
+    this.#query = new Promise(resolve => {
+      resolver().lookup(this.#name, { all: true }, (/** @type {any} */ error, /** @type {{address: string}[]} */ found) => {
+        this.#lookupEnded = performance.now();
+        this.#unanswered = Boolean(error) && error.code !== "ENOTFOUND";
+        if (!this.#unanswered) this.#adopt(error ? [] : found.map(entry => entry.address));
+        resolve();
+      });
+    });
+    this.#lookup = waitAtMost(maxLookup, this.#query).then(() => {
+      this.#unanswered ||= this.#lookupEnded === Infinity;
+    });
+    return this.#lookup;
   }
 
   /** @param {string[]} answer */
@@ -130,6 +156,11 @@ export class Endpoint {
   #markFailed(addresses) {
     this.#failed = [...this.#failed.filter(address => !addresses.includes(address)), ...addresses];
   }
+}
+
+/** Returns node:dns, unless this runtime's fetch cannot be sent to an address. */
+function resolver() {
+  return global[sharedDispatcher] && global.process?.getBuiltinModule?.("node:dns");
 }
 
 /** @param {string} address */

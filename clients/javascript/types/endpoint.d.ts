@@ -1,10 +1,12 @@
 export class Endpoint {
+    static "__#11@#due": Endpoint[];
+    static "__#11@#refreshNext"(delay: number): void;
     constructor(url: string);
     size: number;
     url: string;
     get address(): string | undefined;
     refresh(): void;
-    lookUp(maxAge?: number): Promise<void>;
+    checkDNS(): Promise<void>;
     leave(address: string | undefined, failure: "stuck" | "refused" | "other"): Promise<void>;
     route(address: string | undefined, dispatcher?: any): {
         dispatcher?: undefined;

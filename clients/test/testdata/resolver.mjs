@@ -5,7 +5,8 @@ import dns from "node:dns";
 import { readFileSync } from "node:fs";
 
 dns.lookup = (host, { all }, done) => {
-  const fault = readFileSync(process.env.DNS_FAULT, "utf8"), address = `127.0.0.${host[1]}`;
+  const address = `127.0.0.${host[1]}`;
+  const fault = host === process.env.SILENT_NAME ? "silent" : readFileSync(process.env.DNS_FAULT, "utf8");
   console.error(`looked up ${host}`);
   if (fault === "silent") return;
   const error = fault ? Object.assign(new Error(fault), { code: fault === "removed" ? "ENOTFOUND" : "EAI_AGAIN" }) : null;
