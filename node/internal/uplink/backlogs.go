@@ -196,28 +196,45 @@ func isCrowded(clients table) bool {
 	return busy > 1
 }
 
-// routeGrace is for how long a route may be busy without a break. Replies wait in the same queue, so
-// a route that is behind for longer had better be closed.
-const routeGrace = 6 * time.Second
+const (
+	// routeGrace is for how long a route may be busy without a break. Replies wait in the same queue,
+	// so a route that is behind for longer had better be closed.
+	routeGrace = 6 * time.Second
+
+	// heardTime is the interval of a route's pings.
+	heardTime = 500 * time.Millisecond
+)
 
 // routeState is a route as the last sample has found it.
 type routeState struct {
-	tcp  tcpsock.State
-	idle time.Time // when it last had neither a backlog nor an unanswered ping
+	tcp   tcpsock.State
+	idle  time.Time // when it last had neither a backlog nor an unanswered ping
+	heard time.Time // when something last arrived on it
 }
 
-// next returns the route's state after another sample, and whether it deserves more time. It does
-// if a large revision is crossing it as fast as the network allows, because pings and pongs wait
-// behind that. A route gets none if its receiver cannot keep up. Nor does it while a node other than
-// the leader has data queued on it, because a former leader's events must not arrive after its
-// successor's.
-func (last routeState) next(now time.Time, pings int, tcp tcpsock.State, unread, queued int64, leader bool) (s routeState, busy bool) {
-	s = routeState{tcp, last.idle}
+// next returns the route's state after another sample, and whether its pings and its flush deserve
+// more time. Pings and pongs wait behind a large revision while it crosses the network, and while the
+// follower delivers it to its subscribers. Only the first also extends the flush, so that a follower
+// that cannot keep up takes little of the leader's memory.
+//
+// A route gets no more time while a node other than the leader has data queued on it, because a
+// former leader's events must not arrive after its successor's.
+func (last routeState) next(now time.Time, pings int, tcp tcpsock.State, unread, queued int64, leader bool) (s routeState, forget, renew bool) {
+	s = routeState{tcp, last.idle, last.heard}
+	received := tcp.Received - last.tcp.Received
+	if received > 0 {
+		s.heard = now
+	}
 	if pings == 0 && !tcp.Waiting || s.idle.IsZero() {
-		return routeState{tcp, now}, false
+		s.idle = now
+		return s, false, false
+	}
+	if now.Sub(s.idle) >= routeGrace || !leader && queued >= fitsSocket {
+		return s, false, false
 	}
 	const packet = 1 << 10 // more than pings and beacons
 	sending := leader && tcp.Waiting && tcp.Acknowledged-last.tcp.Acknowledged > packet
-	receiving := (leader || queued < fitsSocket) && unread < fitsSocket && tcp.Received-last.tcp.Received > packet
-	return s, (sending || receiving) && now.Sub(s.idle) < routeGrace
+	receiving := unread < fitsSocket && received > packet
+	delivering := unread > 0 || leader && now.Sub(s.heard) < heardTime
+	return s, sending || receiving || delivering, sending || receiving
 }

@@ -153,27 +153,41 @@ func TestWhoIsStraggling(t *testing.T) {
 
 func TestWhichRouteIsBusy(t *testing.T) {
 	sending, receiving := tcpsock.State{Acknowledged: 50_000, Waiting: true}, tcpsock.State{Received: 50_000}
+	ping := tcpsock.State{Received: 6}
 	for name, c := range map[string]struct {
-		tcp          tcpsock.State
-		unread       int64
-		queued       int64
-		lasted       time.Duration
-		leader, want bool
+		tcp                   tcpsock.State
+		unread                int64
+		queued                int64
+		lasted                time.Duration
+		leader, forget, renew bool
 	}{
-		"the leader sends":               {tcp: sending, leader: true, want: true},
-		"it has been sending for long":   {tcp: sending, leader: true, lasted: routeGrace},
-		"a former leader sends":          {tcp: sending},
-		"the follower is cut off":        {tcp: tcpsock.State{Waiting: true}, leader: true},
-		"the follower reads slowly":      {tcp: tcpsock.State{Acknowledged: 50_000}, leader: true},
-		"a follower receives":            {tcp: receiving, want: true},
-		"a former leader also receives":  {tcp: receiving, queued: 100_000},
-		"the leader also receives":       {tcp: receiving, queued: 100_000, leader: true, want: true},
-		"a follower cannot keep up":      {tcp: receiving, unread: 100_000},
-		"a follower receives only pings": {tcp: tcpsock.State{Received: 6}},
+		"the leader sends":                 {tcp: sending, leader: true, forget: true, renew: true},
+		"it has been sending for long":     {tcp: sending, leader: true, lasted: routeGrace},
+		"a former leader sends":            {tcp: sending},
+		"a former leader gets a ping":      {tcp: ping},
+		"the follower is cut off":          {tcp: tcpsock.State{Waiting: true}, leader: true},
+		"the follower is frozen":           {tcp: tcpsock.State{Acknowledged: 50_000}, leader: true},
+		"the follower is behind but pings": {tcp: ping, queued: 100_000, leader: true, forget: true},
+		"a follower receives":              {tcp: receiving, forget: true, renew: true},
+		"a former leader also receives":    {tcp: receiving, queued: 100_000},
+		"the leader also receives":         {tcp: receiving, queued: 100_000, leader: true, forget: true, renew: true},
+		"a follower delivers a burst":      {unread: 100_000, forget: true},
+		"a follower cannot keep up":        {tcp: receiving, unread: 100_000, lasted: routeGrace},
 	} {
 		last := routeState{idle: time.Now()}
-		if _, got := last.next(last.idle.Add(c.lasted), 2, c.tcp, c.unread, c.queued, c.leader); got != c.want {
-			t.Errorf("%s: the route gets more time: %v, want %v", name, got, c.want)
+		if _, forget, renew := last.next(last.idle.Add(c.lasted), 2, c.tcp, c.unread, c.queued, c.leader); forget != c.forget || renew != c.renew {
+			t.Errorf("%s: the pings and the flush get more time: %v and %v, want %v and %v", name, forget, renew, c.forget, c.renew)
+		}
+	}
+}
+
+// TestSilentFollowerGetsNoMoreTime: its last ping counts only until the next one is due.
+func TestSilentFollowerGetsNoMoreTime(t *testing.T) {
+	began, ping := time.Now(), tcpsock.State{Received: 6}
+	s, _, _ := routeState{idle: began}.next(began, 1, ping, 0, 0, true)
+	for silence, want := range map[time.Duration]bool{heardTime / 2: true, heardTime: false} {
+		if _, forget, _ := s.next(began.Add(silence), 2, ping, 0, 0, true); forget != want {
+			t.Errorf("after %v of silence, the pings are forgotten: %v, want %v", silence, forget, want)
 		}
 	}
 }

@@ -402,9 +402,11 @@ func (m *Monitor) checkRoute(r *row, now time.Time, leader bool) {
 	if r.route.idle.IsZero() {
 		tcpsock.ResendSooner(r.Socket)
 	}
-	var busy bool
-	if r.route, busy = r.route.next(now, r.Pings, r.tcp, tcpsock.Unread(r.Socket), tcpsock.Queued(r.Socket), leader); busy {
+	var forget, renew bool
+	if r.route, forget, renew = r.route.next(now, r.Pings, r.tcp, tcpsock.Unread(r.Socket), tcpsock.Queued(r.Socket), leader); forget {
 		r.ForgetPings()
+	}
+	if renew {
 		r.renewDeadline(now.Add(m.o.Limits.RouteWrite))
 	}
 }
