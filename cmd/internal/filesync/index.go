@@ -80,13 +80,17 @@ func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, more func() b
 	return drifted
 }
 
-// sample inspects the files that a change should not leave to the poll.
+// sample inspects the files that a change should not leave to the poll. In a large directory, it
+// only compares the sizes of a few, unless one differs.
 func (x *dirIndex) sample(in *inspector, owner *atomicfile.Owner) {
-	inspected := 0
-	x.inspect(in, owner, func() bool {
-		inspected++
-		return inspected <= driftSample || len(x.files) <= smallDirectory
-	})
+	suspect := len(x.files) <= smallDirectory
+	for i := 0; i < driftSample && !suspect; i++ {
+		f := &x.files[i*len(x.files)/driftSample]
+		path := filepath.Join(in.path, f.name)
+		info, err := os.Stat(path)
+		suspect = (err != nil || info.Size() != int64(len(f.event.Value))) && !in.repairs.ignores(path)
+	}
+	x.inspect(in, owner, func() bool { return suspect })
 }
 
 // poll inspects the files that have fallen due in the elapsed time. It stops early for a pending
