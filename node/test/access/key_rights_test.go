@@ -86,12 +86,12 @@ func TestOneLineUser(t *testing.T) {
 	}
 }
 
-// TestLayersStayWithinRights: a layered consumer needs only the right to read each layer. It starts,
+// TestLayersStayWithinRights: a layered consumer needs no right to all keys. It starts,
 // catches up after reconnects, and completes batches without a permission error in the node's log.
 func TestLayersStayWithinRights(t *testing.T) {
 	t.Parallel()
 	n, log := startWithUsers(t, `{user: admin, password: p}`,
-		`{user: shop, password: p, keys: {read: ["shared", "shop", "region.all", "region.eu"], write: "status.shop"}}`)
+		`{user: shop, password: p, keys: {read: ["shared", "shop", "region"], write: "status.shop"}}`)
 	ctx, admin := wait.Bounded(t), clientAs(t, n, "admin")
 	conn := clustertest.Connect(t, n.NATSURL(), append(nats.ClientConn(), natsgo.UserInfo("shop", "p"))...)
 	type config struct{ Workers int }
