@@ -37,7 +37,7 @@ const (
 // events. The rest of a burst waits in the ring instead; see ADR 58.
 //
 // Each progress message carries a mark: the bytes of the events before it. The mark is echoed when
-// the first other server delivers it to this node, so one slow or dead server delays nothing.
+// the first other server delivers it to this node, so one slow or dead server does not fill it.
 type window struct {
 	prefix  string        // of this session's marks
 	timeout time.Duration // maxEchoWait, except in tests

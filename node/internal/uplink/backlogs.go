@@ -217,15 +217,15 @@ type routeState struct {
 // follower delivers it to its subscribers. Only the first also extends the flush, so that a follower
 // that cannot keep up takes little of the leader's memory.
 //
-// A route gets no more time while a node other than the leader has data queued on it, because a
-// former leader's events must not arrive after its successor's.
+// A route gets no more time while a node other than the leader has data queued on it, so that a
+// former leader does not keep sending events after its successor's.
 func (last routeState) next(now time.Time, pings int, tcp tcpsock.State, unread, queued int64, leader bool) (s routeState, forget, renew bool) {
 	s = routeState{tcp, last.idle, last.heard}
 	received := tcp.Received - last.tcp.Received
 	if received > 0 {
 		s.heard = now
 	}
-	if pings == 0 && !tcp.Waiting || s.idle.IsZero() {
+	if pings == 0 && !tcp.Waiting && unread < fitsSocket || s.idle.IsZero() {
 		s.idle = now
 		return s, false, false
 	}

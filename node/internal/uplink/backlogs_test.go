@@ -181,6 +181,19 @@ func TestWhichRouteIsBusy(t *testing.T) {
 	}
 }
 
+// TestLatePongsDoNotExtendTheGrace: in a lasting overload, the renewals of locks would wait ever longer.
+func TestLatePongsDoNotExtendTheGrace(t *testing.T) {
+	began := time.Now()
+	s := routeState{idle: began}
+	for lasted := time.Second; lasted <= routeGrace; lasted += time.Second {
+		var forget bool
+		pings := int(lasted / time.Second % 3)
+		if s, forget, _ = s.next(began.Add(lasted), pings, tcpsock.State{}, 100_000, 0, false); forget != (lasted < routeGrace) {
+			t.Errorf("after %v with unread data, the pings are forgotten: %v", lasted, forget)
+		}
+	}
+}
+
 // TestSilentFollowerGetsNoMoreTime: its last ping counts only until the next one is due.
 func TestSilentFollowerGetsNoMoreTime(t *testing.T) {
 	began, ping := time.Now(), tcpsock.State{Received: 6}
