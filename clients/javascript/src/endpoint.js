@@ -10,6 +10,9 @@ const refreshDelay = 1000; // spares short scripts, because Node.js cannot exit 
 const global = /** @type {any} */ (globalThis);
 const sharedDispatcher = Symbol.for("undici.globalDispatcher.1");
 
+/** @type {Endpoint[]} to be refreshed one at a time: Node.js runs only two lookups at once, and fetch needs one */
+const due = [];
+
 /**
  * Lets fetch connect by name, unless that is stuck: one name may stand for all nodes, and the host of a frozen node still
  * accepts connections. Then it pins another address, which needs Node.js 20.16.
@@ -21,9 +24,6 @@ const sharedDispatcher = Symbol.for("undici.globalDispatcher.1");
  * host", because the old address may now belong to someone else.
  */
 export class Endpoint {
-  /** @type {Endpoint[]} to be refreshed one at a time: Node.js runs only two lookups at once, and fetch needs one */
-  static #due = [];
-
   /** The number of nodes behind the name, as far as it is known. */
   size = 1;
 
@@ -55,8 +55,8 @@ export class Endpoint {
 
   /** Keeps the addresses current, because fetch does not share the results of its own lookups. */
   refresh() {
-    if (!this.#mayLookUp(refreshInterval) || Endpoint.#due.includes(this)) return;
-    if (Endpoint.#due.push(this) === 1) Endpoint.#refreshNext(refreshDelay);
+    if (!this.#mayLookUp(refreshInterval) || due.includes(this)) return;
+    if (due.push(this) === 1) this.#refreshSoon(refreshDelay);
   }
 
   /** Finds out whether the last addresses are needed, if there are any. */
@@ -100,13 +100,12 @@ export class Endpoint {
   }
 
   /** @param {number} delay */
-  static #refreshNext(delay) {
+  #refreshSoon(delay) {
     const timer = global.setTimeout(async () => {
-      const [endpoint] = Endpoint.#due;
-      endpoint.#lookUp();
-      await endpoint.#query;
-      Endpoint.#due.shift();
-      if (Endpoint.#due.length > 0) Endpoint.#refreshNext(0);
+      this.#lookUp();
+      await this.#query;
+      due.shift();
+      if (due.length > 0) due[0].#refreshSoon(0);
     }, delay);
     timer.unref?.();
   }

@@ -1,6 +1,4 @@
 export class Endpoint {
-    static "__#11@#due": Endpoint[];
-    static "__#11@#refreshNext"(delay: number): void;
     constructor(url: string);
     size: number;
     url: string;
