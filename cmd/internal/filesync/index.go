@@ -21,8 +21,8 @@ import (
 
 var hooks = fanout.Internal(private.Key{})
 
-// Up to smallDirectory files, each change inspects all of them for drift, so that the check and the
-// command never see any. A larger directory relies on the poll, and on a sample, which reveals a
+// Up to smallDirectory files, each change looks at all of them for drift, so that the check and the
+// command do not see any. A larger directory relies on the poll, and on a sample, which reveals a
 // mistake that has hit many files.
 const smallDirectory, driftSample = 200, 16
 
@@ -30,6 +30,7 @@ const smallDirectory, driftSample = 200, 16
 type keyFile struct {
 	event    *fanout.Event
 	name     string
+	written  stamp // after the last write, when it may still change unnoticed; see timestampStep
 	verified stamp // with which the file last held the value of event
 }
 
@@ -80,17 +81,29 @@ func (x *dirIndex) inspect(in *inspector, owner *atomicfile.Owner, more func() b
 	return drifted
 }
 
-// sample inspects the files that a change should not leave to the poll. In a large directory, it
-// only compares the sizes of a few, unless one differs.
+// sample inspects all files if one has been touched since it was written or verified. In a large
+// directory, it looks at only a few. An edit that has kept a file's stamp is left to the poll.
 func (x *dirIndex) sample(in *inspector, owner *atomicfile.Owner) {
-	suspect := len(x.files) <= smallDirectory
-	for i := 0; i < driftSample && !suspect; i++ {
-		f := &x.files[i*len(x.files)/driftSample]
-		path := filepath.Join(in.path, f.name)
-		info, err := os.Stat(path)
-		suspect = (err != nil || info.Size() != int64(len(f.event.Value))) && !in.repairs.ignores(path)
+	step, touched := 1, false
+	if len(x.files) > smallDirectory {
+		step = len(x.files) / driftSample
 	}
-	x.inspect(in, owner, func() bool { return suspect })
+	for i := 0; i < len(x.files) && !touched; i += step {
+		f := &x.files[i]
+		path := filepath.Join(in.path, f.name)
+		now := stampOf(path)
+		touched = (now == stamp{} || now != f.written && now != f.verified) && (step == 1 || !in.repairs.ignores(path))
+	}
+	x.inspect(in, owner, func() bool { return touched })
+}
+
+// noteWritten records the stamps of the files in d, unless they may have been left unrepaired.
+func (x *dirIndex) noteWritten(dir string, d delta, repairs *repairer) {
+	for _, f := range slices.Concat(d.added, d.existing) {
+		if path := filepath.Join(dir, f.name); !repairs.ignores(path) {
+			x.files[x.position(f.event.Key)].written = stampOf(path)
+		}
+	}
 }
 
 // poll inspects the files that have fallen due in the elapsed time. It stops early for a pending
