@@ -22,7 +22,7 @@ import (
 var hooks = fanout.Internal(private.Key{})
 
 // Up to smallDirectory files, each change looks at all of them for drift, so that the check and the
-// command do not see any. A larger directory relies on the poll, and on a sample, which reveals a
+// command rarely see any. A larger directory relies on the poll, and on a sample, which reveals a
 // mistake that has hit many files.
 const smallDirectory, driftSample = 200, 16
 
