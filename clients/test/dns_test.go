@@ -91,7 +91,7 @@ func TestFailoverWithoutDNS(t *testing.T) {
 	})
 }
 
-// TestSpareNamesAreLookedUpOneAtATime: Node.js runs only two lookups at once, so two that hang would
+// TestSpareNamesAreLookedUpOneAtATime: Node.js runs only two lookups at a time, so two that hang would
 // keep fetch from connecting to a node that works.
 func TestSpareNamesAreLookedUpOneAtATime(t *testing.T) {
 	t.Parallel()

@@ -10,7 +10,7 @@ const refreshDelay = 1000; // spares short scripts, because Node.js cannot exit 
 const global = /** @type {any} */ (globalThis);
 const sharedDispatcher = Symbol.for("undici.globalDispatcher.1");
 
-/** @type {Endpoint[]} to be refreshed one at a time: Node.js runs only two lookups at once, and fetch needs one */
+/** @type {Endpoint[]} to be refreshed in turn: Node.js runs only two lookups at a time, and fetch needs one */
 const due = [];
 
 /**

@@ -90,8 +90,24 @@ func TestOneLineUser(t *testing.T) {
 // catches up after reconnects, and completes batches without a permission error in the node's log.
 func TestLayersStayWithinRights(t *testing.T) {
 	t.Parallel()
+	if lines := followLayers(t, `"region"`); lines != nil {
+		t.Errorf("the node logged %q, want no such line", lines)
+	}
+}
+
+// TestSiblingLayersAreDeniedOnce: with a right for each, only their first shared catch-up is denied.
+func TestSiblingLayersAreDeniedOnce(t *testing.T) {
+	t.Parallel()
+	if lines := followLayers(t, `"region.all", "region.eu"`); len(lines) > 2 { // for any node, and for the leader
+		t.Errorf("the node logged %q, want the denials of one catch-up at most", lines)
+	}
+}
+
+// followLayers checks that a consumer with these rights to the regions stays current across
+// reconnects, and returns the node's permission errors.
+func followLayers(t *testing.T, regions string) (violations []string) {
 	n, log := startWithUsers(t, `{user: admin, password: p}`,
-		`{user: shop, password: p, keys: {read: ["shared", "shop", "region"], write: "status.shop"}}`)
+		`{user: shop, password: p, keys: {read: ["shared", "shop", `+regions+`], write: "status.shop"}}`)
 	ctx, admin := wait.Bounded(t), clientAs(t, n, "admin")
 	conn := clustertest.Connect(t, n.NATSURL(), append(nats.ClientConn(), natsgo.UserInfo("shop", "p"))...)
 	type config struct{ Workers int }
@@ -115,9 +131,7 @@ func TestLayersStayWithinRights(t *testing.T) {
 			t.Fatalf("WaitApplied = %v with %d workers, want %d", err, settings.Get().Workers, workers)
 		}
 	}
-	if lines := log.Lines("Violation"); lines != nil {
-		t.Errorf("the node logged %q, want no such line", lines)
-	}
+	return log.Lines("Violation")
 }
 
 // TestWritesStayInScope tries to change keys outside the writable prefixes, by every route.
