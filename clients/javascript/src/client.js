@@ -10,7 +10,7 @@ import { hostName } from "./report.js";
 import { Store, defaultSilence } from "./store.js";
 import { Watch } from "./watch.js";
 
-const version = "0.20.0";
+const version = "0.21.0";
 const maxTimeout = 240_000; // nodes deduplicate retries for five minutes
 const defaultTTL = 15_000;
 

@@ -19,7 +19,7 @@ from .nodes import Limits, Nodes
 from .store import Store
 from .watch import Feed, Watch
 
-_VERSION = "0.20.0"
+_VERSION = "0.21.0"
 MAX_TIMEOUT = 240  # nodes deduplicate retries for five minutes
 MAX_AUTHOR = 128  # bytes
 
