@@ -2,16 +2,21 @@
 // receive them, and neither may import the other.
 package keyhistory
 
-import "time"
+import (
+	"time"
+
+	"github.com/watchcast/watchcast/internal/form"
+)
 
 // Version is one change of a key. A put of the current value is not a change, so the newest
 // version's revision can be lower than the key's.
 type Version struct {
-	Kind     Kind
-	Value    []byte // nil unless Kind is Put
-	Revision uint64
-	Time     time.Time // when the leader appended the change to its log, in UTC
-	Author   Author
+	Kind      Kind
+	Value     []byte // nil unless Kind is Put
+	Revision  uint64
+	Time      time.Time // when the leader appended the change to its log, in UTC
+	Author    Author
+	form.Form // zero unless Kind is Put
 }
 
 // Kind is the kind of change that produced a [Version].
@@ -34,4 +39,6 @@ type Author struct {
 	Name string
 	// Verified means that a node authenticated the name. Otherwise it is only the client's claim.
 	Verified bool
+	// Message is what the author said about the change, in at most 256 bytes of text.
+	Message string
 }

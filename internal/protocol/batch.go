@@ -187,11 +187,11 @@ func badBatch(format string, args ...any) *Error {
 }
 
 func (w wireOperation) decode() (Operation, error) {
-	i := slices.IndexFunc(forms, func(f form) bool { return f.name == strings.ToLower(w.Op) })
+	i := slices.IndexFunc(shapes, func(f shape) bool { return f.name == strings.ToLower(w.Op) })
 	if i < 0 {
 		return Operation{}, &Error{CodeBadRequest, fmt.Sprintf("op is %.20q; use put, delete, renew, check or unchanged", w.Op)}
 	}
-	f, twice := &forms[i], w.Value != nil && w.Base64 != nil
+	f, twice := &shapes[i], w.Value != nil && w.Base64 != nil
 	if twice || !f.value.allows(w.Value != nil || w.Base64 != nil) || !f.ttl.allows(w.TTL != nil) || !f.ifRev.allows(w.IfRev != nil) {
 		return Operation{}, &Error{CodeBadRequest, f.usage}
 	}
@@ -217,8 +217,8 @@ func (w wireOperation) decode() (Operation, error) {
 	return o, o.CheckKeepTTL()
 }
 
-// target returns the key or prefix of an operation of the form f, and the revision of its condition.
-func (w wireOperation) target(f *form) (key string, revision *uint64, err error) {
+// target returns the key or prefix of an operation of the shape f, and the revision of its condition.
+func (w wireOperation) target(f *shape) (key string, revision *uint64, err error) {
 	if f.kind.Kind == OpUnchanged {
 		if w.Key != "" || w.Match == nil || w.Since == nil {
 			return "", nil, &Error{CodeBadRequest, f.usage}

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/form"
 )
 
 // Limits of the reply to a list or since request (kv.list, kv.since), which is sent in chunks.
@@ -160,17 +161,19 @@ type Change struct {
 	// TTL is the remaining TTL of a Put. It is 0, and "-" on the wire, if the key does not expire
 	// or the time is not known.
 	TTL time.Duration
+	// Form is that of a Put. It is sent in [HeaderForms].
+	form.Form
 }
 
 // ChangeOf returns the change that an event reports, without a TTL. It shares the event's value.
 func ChangeOf(e fanout.Event) Change {
-	return Change{Op: e.Op, Key: e.Key, Value: e.Value, Revision: e.Revision, Time: e.Time}
+	return Change{Op: e.Op, Key: e.Key, Value: e.Value, Revision: e.Revision, Time: e.Time, Form: e.Form}
 }
 
 // EventOf returns a change as an event, without a previous value or revision. It shares the
 // change's value.
 func EventOf(c Change) fanout.Event {
-	return fanout.Event{Op: c.Op, Key: c.Key, Value: c.Value, Revision: c.Revision, Time: c.Time}
+	return fanout.Event{Op: c.Op, Key: c.Key, Value: c.Value, Revision: c.Revision, Time: c.Time, Form: c.Form}
 }
 
 // AppendChange appends the encoding of c to dst and returns the extended slice.

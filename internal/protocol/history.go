@@ -25,6 +25,10 @@ const (
 	HeaderAtRev = "Kv-At-Rev"
 	// HeaderPurge is "true" in a delete request that also drops the key's history.
 	HeaderPurge = "Kv-Purge"
+	// PurgeHistory as the value of HeaderPurge drops only the older versions, and keeps the key.
+	PurgeHistory = "history"
+	// HeaderMessage is recorded in the history, beside the author of a write.
+	HeaderMessage = "Kv-Message"
 	// HeaderAuthor names the author of a write, over NATS and HTTP.
 	HeaderAuthor = "Watch-Author"
 )

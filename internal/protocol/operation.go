@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/keyhistory"
 )
 
@@ -36,13 +37,14 @@ type Operation struct {
 	Kind       OperationKind // the zero value is a put or a delete
 	KeepTTL    bool          // a put keeps the key's deadline, if it has one; excludes TTL
 	Purge      bool          // a delete also drops the key's history
+	form.Form                // of a put; a zero Type or Spelling keeps the key's own
 	// Author is set by the node that receives the request, and is the same for all operations of a
 	// batch. Clients send [HeaderAuthor] instead.
 	Author keyhistory.Author
 }
 
-// forms lists all operations, and so defines what requests and batches accept.
-var forms = []form{
+// shapes lists all operations, and so defines what requests and batches accept.
+var shapes = []shape{
 	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL, HeaderKeepTTL}, must, may, may, "a put takes one value; set either value or base64"},
 	{"delete", Operation{Delete: true}, []string{HeaderIfRev, HeaderRequestID, HeaderPurge}, never, never, may, "a delete takes no value or ttl; omit them"},
 	{"renew", Operation{Kind: OpRenew}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL}, never, must, may, "a renew takes a ttl and no value"},
@@ -50,8 +52,8 @@ var forms = []form{
 	{"unchanged", Operation{Kind: OpUnchanged}, nil, never, never, never, "an unchanged takes match and since, and no other field"},
 }
 
-// form describes how an operation is encoded in requests and batches.
-type form struct {
+// shape describes how an operation is encoded in requests and batches.
+type shape struct {
 	name              string
 	kind              Operation // without key and values
 	headers           []string  // accepted by the single-key request; nil if there is no such request
@@ -70,22 +72,22 @@ const (
 
 func (n need) allows(has bool) bool { return n == may || has == (n == must) }
 
-// form returns the form of the operation, or a zero form if the kind is unknown.
-func (o Operation) form() form {
-	for _, f := range forms {
+// shape returns the shape of the operation, or a zero shape if the kind is unknown.
+func (o Operation) shape() shape {
+	for _, f := range shapes {
 		if o.Kind == f.kind.Kind && (o.Delete == f.kind.Delete || o.Kind != OpWrite) {
 			return f
 		}
 	}
-	return form{}
+	return shape{}
 }
 
 // Name returns the name of the operation in subjects and batches: put, delete, renew, check or
 // unchanged.
-func (o Operation) Name() string { return o.form().name }
+func (o Operation) Name() string { return o.shape().name }
 
 // HasValue reports whether the operation has a value.
-func (o Operation) HasValue() bool { return o.form().value == must }
+func (o Operation) HasValue() bool { return o.shape().value == must }
 
 // Match returns the keys that the operation concerns: the subject form of its key, or the pattern of
 // an [OpUnchanged].
@@ -101,8 +103,8 @@ func parsePrefix(match string) (prefix string, err error) {
 	if match == ">" {
 		return "", nil
 	}
-	if form, ok := strings.CutSuffix(match, ".>"); ok {
-		if key, err := fanout.ParseSubjectForm(form + ".x"); err == nil {
+	if prefix, ok := strings.CutSuffix(match, ".>"); ok {
+		if key, err := fanout.ParseSubjectForm(prefix + ".x"); err == nil {
 			return strings.TrimSuffix(key, "x"), nil
 		}
 	}
@@ -123,7 +125,7 @@ func (o Operation) CheckKeepTTL() error {
 // Writes yields one operation of each kind that has its own request, with the headers that the
 // request accepts.
 func Writes(yield func(o Operation, headers []string) bool) {
-	for _, f := range forms {
+	for _, f := range shapes {
 		if f.headers != nil && !yield(f.kind, f.headers) {
 			return
 		}

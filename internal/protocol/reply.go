@@ -7,6 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/micro"
+
+	"github.com/watchcast/watchcast/internal/form"
 )
 
 // Entry is the result of reading a key.
@@ -14,6 +16,7 @@ type Entry struct {
 	Value    []byte
 	Revision uint64        // of the key's last change
 	TTL      time.Duration // remaining TTL; 0 if the key does not expire or the time is not known
+	form.Form
 }
 
 // AnswerError returns the error that the reply to a request contains, or nil: an [*Error], a

@@ -7,6 +7,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/keyhistory"
 )
 
@@ -103,6 +104,7 @@ type TimelineRevision struct {
 	Time     time.Time        `json:"time,omitzero"`
 	Author   string           `json:"author,omitempty"`
 	Verified bool             `json:"verified,omitempty"`
+	Message  string           `json:"message,omitempty"`
 	Changes  []TimelineChange `json:"changes"` // in key order
 	// NoUndo means that the matching keys cannot be reverted to the revision before this one,
 	// because a version is gone.
@@ -121,6 +123,7 @@ type TimelineChange struct {
 	Op      keyhistory.Kind `json:"op"`
 	Size    int             `json:"size"`              // of the value, in bytes
 	Preview string          `json:"preview,omitempty"` // see [Preview]
+	form.Form
 }
 
 // Preview returns up to [PreviewBytes] from the start of a value, or "" if that is not text.

@@ -1,0 +1,119 @@
+// Package form defines what each version of a key remembers about the file that it came from: the
+// type of its value, and the spelling of its name. Nodes store and deliver a form, and package typed
+// interprets it. The bytes of the key and the value stay plain text.
+package form
+
+import (
+	"fmt"
+	"math"
+)
+
+// Form is the type of a value and the spelling of its key. In what is stored or read, a zero field
+// means that the key has none. In a write, it keeps the key's own; see [Form.Over].
+type Form struct {
+	Type     Type     `json:"type,omitzero"`
+	Spelling Spelling `json:"spelling,omitzero"`
+}
+
+// Type is the type of a value.
+type Type uint8
+
+// The types. Their numbers are stored.
+const (
+	String Type = iota + 1 // text, even if it looks like a number
+	JSON                   // a JSON value; empty for null
+	Bare                   // unquoted in its file, and parsers disagree on its meaning, as for off or 0644
+	None                   // only in a write: clears the key's type
+)
+
+var typeNames = [...]string{"", "string", "json", "bare", "none"}
+
+// String returns the name of the type, or "" for the zero Type.
+func (t Type) String() string {
+	if t > None {
+		return fmt.Sprintf("type(%d)", uint8(t))
+	}
+	return typeNames[t]
+}
+
+// MarshalText returns the name of the type.
+func (t Type) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
+
+// UnmarshalText is the inverse of [Type.MarshalText]. It rejects the empty name.
+func (t *Type) UnmarshalText(text []byte) error {
+	for known := String; known <= None; known++ {
+		if known.String() == string(text) {
+			*t = known
+			return nil
+		}
+	}
+	return fmt.Errorf("the type is %.20q; use string, json or none", text)
+}
+
+// Parse returns the form with these names of a type and a spelling. Either may be empty.
+func Parse(typ, spelling string) (f Form, err error) {
+	if typ != "" {
+		err = f.Type.UnmarshalText([]byte(typ))
+	}
+	if spelling != "" && err == nil {
+		err = f.Spelling.UnmarshalText([]byte(spelling))
+	}
+	return f, err
+}
+
+// Over returns the form that a key has after a put of value with the form f. This is a rule of the
+// replicated state, so it must never change.
+//
+// A value in quotes clears a type that the put does not set, because 0.20's typed writers quote
+// their strings, and the quotes would otherwise become part of the text.
+func (f Form) Over(current Form, value []byte) Form {
+	quoted := len(value) >= 2 && value[0] == '"' && value[len(value)-1] == '"'
+	switch {
+	case f.Type == None:
+		f.Type = 0
+	case f.Type == 0 && !quoted:
+		f.Type = current.Type
+	}
+	switch f.Spelling {
+	case NoSpelling:
+		f.Spelling = 0
+	case 0:
+		f.Spelling = current.Spelling
+	}
+	return f
+}
+
+// Replacing returns the form with which a put gives a key exactly the form f, in place of current.
+// It clears only what the key has, so keys without forms need no support from the cluster.
+func (f Form) Replacing(current Form) Form {
+	if f.Type == 0 && current.Type != 0 {
+		f.Type = None
+	}
+	if f.Spelling == 0 && current.Spelling != 0 {
+		f.Spelling = NoSpelling
+	}
+	return f
+}
+
+const typeBits = 3
+
+// Pack returns the form as a number for the log, snapshots and messages. The zero Form is 0, and one
+// without dots in its names is below 32.
+func (f Form) Pack() uint64 { return uint64(f.Spelling)<<typeBits | uint64(f.Type) }
+
+// Unpack is the inverse of [Form.Pack].
+func Unpack(n uint64) (Form, error) {
+	f := Form{Type(n & (1<<typeBits - 1)), Spelling(n >> typeBits)}
+	if n>>typeBits > math.MaxUint32 || f.Check() != nil {
+		return Form{}, fmt.Errorf("form %d is unknown", n)
+	}
+	return f, nil
+}
+
+// Check returns an error if f was not built from this package's constants and functions.
+func (f Form) Check() error {
+	if f.Type > None || f.Spelling&Plain == 0 && f.Spelling > NoSpelling {
+		return fmt.Errorf("type %d or spelling %d is unknown; use the constants", f.Type, f.Spelling)
+	}
+	return nil
+}
