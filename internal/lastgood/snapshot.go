@@ -20,6 +20,9 @@ type Snapshot struct {
 	Cluster   string // ID of the cluster, or its start; empty if it is unknown
 	Confirmed bool   // it comes from the source, not from a file or a node without quorum; only then is it reported as current
 
+	// WithLocks is set by a consumer that omits the keys of locks from State. Its reports cover them.
+	WithLocks *fanout.State
+
 	// Set only if it was loaded from a file.
 	Saved   time.Time
 	servers []string
