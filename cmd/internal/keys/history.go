@@ -24,7 +24,7 @@ const historyText = `Prints the last versions of a key, or the recent changes un
     watchcast history --diff nginx.conf  # what each change did, line by line
     watchcast history 'app.>'            # all keys under app., grouped by revision
 
-For a pattern, it shows up to 20 keys of each write, with the first changed lines of each large value, and the --to with which revert undoes that write and all later ones. It marks where changes are missing from the history. --json lists every key.
+For a pattern, it shows up to 20 keys of each write, with the first changed lines of each large value, and the flag with which revert undoes it: --only for that write alone, or --to if later ones must be undone with it. It marks where changes are missing from the history. --json lists every key.
 
 The author is the client's claim, unless it is marked as verified. Keys with a TTL have no history.
 

@@ -47,7 +47,7 @@ func TestFindAndUndoAMistake(t *testing.T) {
 		{"history app.conf --diff", cli.OK, `^revision \d+, \S+, put, claimed author: ann\n@@.*\n listen 80;\n-return 200;\n\+retrun 200;\n\nrevision GOOD,`},
 		{"history app.gone --json", cli.OK, `^{"key":"app.gone","op":"delete",.*"verified":false}\n{.*"author":"ann","verified":false,"value":"kept"}\n$`},
 		{"history app.none", cli.NotFound, `no key`},
-		{"history app.> --limit 2", cli.OK, `^revision \d+  20\S+Z  -  \(undo with --to \d+\)\n  delete  app.gone  -\nrevision .* ann .*\n  put  app.new  "\\x1b\[2J"\n.*pass --before \d+\n`},
+		{"history app.> --limit 2", cli.OK, `^revision \d+  20\S+Z  -  \(undo with --only \d+\)\n  delete  app.gone  -\nrevision .* ann .*\n  put  app.new  "\\x1b\[2J"\n.*pass --before \d+\n`},
 		{"history app.> --before GOOD --json", cli.OK, `^{"revision":\d+,"time":"\S+","author":"ann","changes":\[{"key":"app.gone","op":"put","size":4,"preview":"kept"}]}\n$`},
 		{"history none.>", cli.NotFound, `no changes`},
 		{"history app.> --diff", cli.OK, `(?s)^revision .*\n  delete  app.gone\n@@ -1 \+0,0 @@\n-kept\n.*  put  app.conf\n@@.*\n-return 200;\n\+retrun 200;\n`},

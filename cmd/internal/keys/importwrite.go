@@ -57,9 +57,9 @@ func (f *importFlags) sendGuarded(ctx context.Context, c *nats.Client, d *Differ
 	revision, err := f.sendAsOne(ctx, c, slices.Concat(changes, guard))
 	unsupported := func(reason error) bool { return rejected(err, reason) }
 	if len(guard) > 0 && slices.ContainsFunc(guardRejections, unsupported) {
-		_, err = f.sendAsOne(ctx, c, changes)
+		d.writtenAt, err = f.sendAsOne(ctx, c, changes)
 	} else if err == nil {
-		d.revision, d.written = revision-1, revision // an undo must keep what others have written since the plan
+		d.revision, d.written, d.writtenAt = revision-1, revision, revision // an undo must keep what others have written since the plan
 	}
 	return err
 }

@@ -114,13 +114,14 @@ func TestImportDeleteNamesKeysAndSparesOthers(t *testing.T) {
 func TestUndoOfAnImportSkipsKeysWithATTL(t *testing.T) {
 	t.Parallel()
 	n, term, _ := deployed(t, 3)
-	term.run(cli.OK, "put", "app.k0003", "notice", "--ttl", "1h")
+	old := strings.TrimSpace(term.run(cli.OK, "put", "app.k0003", "notice", "--ttl", "1h"))
 	deploy := []string{"import", configFile(t, 4, "new"), "--prefix=app"}
 	term.want(term.run(cli.OK, append(deploy, "--dry-run")...), `~ app.k0003  notice → new  \(removes its TTL\)\n`)
 	term.want(term.run(cli.OK, append(deploy, "--dry-run", "--json")...), `"old_ttl":"`)
 	out := term.run(cli.OK, deploy...)
+	term.want(term.undoWith(cli.Failed, out), `cannot revert app.k0003, `)
 	term.run(cli.OK, "put", "app.k0002", "held", "--ttl", "1h")
-	term.want(term.undoWith(cli.Failed, out), `(?s)skipping app.k0002, .*cannot revert app.k0003, `)
+	term.want(term.run(cli.Failed, "revert", "app.>", "--to", old), `(?s)skipping app.k0002, .*cannot revert app.k0003, `)
 	if got := values(t, n); got != "app.k0000=old app.k0001=old app.k0002=held app.k0003=new " {
 		t.Errorf("the undo left %s", got)
 	}

@@ -21,6 +21,8 @@ type request struct {
 	connect.SubjectFlags
 	connect.ContextFlags
 
+	watches bool // the command also needs events
+
 	// Set by send.
 	session         *connect.Session
 	connectionFlags []string // for commands that this one suggests
@@ -75,7 +77,11 @@ func (r *request) try(ctx context.Context, name string, stderr io.Writer, do fun
 	}
 	reporter := connect.NewReporter(name, stderr)
 	r.ConnectTimeout = r.Timeout
-	client, err := connect.Open(r.ServerFlags, r.WithoutEvents(), reporter, nats.ClientOptions{Timeout: r.Timeout})
+	subjects := r.SubjectFlags
+	if !r.watches {
+		subjects = r.WithoutEvents()
+	}
+	client, err := connect.Open(r.ServerFlags, subjects, reporter, nats.ClientOptions{Timeout: r.Timeout})
 	if err != nil {
 		return err
 	}

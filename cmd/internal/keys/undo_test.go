@@ -399,7 +399,7 @@ func TestLimitedUsers(t *testing.T) {
 	app.want(app.run(cli.OK, "put", "shop.app.db", "v"), `^\d+\n$`)
 	app.want(app.run(cli.OK, "put", "shop.app.db.host", "v"), `sync --typed stops`)
 	imported := app.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "k: v"), "--prefix", "shop.app")
-	app.want(imported, `revert shop.app.k --to \d+ --server \S+ --user app\n`)
+	app.want(imported, `revert shop.app.k --only \d+ --server \S+ --user app\n`)
 	if strings.Contains(imported, "secret") {
 		t.Errorf("the password is printed: %s", imported)
 	}

@@ -23,7 +23,7 @@ const (
 	minTTL      = time.Second      // shortest --ttl
 	killTimeout = 10 * time.Second // how long the program may take to exit after SIGTERM
 
-	releaseTimeout = 3 * time.Second // limit for deleting the key on exit; otherwise it expires
+	releaseTimeout = connect.ReleaseTimeout
 )
 
 // withClient connects, calls do with the session and the TTL, and returns the exit code. If no node

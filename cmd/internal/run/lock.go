@@ -1,12 +1,10 @@
 package run
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
@@ -82,7 +80,7 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 				reportWaiting(acquiring, reporter, s, key, f.Name)
 			}
 		})
-		l, err := acquire(acquiring, c, key, ttl, try)
+		l, err := connect.AcquireLock(acquiring, c, key, ttl, try)
 		expired := err != nil && acquiring.Err() != nil
 		waiting.Stop()
 		stop()
@@ -92,7 +90,7 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 			return 0, rejection
 		}
 		if errors.Is(err, lock.ErrHeld) {
-			reporter.Printf("%s is held by %s", f.Name, holder(ctx, c, key))
+			reporter.Printf("%s is held by %s", f.Name, connect.LockHolder(ctx, c, key))
 			return cli.LockHeld, nil
 		}
 		if expired && !stopped && try {
@@ -131,42 +129,6 @@ func Lock(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io
 		}
 		return code, err
 	})
-}
-
-// acquire takes the lock on behalf of this process. It returns soon after ctx ends even if the
-// connection is blocked.
-func acquire(ctx context.Context, c *nats.Client, key string, ttl time.Duration, try bool) (*lock.Lock, error) {
-	take := lock.Campaign
-	if try {
-		take = lock.TryAcquire
-	}
-	host, _ := os.Hostname()
-	value := fmt.Appendf(nil, "pid %d on %s", os.Getpid(), cmp.Or(host, "an unknown host"))
-	var l *lock.Lock
-	var err error
-	if connect.Interruptible(ctx, releaseTimeout, cli.Failed, func() int {
-		l, err = take(ctx, c, key, value, ttl)
-		return cli.OK
-	}) != cli.OK {
-		return nil, ctx.Err()
-	}
-	return l, err
-}
-
-// holder describes the process that holds a lock.
-func holder(ctx context.Context, c *nats.Client, key string) string {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-	defer cancel()
-	var first nats.Change
-	if list, err := c.List(ctx, lock.Pattern(key)); err == nil {
-		defer list.Close()
-		for e, err := range list.All() {
-			if err == nil && (first.Revision == 0 || e.Revision < first.Revision) {
-				first = e
-			}
-		}
-	}
-	return cmp.Or(connect.FormatValue(first.Value), "another process")
 }
 
 // reportWaiting logs what a contender is waiting for: a node until one replies, and then the

@@ -1,0 +1,83 @@
+package keys
+
+import (
+	"fmt"
+	"regexp"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/node"
+)
+
+func wantValues(t *testing.T, n *node.Node, want string) {
+	t.Helper()
+	if got := values(t, n); got != want {
+		t.Fatalf("the keys are %q, want %q", got, want)
+	}
+}
+
+// startWithWrongImport returns the output of an import that has changed a, deleted c and created d.
+func startWithWrongImport(t *testing.T) (_ *node.Node, _ terminal, imported string) {
+	n := clitest.StartNode(t)
+	term := terminal{t, []string{"-s", n.NATSURL()}}
+	term.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "{a: 1, b: 1, c: 1}"), "--prefix", "app")
+	return n, term, term.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "{a: 2, b: 1, d: 2}"), "--prefix", "app", "--delete")
+}
+
+func TestRevertOnlyKeepsLaterChanges(t *testing.T) {
+	t.Parallel()
+	n, term, imported := startWithWrongImport(t)
+	for i := range 12 { // more than the history keeps
+		clitest.Put(t, n, "app.b", fmt.Sprint(i))
+	}
+	clitest.Put(t, n, "app.new", "v")
+	clitest.Put(t, n, "app.a", "2") // no change
+	term.run(cli.OK, "put", "app.lease", "v", "--ttl", "1h")
+	term.want(term.undo(imported), `keeping the later changes to app.b, whose history`)
+	wantValues(t, n, "app.a=1 app.b=11 app.c=1 app.lease=v app.new=v ")
+
+	deleted := term.run(cli.OK, "delete", "--all", "app.>")
+	clitest.Put(t, n, "app.later", "v")
+	term.undo(deleted)
+	wantValues(t, n, "app.a=1 app.b=11 app.c=1 app.later=v app.new=v ")
+}
+
+func TestRevertOnlyIsAllOrNothing(t *testing.T) {
+	t.Parallel()
+	for name, later := range map[string][]string{
+		"changed again":          {"put", "app.a", "3"},
+		"changed back":           {"put", "app.a", "1"},
+		"changed, then deleted":  {"delete", "app.a"},
+		"changed, then a TTL":    {"put", "app.a", "2", "--ttl", "1h"},
+		"deleted, then created":  {"put", "app.c", "3"},
+		"deleted, then restored": {"put", "app.c", "1"},
+		"created, then changed":  {"put", "app.d", "3"},
+		"created, then deleted":  {"delete", "app.d"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n, term, imported := startWithWrongImport(t)
+			term.run(cli.OK, later...)
+			before := values(t, n)
+			term.want(term.undoWith(cli.Conflict, imported), `^watchcast revert: `+later[1]+` changed again after revision \d+, so nothing was changed`)
+			wantValues(t, n, before)
+		})
+	}
+}
+
+func TestRevertOnlyUndoesRevisionsInTurn(t *testing.T) {
+	t.Parallel()
+	n, term, first := startWithWrongImport(t)
+	term.undo(term.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "{a: 3, c: 3}"), "--prefix", "app", "--delete"))
+	revision := regexp.MustCompile(`--only (\d+)`).FindStringSubmatch(first)[1]
+	term.run(cli.OK, "revert", "app.d", "--only", revision)
+	wantValues(t, n, "app.a=2 app.b=1 ")
+	term.run(cli.OK, "revert", "app.d")
+	term.undo(first)
+	wantValues(t, n, "app.a=1 app.b=1 app.c=1 ")
+
+	term.want(term.run(cli.OK, "revert", "other.>", "--only", revision), `nothing to change`)
+	term.want(term.run(cli.Usage, "revert", "app.>", "--only", "0"), `--only is 0`)
+	term.want(term.run(cli.Usage, "revert", "app.>", "--only", "9999"), `future`)
+	term.want(term.run(cli.Usage, "revert", "app.>", "--only", revision, "--to", "1"), `--only and --to`)
+}
