@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/keytree"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
 // layer is one of several patterns whose keys a mirror merges. A key's name is what follows the
@@ -38,15 +40,53 @@ func (l *layer) has(key string) bool {
 	return len(key) > len(l.prefix) && strings.HasPrefix(key, l.prefix) && (l.filter == nil || l.filter.Match(key))
 }
 
-// merger turns the changes of stored keys into those of their names.
+// merger turns the changes of stored keys into those of their names. Besides overriding a name, a
+// key takes what its form lacks from the one that it overrides, and may clear those under it.
 type merger struct {
-	layers []layer
-	stored []keytree.Tree[*Event] // for each layer, including the keys that are overridden
-	newest uint64                 // the highest revision of any change
+	layers   []layer
+	stored   []keytree.Tree[*Event] // for each layer, including the keys that are overridden
+	clearing map[layerName]bool     // the stored keys for which [clears] is true
+	newest   uint64                 // the highest revision of any change
+}
+
+type layerName struct {
+	layer int
+	name  string
 }
 
 func newMerger(layers []layer) *merger {
-	return &merger{layers: layers, stored: make([]keytree.Tree[*Event], len(layers))}
+	return &merger{layers: layers, stored: make([]keytree.Tree[*Event], len(layers)), clearing: make(map[layerName]bool)}
+}
+
+// clears reports whether a stored key removes the keys that earlier layers have under it. Without
+// a type of its own, null or {} is only a placeholder, as it was before there were types.
+func clears(e *Event) bool {
+	return e.Op == Put && e.Type == form.JSON && typed.Plain.Read(e.Value, e.Type).IsPlaceholder()
+}
+
+// isCleared reports whether a layer removes a name that an earlier one has with this spelling.
+func (m *merger) isCleared(layer int, name string, spelling form.Spelling) bool {
+	for dot := 1; len(m.clearing) > 0; dot++ {
+		end := strings.LastIndexByte(name, '.')
+		if end < 0 {
+			break
+		}
+		name = name[:end]
+		if m.clearing[layerName{layer, name}] && !spelling.IsInnerDot(dot) {
+			return true
+		}
+	}
+	return false
+}
+
+// under returns the names that the layers before this one have under a name. One may repeat.
+func (m *merger) under(layer int, name string) (names []string) {
+	for i, l := range m.layers[:layer] {
+		for key := range m.stored[i].All(l.prefix+name+".", "", 0) {
+			names = append(names, key[len(l.prefix):])
+		}
+	}
+	return names
 }
 
 // load adds all keys of the next layer to merged. It shares their tree instead of building one.
@@ -61,13 +101,24 @@ func (m *merger) load(i int, keys *State, merged *keytree.Tree[*Event]) {
 		renamed := &block[0]
 		*renamed, block = *e.owned(), block[1:]
 		renamed.Key, renamed.layer = key[len(m.layers[i].prefix):], uint8(i)
-		merged.Set(renamed.Key, e.Revision, renamed)
+		if overridden := merged.Set(renamed.Key, e.Revision, renamed); overridden != nil {
+			renamed.Form = e.Over(overridden.Form, e.Value)
+		}
+		if !clears(e) {
+			continue
+		}
+		m.clearing[layerName{i, renamed.Key}] = true
+		for _, name := range m.under(i, renamed.Key) { // this layer's own keys under it come later
+			if shown := merged.Get(name); shown != nil && m.isCleared(i, name, shown.Spelling) {
+				merged.Delete(name)
+			}
+		}
 	}
 }
 
-// apply records the change of a stored key. It returns the resulting change of merged, or nil if a
-// later layer overrides the key.
-func (m *merger) apply(e *Event, merged *keytree.Tree[*Event]) *Event {
+// apply records the change of a stored key, and stages the resulting changes of names in w. It
+// reports whether there are any.
+func (m *merger) apply(e *Event, w *MirrorWriter) (changed bool) {
 	i := 0
 	for !m.layers[i].has(e.Key) {
 		i++
@@ -78,19 +129,58 @@ func (m *merger) apply(e *Event, merged *keytree.Tree[*Event]) *Event {
 	} else {
 		m.stored[i].Delete(e.Key)
 	}
-	name := e.Key[len(m.layers[i].prefix):]
-	if shown := merged.Get(name); shown != nil && int(shown.layer) > i {
-		return nil
-	}
-	for below := i - 1; below >= 0 && e.Op != Put; below-- {
-		if overridden := m.stored[below].Get(m.layers[below].prefix + name); overridden != nil {
-			e, i = overridden, below
+	at := layerName{i, e.Key[len(m.layers[i].prefix):]}
+	names := []string{at.name}
+	if now := clears(e); now != m.clearing[at] {
+		names = append(names, m.under(i, at.name)...)
+		if now {
+			m.clearing[at] = true
+		} else {
+			delete(m.clearing, at)
 		}
 	}
-	renamed := *e
-	renamed.Key, renamed.layer = name, uint8(i)
+	for _, name := range names {
+		shown, next := w.entries.Get(name), m.resolve(name)
+		switch {
+		case shown == nil && next == nil:
+			continue
+		case next == nil && e.Op == Put:
+			next = &Event{Op: Delete, Key: name, Revision: e.Revision, Time: e.Time}
+		case next == nil:
+			next = new(*e)
+			next.Key, next.layer = name, uint8(i)
+		case shown != nil && shown.layer == next.layer && shown.Form == next.Form && at != (layerName{int(next.layer), name}):
+			continue
+		}
+		w.stage(next)
+		changed = true
+	}
+	return changed
+}
+
+// resolve returns the put that the layers give a name, or nil.
+func (m *merger) resolve(name string) *Event {
+	var top *Event
+	var layer int
+	var inherited form.Form
+	for i := range m.layers {
+		if top != nil && m.isCleared(i, name, inherited.Spelling) {
+			top, inherited = nil, form.Form{}
+		}
+		if e := m.stored[i].Get(m.layers[i].prefix + name); e != nil {
+			top, layer, inherited = e, i, e.Over(inherited, e.Value)
+		}
+	}
+	if top == nil {
+		return nil
+	}
+	renamed := *top
+	renamed.Key, renamed.layer, renamed.Form = name, uint8(layer), inherited
 	return &renamed
 }
+
+// Layer returns the position of the layer that provides an entry of a state, or 0 without layers.
+func (internal) Layer(e *Event) int { return int(e.layer) }
 
 // state returns the stored keys, which include every change up to a revision.
 func (m *merger) state(revision uint64) *State {
