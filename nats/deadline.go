@@ -43,10 +43,11 @@ type pendingWrite struct {
 	lifetime time.Duration // of an attempt, unless the caller's deadline is sooner
 
 	// Only for the goroutine that sends the attempts.
-	first        sentAttempt   // the first with a reading
+	first        protocol.FirstAttempt
 	unanswered   []sentAttempt // those that no leader has rejected
 	maybeApplied bool          // a leader has failed during an attempt
-	forgotten    bool          // the store accepts no more attempts that date from first
+	redated      bool          // an attempt was rejected as forgotten, so later ones date first by a recent reading
+	forgottenIn  string        // the era in which the store accepts no more attempts that date from first, or ""
 
 	// Room for the usual slices, which would each need an allocation.
 	room struct {
@@ -62,9 +63,10 @@ type pendingWrite struct {
 }
 
 type sentAttempt struct {
-	reply string // its reply subject
-	era   string // of its deadline
-	at    time.Time
+	reply   string // its reply subject
+	era     string // of its deadline
+	at      time.Time
+	redated bool
 }
 
 // newHeader returns the headers that all attempts share.
@@ -76,23 +78,22 @@ func (w *pendingWrite) newHeader(author string) natsgo.Header {
 // stamp sets the window of the next attempt, and returns the era of its deadline, or "" if it has
 // none. It fails if an earlier attempt may have taken effect, and the store could no longer tell.
 func (w *pendingWrite) stamp(ctx context.Context, clock *protocol.Clock, now time.Time, m *natsgo.Msg) (era string, err error) {
-	if w.forgotten {
+	if w.forgotten() {
 		if w.inDoubt() {
-			w.settle()
+			// An attempt of that era may date the write a little later, and still be accepted.
+			if !slices.ContainsFunc(w.unanswered, func(a sentAttempt) bool { return a.era == w.forgottenIn }) {
+				w.settle()
+			}
 			return "", errForgotten
 		}
-		w.first, w.forgotten = sentAttempt{}, false
+		w.first, w.redated, w.forgottenIn = protocol.FirstAttempt{}, false, ""
 	}
 	deadline := now.Add(w.lifetime)
 	if callers, ok := ctx.Deadline(); ok && callers.Before(deadline) {
 		deadline = callers
 	}
-	window := clock.Window(now, deadline)
+	window := clock.Attempt(&w.first, now, deadline)
 	if !window.Ask {
-		if w.first.era == "" {
-			w.first = sentAttempt{era: window.First.Era, at: now}
-		}
-		window = window.AsRetry(w.first.era, now.Sub(w.first.at))
 		w.mu.Lock()
 		w.until = deadline
 		w.mu.Unlock()
@@ -107,6 +108,7 @@ func (w *pendingWrite) noteSent(attempt sentAttempt) {
 	if w.unanswered == nil {
 		w.unanswered = w.room.unanswered[:0]
 	}
+	attempt.redated = w.redated
 	w.unanswered = append(w.unanswered, attempt)
 }
 
@@ -119,18 +121,33 @@ func (w *pendingWrite) noteReply(reply *natsgo.Msg, err error) {
 	i := slices.IndexFunc(w.unanswered, func(a sentAttempt) bool { return a.reply == reply.Subject })
 	switch {
 	case errors.Is(err, ErrUnknownOutcome), errors.Is(err, &Error{Code: CodeInternal}):
-		w.maybeApplied = w.maybeApplied || w.first.era != ""
+		w.maybeApplied = w.maybeApplied || !w.first.IsZero()
 	case i < 0:
 	case errors.Is(err, ErrUnavailable) && !strings.HasPrefix(reply.Header.Get(protocol.HeaderClock), w.unanswered[i].era+" "):
 		// A former leader has replied, and the current one may have received the attempt as well.
 	default:
-		if late, ok := errors.AsType[*protocol.LateError](err); ok {
-			w.forgotten = w.forgotten || late.Forgotten
-			w.lifetime = max(w.lifetime, 2*time.Since(w.unanswered[i].at)) // or no attempt would get through a slow link
-		}
+		attempt := w.unanswered[i]
 		w.unanswered = slices.Delete(w.unanswered, i, i+1)
+		if late, ok := errors.AsType[*protocol.LateError](err); ok {
+			w.lifetime = max(w.lifetime, 2*time.Since(attempt.at)) // or no attempt would get through a slow link
+			if late.Forgotten {
+				w.noteForgotten(attempt)
+			}
+		}
 	}
 }
+
+// noteForgotten records that the store may have dropped the requests from when an attempt dates the
+// write. An old reading dates it much too early, so a write that cannot start over first tries the
+// reading in that reply.
+func (w *pendingWrite) noteForgotten(attempt sentAttempt) {
+	if attempt.redated || !w.inDoubt() {
+		w.forgottenIn = attempt.era
+	}
+	w.redated = true
+}
+
+func (w *pendingWrite) forgotten() bool { return w.forgottenIn != "" }
 
 // inDoubt reports whether an attempt with a deadline may have taken effect, or may still do so.
 func (w *pendingWrite) inDoubt() bool { return w.maybeApplied || len(w.unanswered) > 0 }

@@ -287,7 +287,7 @@ func TestRetryCountsBackFromTheLatestReading(t *testing.T) {
 			d.readClock()
 			began := time.Now()
 			d.do("put", "k", "")
-			maxAge := time.Since(began)*1002/1000 + time.Millisecond
+			maxAge := time.Since(began)*5/4 + 3*time.Millisecond
 			first := <-attempts
 			rejected, last := first, first
 			for last.window.Until.Era == "old" {

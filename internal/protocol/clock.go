@@ -38,19 +38,49 @@ func (c *Clock) ShouldFetch(size int) bool {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return time.Since(c.arrived) >= recentReading
+	return withSleep(c.arrived, time.Now()) >= recentReading
 }
 
-// Window returns the window of a write's first attempt, which is sent now. Its times are lower
-// bounds as long as the leader's clock is at most 0.1% slower than this host's.
+// atLeast and atMost bound the cluster time that passes during d on this host's monotonic clock. A
+// time daemon can slew each of the two clocks by up to 10%.
+func atLeast(d time.Duration) time.Duration { return min(d-d/5, d+d/4) }
+func atMost(d time.Duration) time.Duration  { return d + d/4 }
+
+// withSleep returns the time between two instants. Only the wall clock counts a sleep of the host.
+func withSleep(from, to time.Time) time.Duration {
+	return max(to.Sub(from), to.Round(0).Sub(from.Round(0)))
+}
+
+// FirstAttempt dates a write's first attempt with a reading. The zero value stands for none yet.
+type FirstAttempt struct {
+	sent     time.Time
+	estimate Reading // of the cluster time then, which is not a bound
+}
+
+// IsZero reports whether no attempt has had a reading.
+func (f *FirstAttempt) IsZero() bool { return f.estimate.Era == "" }
+
+// Window returns the window of a write that has no earlier attempt in doubt.
 func (c *Clock) Window(now, deadline time.Time) Window {
+	return c.Attempt(new(FirstAttempt), now, deadline)
+}
+
+// Attempt returns the window of an attempt that is sent now, and sets first if it is zero.
+func (c *Clock) Attempt(first *FirstAttempt, now, deadline time.Time) Window {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.reading.Era == "" {
+	era := c.reading.Era
+	if era == "" {
 		return Window{Ask: true}
 	}
-	after := func(elapsed time.Duration) Reading {
-		return Reading{Era: c.reading.Era, Time: max(c.reading.Time+elapsed-elapsed/1000, 0)}
+	after := func(elapsed time.Duration) Reading { return Reading{Era: era, Time: max(c.reading.Time+elapsed, 0)} }
+	if first.IsZero() {
+		*first = FirstAttempt{sent: now, estimate: after(withSleep(c.arrived, now))}
 	}
-	return Window{Until: after(deadline.Sub(c.arrived)), First: after(now.Sub(c.arrived))}
+	w := Window{Until: after(atLeast(deadline.Sub(c.arrived))), First: after(atLeast(now.Sub(c.arrived)))}
+	w = w.AsRetry(first.estimate.Era, withSleep(first.sent, now))
+	if first.estimate.Era == era { // the age is too low if both clocks have stood still, as in a paused VM
+		w.First.Time = min(w.First.Time, first.estimate.Time)
+	}
+	return w
 }

@@ -69,10 +69,10 @@ const askForClock = "ask"
 // AsRetry turns the window of a first attempt into that of a retry. The write's first attempt with
 // a reading was sent in era, and age ago.
 //
-// Stamps in the log never go back, and cluster time runs no faster than real time, give or take
-// 0.1%. So no earlier attempt has a stamp below the current time minus age, whatever its term.
+// Stamps in the log never go back, and cluster time runs no faster than the leader's clock. So no
+// earlier attempt has a stamp below the current time minus age by that clock, whatever its term.
 func (w Window) AsRetry(era string, age time.Duration) Window {
-	w.First = Reading{Era: era, Time: max(w.First.Time-age-age/1000, 0)}
+	w.First = Reading{Era: era, Time: max(w.First.Time-atMost(age), 0)}
 	return w
 }
 

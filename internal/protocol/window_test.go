@@ -6,6 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"unsafe"
 )
 
 func TestParseWindow(t *testing.T) {
@@ -28,7 +29,7 @@ func TestParseWindow(t *testing.T) {
 func TestRetryIsDatedByItsAge(t *testing.T) {
 	t.Parallel()
 	w := Window{Until: Reading{"b", 30 * time.Second}, First: Reading{"b", 20 * time.Second}}
-	for age, want := range map[time.Duration]string{0: "b 30000 a 20000", 10 * time.Second: "b 30000 a 9990", time.Hour: "b 30000 a 0"} {
+	for age, want := range map[time.Duration]string{0: "b 30000 a 20000", 10 * time.Second: "b 30000 a 7500", time.Hour: "b 30000 a 0"} {
 		if got := w.AsRetry("a", age).String(); got != want {
 			t.Errorf("after %v, the window is %q, want %q", age, got, want)
 		}
@@ -52,10 +53,49 @@ func TestClockGivesLowerBounds(t *testing.T) {
 		want("ask", true)
 		c.Observe("a 5000")
 		c.Observe("")
-		want("a 14990 a 5000", false)
+		want("a 13000 a 5000", false)
 		time.Sleep(1000 * time.Second)
-		want("a 1013990 a 1004000", true)
+		want("a 813000 a 805000", true)
 		c.Observe("a 6000") // the leader's clock stood still
-		want("a 15990 a 6000", false)
+		want("a 14000 a 6000", false)
 	})
+}
+
+// afterSleep returns what [time.Now] returns after the host has slept from an instant for d.
+func afterSleep(instant time.Time, d time.Duration) time.Time {
+	later := instant.Add(d)
+	(*struct {
+		wall      uint64
+		monotonic int64
+	})(unsafe.Pointer(&later)).monotonic -= int64(d)
+	return later
+}
+
+// TestSleepCountsTowardAWritesAge: a reading from after the sleep must not make an earlier write look
+// recent, and one from before it must not make a later write look old.
+func TestSleepCountsTowardAWritesAge(t *testing.T) {
+	t.Parallel()
+	const before, sleep = 10 * time.Hour, time.Hour
+	for _, c := range []struct {
+		name          string
+		idle, pending time.Duration // sleep before and after the first attempt, by the wall clock
+		era           string        // after the sleep
+		least, most   time.Duration
+	}{
+		{"asleep before the write", sleep, 0, "a", before + sleep, before + sleep},
+		{"asleep during the write", 0, sleep, "a", before - sleep/4, before},
+		{"asleep during the write and a failover", 0, sleep, "b", before - sleep/4, before},
+		{"paused with the wall clock", 0, 0, "a", before, before},
+	} {
+		sent := time.Now()
+		clock := Clock{reading: Reading{"a", before}, arrived: sent}
+		var first FirstAttempt
+		sent = afterSleep(sent, c.idle)
+		clock.Attempt(&first, sent, sent)
+		now := afterSleep(sent, c.pending)
+		clock.reading, clock.arrived = Reading{c.era, before + sleep}, now
+		if got := clock.Attempt(&first, now, now).First; got.Era != "a" || got.Time < c.least || got.Time > c.most {
+			t.Errorf("%s: the retry dates the write to %s %v, want a and %v to %v", c.name, got.Era, got.Time, c.least, c.most)
+		}
+	}
 }

@@ -3,20 +3,44 @@
 import { sleep } from "./background.js";
 import { toBytes } from "./encoding.js";
 
-const slowest = 0.999, fastest = 1.001; // the rate of the cluster's clock, relative to this host's
+const slowest = 0.8, fastest = 1.25; // the rate of the cluster's clock relative to this host's, if each is slewed by 10%
 const fresh = 1000; // how old a reading may be for a large write
 const large = 64 << 10; // bytes that are worth a round trip to avoid a second upload
 const early = 2; // a request may end this long before its deadline
 
-/** Extrapolates a lower bound of the cluster time from the leader's latest reading. */
-export class Clock {
-  #era = "";
-  #time = 0;
-  #arrived = -Infinity;
+/** A cluster time, and this host's clocks at that moment. */
+class Reading {
+  #monotonic = performance.now();
+  #wall = Date.now();
 
-  get age() {
-    return performance.now() - this.#arrived;
+  /**
+   * @param {string} era
+   * @param {number} time
+   */
+  constructor(era, time) {
+    this.era = era;
+    this.time = time;
   }
+
+  /** Only the wall clock counts a sleep of the host. */
+  get age() {
+    return Math.max(performance.now() - this.#monotonic, Date.now() - this.#wall);
+  }
+
+  /**
+   * Returns a lower bound of the cluster time.
+   * @param {number} monotonic a time of performance.now
+   */
+  atLeast(monotonic) {
+    const elapsed = monotonic - this.#monotonic;
+    return this.time + Math.min(slowest * elapsed, fastest * elapsed);
+  }
+}
+
+/** Keeps the leader's latest reading. */
+export class Clock {
+  /** @type {Reading | undefined} */
+  reading;
 
   /**
    * Adopts the reading in a response. Returns false if there is none.
@@ -24,32 +48,17 @@ export class Clock {
    */
   observe(headers) {
     const found = /^([!-~]{1,64}) (\d{1,16})$/.exec(headers.get("Watch-Clock") ?? "");
-    if (found) [this.#era, this.#time, this.#arrived] = [found[1], Number(found[2]), performance.now()];
+    if (found) this.reading = new Reading(found[1], Number(found[2]));
     return Boolean(found);
-  }
-
-  /**
-   * Returns the era and the bounds at two times of performance.now, or undefined without a reading. The past one
-   * counts back from now, so it also holds for a time under an earlier leader.
-   * @param {number} past
-   * @param {number} future
-   */
-  bounds(past, future) {
-    if (!this.#era) return undefined;
-    const now = performance.now();
-    return {
-      era: this.#era,
-      past: Math.max(0, this.#time + Math.floor(slowest * (now - this.#arrived) - fastest * (now - past))),
-      future: Math.max(0, this.#time + Math.floor(slowest * (future - this.#arrived))),
-    };
   }
 }
 
 /** The attempts of one call. */
 export class Write {
   #clock;
-  #firstEra = ""; // of the first attempt with a reading
-  #firstSent = 0;
+  /** @type {Reading | undefined} when the first attempt with a reading was sent */
+  #first;
+  #redated = false;
   #open = 0; // attempts with a window that no node has rejected
 
   /**
@@ -68,17 +77,21 @@ export class Write {
 
   /** @param {string | Uint8Array} body */
   needsReading(body = "") {
-    return this.#clock.age > fresh && toBytes(body).length > large;
+    return (this.#clock.reading?.age ?? Infinity) > fresh && toBytes(body).length > large;
   }
 
   /** Returns the header of the next attempt. */
   startAttempt() {
-    if (!this.#firstEra) this.#firstSent = performance.now();
-    const bounds = this.#clock.bounds(this.#firstSent, this.deadline - early);
-    if (!bounds) return { "Watch-Window": "ask" };
-    this.#firstEra ||= bounds.era;
+    const { reading } = this.#clock;
+    if (!reading) return { "Watch-Window": "ask" };
+    const first = this.#first ??= new Reading(reading.era, reading.time + reading.age);
+    // Counting back from the latest reading also works for a first attempt under an earlier leader.
+    let sent = reading.atLeast(performance.now()) - fastest * first.age;
+    // The age is too low if both clocks have stood still, as in a paused VM.
+    if (first.era === reading.era) sent = Math.min(sent, first.time);
+    const [until, since] = [reading.atLeast(this.deadline - early), sent].map(time => Math.max(0, Math.floor(time)));
     this.#open++;
-    return { "Watch-Window": `${bounds.era} ${bounds.future} ${this.#firstEra} ${bounds.past}` };
+    return { "Watch-Window": `${reading.era} ${until} ${first.era} ${since}` };
   }
 
   /** Notes that the latest attempt changed nothing. */
@@ -92,7 +105,14 @@ export class Write {
   }
 
   startOver() {
-    this.#firstEra = "";
+    this.#first = undefined;
+  }
+
+  /** Returns true once, to retry a write that looks forgotten. An old reading dates it much too early. */
+  redate() {
+    const redated = this.#redated;
+    this.#redated = true;
+    return !redated;
   }
 }
 

@@ -1,12 +1,6 @@
 export class Clock {
-    get age(): number;
+    reading: Reading | undefined;
     observe(headers: Headers): boolean;
-    bounds(past: number, future: number): {
-        era: string;
-        past: number;
-        future: number;
-    } | undefined;
-    #private;
 }
 export class Write {
     constructor(clock: Clock, timeout: number);
@@ -19,6 +13,7 @@ export class Write {
     rejected(): void;
     decided(): void;
     startOver(): void;
+    redate(): boolean;
     #private;
 }
 export class AbandonedWrites {
@@ -31,3 +26,12 @@ export type Abandoned = {
     deadline: number;
     settled: Promise<void>;
 };
+declare class Reading {
+    constructor(era: string, time: number);
+    era: string;
+    time: number;
+    get age(): number;
+    atLeast(monotonic: number): number;
+    #private;
+}
+export {};

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import math
 import re
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from http.client import HTTPMessage
+from typing import NamedTuple
 
 from .background import Signal
 
-_SLOWEST, _FASTEST = 0.999, 1.001  # the rate of the cluster's clock, relative to this host's
+_SLOWEST, _FASTEST = 0.8, 1.25  # the rate of the cluster's clock relative to this host's, if each is slewed by 10%
 _FRESH = 1.0  # how old a reading may be for a large write
 _LARGE = 64 << 10  # bytes that are worth a round trip to avoid a second upload
 _POLL = 0.005
@@ -19,34 +19,40 @@ _POLL = 0.005
 _READING = re.compile(r"([!-~]{1,64}) ([0-9]{1,16})")
 
 
-class Clock:
-    """Extrapolates a lower bound of the cluster time from the leader's latest reading."""
+class _Reading(NamedTuple):
+    """A cluster time, and this host's clocks at that moment."""
 
-    def __init__(self) -> None:
-        self._reading = "", 0, -math.inf  # the era, its time in milliseconds, and when it arrived
+    era: str
+    milliseconds: float
+    monotonic: float
+    wall: float
+
+    @staticmethod
+    def now(era: str, milliseconds: float) -> _Reading:
+        return _Reading(era, milliseconds, time.monotonic(), time.time())
 
     @property
     def age(self) -> float:
-        return time.monotonic() - self._reading[2]
+        """Only the wall clock counts a sleep of the host."""
+        return max(time.monotonic() - self.monotonic, time.time() - self.wall)
+
+    def at_least(self, monotonic: float) -> float:
+        """Returns a lower bound of the cluster time at a monotonic time."""
+        elapsed = 1000 * (monotonic - self.monotonic)
+        return self.milliseconds + min(_SLOWEST * elapsed, _FASTEST * elapsed)
+
+
+class Clock:
+    """Keeps the leader's latest reading."""
+
+    def __init__(self) -> None:
+        self.reading: _Reading | None = None
 
     def observe(self, headers: HTTPMessage) -> bool:
         """Adopts the reading in a response. Returns False if there is none."""
         if found := _READING.fullmatch(headers.get("Watch-Clock", "")):
-            self._reading = found[1], int(found[2]), time.monotonic()
+            self.reading = _Reading.now(found[1], int(found[2]))
         return bool(found)
-
-    def bounds(self, past: float, future: float) -> tuple[str, int, int]:
-        """Returns the era, or "" without a reading, and the bounds at two monotonic times.
-
-        The past one counts back from now, so it also holds for a time under an earlier leader.
-        """
-        era, milliseconds, arrived = self._reading
-        if not era:
-            return "", 0, 0
-        now = time.monotonic()
-        earlier = _SLOWEST * (now - arrived) - _FASTEST * (now - past)
-        later = _SLOWEST * (future - arrived)
-        return era, max(0, milliseconds + math.floor(1000 * earlier)), max(0, milliseconds + math.floor(1000 * later))
 
 
 class Write:
@@ -56,7 +62,8 @@ class Write:
         self.keys, self.deadline = frozenset(keys), time.monotonic() + timeout
         self.returned = False
         self._clock, self._signal = clock, signal
-        self._first_era, self._first_sent = "", 0.0  # of the first attempt with a reading
+        self._first: _Reading | None = None  # when the first attempt with a reading was sent
+        self._redated = False
         self._open = 0  # attempts with a window that no node has rejected
 
     @property
@@ -70,18 +77,21 @@ class Write:
         return self.returned and not self._open or time.monotonic() >= self.deadline
 
     def needs_reading(self, body: bytes | None) -> bool:
-        return len(body or b"") > _LARGE and self._clock.age > _FRESH
+        return len(body or b"") > _LARGE and (not self._clock.reading or self._clock.reading.age > _FRESH)
 
     def start_attempt(self) -> dict[str, str]:
         """Returns the header of the next attempt."""
-        if not self._first_era:
-            self._first_sent = time.monotonic()
-        era, first, until = self._clock.bounds(self._first_sent, self.deadline)
-        if not era:
+        reading = self._clock.reading
+        if not reading:
             return {"Watch-Window": "ask"}
-        self._first_era = self._first_era or era
+        first = self._first = self._first or _Reading.now(reading.era, reading.milliseconds + 1000 * reading.age)
+        # Counting back from the latest reading also works for a first attempt under an earlier leader.
+        sent = reading.at_least(time.monotonic()) - 1000 * _FASTEST * first.age
+        if first.era == reading.era:  # the age is too low if both clocks have stood still, as in a paused VM
+            sent = min(sent, first.milliseconds)
+        until = reading.at_least(self.deadline)
         self._open += 1
-        return {"Watch-Window": f"{era} {until} {self._first_era} {first}"}
+        return {"Watch-Window": f"{reading.era} {max(0, int(until))} {first.era} {max(0, int(sent))}"}
 
     def rejected(self) -> None:
         """Notes that the latest attempt changed nothing."""
@@ -92,7 +102,12 @@ class Write:
         self._open = 0
 
     def start_over(self) -> None:
-        self._first_era = ""
+        self._first = None
+
+    def redate(self) -> bool:
+        """Returns True once, to retry a write that looks forgotten. An old reading dates it much too early."""
+        redated, self._redated = self._redated, True
+        return not redated
 
 
 class Writes:

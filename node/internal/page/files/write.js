@@ -2,7 +2,7 @@
 
 import { ask, json, pause, timeout } from "./ask.js";
 
-const rate = 0.999; // the slowest that the cluster's clock may run, relative to the browser's
+const rate = 0.8; // the slowest that the cluster's clock may run relative to the browser's, if each is slewed by 10%
 const late = 428; // the attempt was outside its window, and changed nothing
 const maxAttempts = 3;
 
