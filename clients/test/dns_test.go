@@ -24,10 +24,11 @@ type namedNodes struct {
 	servers  []*httptest.Server
 	renewals atomic.Int64 // that have reached the last server
 	fault    string       // the file that controls the driver's resolver
+	nsswitch string       // its /etc/nsswitch.conf, which is missing at first
 }
 
 func startNamedNodes(t *testing.T, l language, size int, o options, env ...string) *namedNodes {
-	n := &namedNodes{fault: filepath.Join(t.TempDir(), "fault")}
+	n := &namedNodes{fault: filepath.Join(t.TempDir(), "fault"), nsswitch: filepath.Join(t.TempDir(), "nsswitch.conf")}
 	proxy := httputil.NewSingleHostReverseProxy(mustParse(t, nodetest.Start(t).HTTPURL()))
 	var urls []string
 	for i := 1; i <= size; i++ {
@@ -51,7 +52,7 @@ func startNamedNodes(t *testing.T, l language, size int, o options, env ...strin
 		n.servers, urls = append(n.servers, server), append(urls, "http://"+host)
 	}
 	n.setFault(t, "")
-	n.driver = &driver{start(t, append(env, "DNS_FAULT="+n.fault), l.script("resolver"), "Client"), l}
+	n.driver = &driver{start(t, append(env, "DNS_FAULT="+n.fault, "NSSWITCH="+n.nsswitch), l.script("resolver"), "Client"), l}
 	n.do("connect", urls, o)
 	return n
 }
@@ -63,14 +64,23 @@ func (n *namedNodes) setFault(t *testing.T, fault string) {
 	}
 }
 
+func (n *namedNodes) setSources(t *testing.T, sources string) {
+	if err := os.WriteFile(n.nsswitch, []byte("# hosts: dns files\nhosts:  "+sources+"\nnetworks: dns files\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // TestFailoverWithoutDNS: during a DNS outage, a lock and a mirror move to a node that the client
-// has never used.
+// has never used. With RHEL's sources of names, an outage looks as if they were removed.
 func TestFailoverWithoutDNS(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
-		for _, fault := range []string{"failing", "silent"} {
+		for _, fault := range []string{"failing", "silent", "removed"} {
 			t.Run(fault, func(t *testing.T) {
 				t.Parallel()
 				n := startNamedNodes(t, l, 5, options{})
+				if fault == "removed" {
+					n.setSources(t, "files dns myhostname")
+				}
 				n.do("mirror", "app.>")
 				n.do("lock", "job", 15)
 				n.awaitLog("looked up n5.test")
@@ -109,6 +119,7 @@ func TestSpareNamesAreLookedUpOneAtATime(t *testing.T) {
 func TestRemovedNameIsNotDialed(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n := startNamedNodes(t, l, 2, options{"timeout": 3}, "DNS_IS_NEVER_LATE=1")
+		n.setSources(t, "files myhostname resolve [!UNAVAIL=return] dns # as in Fedora")
 		n.do("put", "a", "1")
 		n.awaitLog("looked up n2.test")
 		n.setFault(t, "removed")

@@ -21,7 +21,8 @@ const due = [];
  * it returns to the name as soon as a pinned address fails.
  *
  * While DNS is failing or slow, it uses the name's last addresses. An answer always wins, even a late one or "no such
- * host", because the old address may now belong to someone else.
+ * host", because the old address may now belong to someone else. The exception is a system that reports an outage as
+ * "no such host".
  */
 export class Endpoint {
   /** The number of nodes behind the name, as far as it is known. */
@@ -122,7 +123,7 @@ export class Endpoint {
     this.#query = new Promise(resolve => {
       resolver().lookup(this.#name, { all: true }, (/** @type {any} */ error, /** @type {{address: string}[]} */ found) => {
         this.#lookupEnded = performance.now();
-        this.#unanswered = Boolean(error) && error.code !== "ENOTFOUND";
+        this.#unanswered = Boolean(error) && (error.code !== "ENOTFOUND" || hidesOutages());
         if (!this.#unanswered) this.#adopt(error ? [] : found.map(entry => entry.address));
         resolve();
       });
@@ -160,6 +161,16 @@ export class Endpoint {
 /** Returns node:dns, unless this runtime's fetch cannot be sent to an address. */
 function resolver() {
   return global[sharedDispatcher] && global.process?.getBuiltinModule?.("node:dns");
+}
+
+/** glibc reports the result of its last source of names, which on RHEL is not DNS. */
+function hidesOutages() {
+  const sourceAfterDNS = /^[ \t]*hosts:[^#\n]*\b(dns|resolve)\b[^#\n]*[ \t](?!dns|resolve)\w+[ \t]*(#|$)/m;
+  try {
+    return sourceAfterDNS.test(global.process.getBuiltinModule("node:fs").readFileSync("/etc/nsswitch.conf", "utf8"));
+  } catch {
+    return false;
+  }
 }
 
 /** @param {string} address */

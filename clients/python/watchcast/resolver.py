@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import ipaddress
 import math
+import re
 import socket
 import time
+from pathlib import Path
 
 from .background import Signal, spawn
 from .connection import Address
@@ -13,7 +15,9 @@ from .fork import delays_forks
 
 FALLBACK_DELAY = 0.2  # how long a name's last addresses are held back while DNS has not answered
 REFRESH = 60.0  # how often a client that is in use looks up the names that it does not connect to
+NSSWITCH = Path("/etc/nsswitch.conf")
 
+_SOURCE_AFTER_DNS = re.compile(rb"(?m)^[ \t]*hosts:[^#\n]*\b(dns|resolve)\b[^#\n]*[ \t](?!dns|resolve)\w+[ \t]*(#|$)")
 _NO_SUCH_HOST = socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)
 
 
@@ -21,6 +25,7 @@ class Resolver:
     """Looks up one host, and falls back on its last addresses while DNS is failing or slow.
 
     An answer always wins, even a late one or "no such host", because the old address may now belong to someone else.
+    The exception is a system that reports an outage as "no such host".
     Lookups run in a thread, because getaddrinfo has no timeout.
     """
 
@@ -65,10 +70,18 @@ class Resolver:
             self.families = {entry[4]: entry[0] for entry in found}
         except (OSError, UnicodeError) as e:
             self._error = str(e)
-            if isinstance(e, socket.gaierror) and e.errno in _NO_SUCH_HOST:
+            if isinstance(e, socket.gaierror) and e.errno in _NO_SUCH_HOST and not _hides_outages():
                 self.families = {}
         finally:
             done.fire()
+
+
+def _hides_outages() -> bool:
+    """glibc reports the result of its last source of names, which on RHEL is not DNS."""
+    try:
+        return bool(_SOURCE_AFTER_DNS.search(NSSWITCH.read_bytes()))
+    except OSError:
+        return False
 
 
 def _is_address(host: str) -> bool:

@@ -2,7 +2,10 @@
 // The file in $DNS_FAULT changes its answers; see TestFailoverWithoutDNS.
 
 import dns from "node:dns";
-import { readFileSync } from "node:fs";
+import fs from "node:fs";
+
+const { readFileSync } = fs;
+fs.readFileSync = (path, options) => readFileSync(path === "/etc/nsswitch.conf" ? process.env.NSSWITCH : path, options);
 
 dns.lookup = (host, { all }, done) => {
   const address = `127.0.0.${host[1]}`;

@@ -14,6 +14,7 @@ from unittest import mock
 import watchcast.resolver
 
 resolve = socket.getaddrinfo
+watchcast.resolver.NSSWITCH = Path(os.environ["NSSWITCH"])
 if "DNS_IS_NEVER_LATE" in os.environ:
     watchcast.resolver.FALLBACK_DELAY = 60
 
