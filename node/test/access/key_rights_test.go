@@ -81,8 +81,31 @@ func TestOneLineUser(t *testing.T) {
 			t.Errorf("the node logged %q, want no such line", lines)
 		}
 	}
-	if written, err := importKeys(t, c, "shop.c", "team.a.c", "flags.c"); written != 2 || !errors.Is(err, nats.ErrRequestForbidden) {
-		t.Errorf("an import whose last prefix is read-only = %d, %v; want 2 and ErrRequestForbidden", written, err)
+}
+
+// TestBulkWriteAcrossPrefixesIsNotSplit: the user may write each key, but not both in one batch.
+func TestBulkWriteAcrossPrefixesIsNotSplit(t *testing.T) {
+	t.Parallel()
+	n, _ := startWithUsers(t, `{user: ci, password: p, keys: {read: "app", write: ["app.a", "app.b"]}}`)
+	ctx, c := wait.Bounded(t), clientAs(t, n, "ci")
+	importBoth := func(options ...nats.BulkOption) (int, error) {
+		return c.Import(ctx, func(yield func(nats.Operation, error) bool) {
+			_ = yield(nats.Operation{Key: "app.a.k"}, nil) && yield(nats.Operation{Key: "app.b.k"}, nil)
+		}, nil, options...)
+	}
+	deleteBoth := func(options ...nats.BulkOption) (int, error) { return c.DeleteAll(ctx, "app.>", options...) }
+	purgeBoth := func(options ...nats.BulkOption) (int, error) { return c.PurgeAll(ctx, "app.>", options...) }
+	for i, write := range []func(...nats.BulkOption) (int, error){importBoth, deleteBoth, importBoth, purgeBoth} {
+		before := len(clustertest.KeysOf(t, n, "app.>"))
+		if written, err := write(); written != 0 || !errors.Is(err, nats.ErrRequestForbidden) || !strings.Contains(err.Error(), "InParts") {
+			t.Errorf("write %d = %d, %v; want 0 and ErrRequestForbidden, with the option", i, written, err)
+		}
+		if after := len(clustertest.KeysOf(t, n, "app.>")); after != before {
+			t.Errorf("write %d failed, but left %d of %d keys", i, after, before)
+		}
+		if written, err := write(nats.InParts()); written != 2 || err != nil {
+			t.Fatalf("write %d in parts = %d, %v; want 2", i, written, err)
+		}
 	}
 }
 
@@ -95,11 +118,11 @@ func TestLayersStayWithinRights(t *testing.T) {
 	}
 }
 
-// TestSiblingLayersAreDeniedOnce: with a right for each, only their first shared catch-up is denied.
-func TestSiblingLayersAreDeniedOnce(t *testing.T) {
+// TestSiblingLayersStayWithinRights: the user has a right for each, but none for their common prefix.
+func TestSiblingLayersStayWithinRights(t *testing.T) {
 	t.Parallel()
-	if lines := followLayers(t, `"region.all", "region.eu"`); len(lines) > 2 { // for any node, and for the leader
-		t.Errorf("the node logged %q, want the denials of one catch-up at most", lines)
+	if lines := followLayers(t, `"region.all", "region.eu"`); lines != nil {
+		t.Errorf("the node logged %q, want no such line", lines)
 	}
 }
 
