@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"math"
 	"math/big"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -42,6 +43,7 @@ type Node struct {
 	// Bare and BareName are set for YAML text that is not in double quotes, so its quotes and
 	// backslashes are not escaped.
 	Bare, BareName bool
+	Escaped        bool // a JSON string that starts with an escape
 }
 
 // Member returns the member of a map, or null if there is none.
@@ -105,15 +107,33 @@ func (e syntaxError) Unwrap() error { return e.error }
 // IsSyntaxError reports whether a file was rejected for its syntax, as opposed to its contents.
 func IsSyntaxError(err error) bool { return errors.As(err, new(syntaxError)) }
 
-// nameSet contains the line of each name in a map.
-type nameSet map[string]int32
+// memberList collects the members of a map.
+type memberList struct {
+	members []Node
+	first   map[string]firstMember
+}
 
-func (s nameSet) add(name string, line int32) error {
-	if first, twice := s[name]; twice {
-		return Errorf(line, "%w", alreadySet(name, int(first)))
+// firstMember is the index of a member, and the line of its name.
+type firstMember struct{ index, line int32 }
+
+// add adds a member whose name is on the given line, unless it only repeats an earlier one.
+func (l *memberList) add(m Node, line int32) error {
+	switch first, twice := l.first[m.Name]; {
+	case twice && l.members[first.index].equal(m):
+		return nil
+	case twice:
+		return Errorf(line, "%w", alreadySet(m.Name, int(first.line)))
+	case l.first == nil:
+		l.first = make(map[string]firstMember)
 	}
-	s[name] = line
+	l.first[m.Name] = firstMember{int32(len(l.members)), line}
+	l.members = append(l.members, m)
 	return nil
+}
+
+// equal reports whether two nodes have the same name and value.
+func (n Node) equal(other Node) bool {
+	return n.Name == other.Name && n.Kind == other.Kind && n.Text == other.Text && slices.EqualFunc(n.Children, other.Children, Node.equal)
 }
 
 func alreadySet(name string, line int) error {

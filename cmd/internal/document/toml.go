@@ -22,8 +22,7 @@ import (
 // can be counted.
 const MaxTOMLBytes = 4 << 20
 
-// ParseTOML parses TOML. Unlike the other parsers it sorts names, normalizes numbers, and records
-// no lines.
+// ParseTOML parses TOML. Unlike the other parsers it sorts names and normalizes numbers.
 //
 // WORKAROUND(go-toml): use toml.Unmarshal once it finds repeated names in linear time. Until then
 // the library parses the expressions and scalars, and [tomlReader] puts them into tables.
@@ -52,6 +51,11 @@ func ParseTOML(data []byte) (Node, error) {
 	if err = cmp.Or(err, r.Error()); err != nil {
 		return Node{}, r.describe(err)
 	}
+	for i, c := range data {
+		if c == '\n' {
+			r.newlines = append(r.newlines, uint32(i))
+		}
+	}
 	n, err := r.node(root)
 	if err != nil {
 		return Node{}, r.describe(err)
@@ -76,8 +80,9 @@ func countTOML(b *budget, value *unstable.Node, inList bool) (err error) {
 type tomlReader struct {
 	unstable.Parser
 	budget
-	members map[tomlMember]*tomlItem
-	at      uint32 // offset of what is being read
+	members  map[tomlMember]*tomlItem
+	at       uint32   // offset of what is being read
+	newlines []uint32 // their offsets
 }
 
 type tomlMember struct {
@@ -181,7 +186,8 @@ func (r *tomlReader) fill(item *tomlItem, value *unstable.Node) (err error) {
 }
 
 func (r *tomlReader) node(item *tomlItem) (n Node, err error) {
-	n = Node{Name: item.name, Text: item.text}
+	line, _ := slices.BinarySearch(r.newlines, item.at)
+	n = Node{Name: item.name, Text: item.text, Line: int32(line + 1)}
 	switch item.kind {
 	case unstable.String:
 		n.Kind = String

@@ -181,7 +181,7 @@ func slashCommentError(y *yaml.Node) error {
 // members returns the members of a mapping. Those merged by << come last, unless the mapping
 // overrides them.
 func (r *yamlReader) members(y *yaml.Node, flow bool) ([]Node, error) {
-	all, seen := make([]Node, 0, len(y.Content)/2), make(nameSet)
+	list := memberList{members: make([]Node, 0, len(y.Content)/2)}
 	var merged []Node
 	for pair := range slices.Chunk(y.Content, 2) {
 		value, err := r.node(pair[1], flow)
@@ -202,19 +202,16 @@ func (r *yamlReader) members(y *yaml.Node, flow bool) ([]Node, error) {
 			continue
 		}
 		if value.Name, value.BareName, err = r.name(pair[0], flow); err == nil {
-			err = seen.add(value.Name, int32(pair[0].Line))
+			err = list.add(value, int32(pair[0].Line))
 		}
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, value)
 	}
 	for _, m := range merged {
-		if seen.add(m.Name, m.Line) == nil {
-			all = append(all, m)
-		}
+		_ = list.add(m, m.Line) // the error means that it is overridden
 	}
-	return all, nil
+	return list.members, nil
 }
 
 func (r *yamlReader) name(y *yaml.Node, flow bool) (name string, bare bool, err error) {

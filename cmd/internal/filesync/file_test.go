@@ -84,24 +84,15 @@ func TestSyncRetriesCommandWithoutKeys(t *testing.T) {
 	}
 }
 
-func TestSyncGuessesNoType(t *testing.T) {
+func TestSyncNeedsNoFlagForKeysWithoutAType(t *testing.T) {
 	t.Parallel()
-	n, dir := clitest.StartNode(t), t.TempDir()
-	for _, name := range []string{"a.json", "a.yaml", "a.toml"} {
-		file := filepath.Join(dir, name)
-		clitest.Put(t, n, "app.debug", "off")
+	n, file := clitest.StartNode(t), filepath.Join(t.TempDir(), "app.yaml")
+	for value, want := range map[string]string{"false": "false", "8080": "8080", "1.10": `"1.10"`, "null": "null", "{}": "{}", `"8080"`: `"8080"`} {
+		clitest.Put(t, n, "app.debug", value)
 		mustSync(t, n, "app.>", file)
-		good := clitest.ReadFile(file)
-		for _, value := range []string{"false", "1.10", "null", "[1]", "{}", `"8080"`, "1\n"} {
-			clitest.Put(t, n, "app.debug", value)
-			code, output := syncOnce(t, n, "app.>", file)
-			if got := clitest.ReadFile(file); code != cli.Failed || got != good || !strings.Contains(output, "app.debug can be read as JSON or as a string") {
-				t.Errorf("%s with %q: exit code %d, stderr %q, file %q; want a rejection and the old file", name, value, code, output, got)
-			}
+		if got := clitest.ReadFile(file); got != "debug: "+want+"\n" {
+			t.Errorf("%s was written as %q, want %s", value, got, want)
 		}
-	}
-	for _, target := range []string{"/a.env", "/a.properties", "/conf/"} { // these have no types
-		mustSync(t, n, "app.>", dir+target)
 	}
 }
 

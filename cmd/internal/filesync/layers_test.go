@@ -31,7 +31,7 @@ func TestLayersInTemplatesAndErrors(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	for key, value := range map[string]string{
-		"shared.a": "1", "shared.db.host": "x", "shared.z": "1", "shop.a": "2", "case.db_host": "y", "null.m": "null", "scalar.db": "1",
+		"shared.a": "1", "shared.db.host": "x", "shared.z": "1", "shop.a": "2", "case.db_host": "y", "case.DB_HOST": "z", "null.m": "null",
 	} {
 		clitest.Put(t, n, key, value)
 	}
@@ -44,10 +44,8 @@ func TestLayersInTemplatesAndErrors(t *testing.T) {
 	})
 	fullName := clitest.TempFile(t, "t", `{{ key "shop.a" "0" }}`)
 	for args, want := range map[string]string{
-		"case.> DIR/a.env":                      "shared.db.host and case.db_host: ",
+		"case.> DIR/a.env":                      "the keys case.DB_HOST and case.db_host have the same name",
 		"null.> DIR/a.toml --typed":             "null.m: ",
-		"scalar.> DIR/a.json --typed":           "scalar.db and shared.db.host: ",
-		"shop.> DIR/a.json":                     "the value of shop.a ",
 		"shop.> DIR/a --template " + fullName:   `write "a" instead of "shop.a"`,
 		"shop.> --template " + fullName:         "is a pattern; add a directory or a file",
 		"shared.db.> DIR/a.env":                 "overlap",

@@ -3,13 +3,13 @@ package follow
 import (
 	"errors"
 	"fmt"
-	"sort"
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/private"
 )
 
 // Keys are a state of the keys that match a pattern, or of layers.
@@ -48,26 +48,11 @@ func Short(scope lastgood.Scope, key string) string {
 	return keyfile.Short(scope.Patterns[0], key)
 }
 
-// Encode returns the keys in s as a file.
-func Encode(codec keyfile.Codec, scope lastgood.Scope, s *fanout.State) ([]byte, error) {
-	all := make([]keyfile.Entry, 0, s.Len())
+// Entries returns the keys in s for a [keyfile.Codec].
+func Entries(scope lastgood.Scope, s *fanout.State) []keyfile.Entry {
+	all, hooks := make([]keyfile.Entry, 0, s.Len()), fanout.Internal(private.Key{})
 	for e := range s.All() {
-		all = append(all, keyfile.Entry{Key: Short(scope, e.Key), Value: e.Value})
+		all = append(all, keyfile.Entry{Key: Short(scope, e.Key), Value: e.Value, Form: e.Form, Layer: hooks.Layer(e), Stored: s.StoredKey(e.Key)})
 	}
-	if data, err := codec.Encode(all); err == nil || !scope.Layered || len(all) == 0 {
-		return data, err
-	}
-	// The codec knows only names. The ends of the shortest range that fails are the key that it
-	// rejects, or the two that clash.
-	fails := func(entries []keyfile.Entry) error {
-		_, err := codec.Encode(entries)
-		return err
-	}
-	all = all[:1+sort.Search(len(all)-1, func(last int) bool { return fails(all[:last+1]) != nil })]
-	all = all[sort.Search(len(all)-1, func(first int) bool { return fails(all[first+1:]) == nil }):]
-	stored := fanout.SubjectForm(s.StoredKey(all[0].Key))
-	if len(all) > 1 {
-		stored += " and " + fanout.SubjectForm(s.StoredKey(all[len(all)-1].Key))
-	}
-	return nil, fmt.Errorf("%s: %w", stored, fails(all))
+	return all
 }

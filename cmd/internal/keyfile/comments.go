@@ -13,14 +13,14 @@ import (
 )
 
 // keyComment returns the comment line that records the key and TTL of the next entry, or "" if the
-// entry has no TTL and is not renamed. A typed key with an escape is written as the list of its
+// entry has no TTL and is not renamed. With Typed, a key with an escape is written as the list of its
 // names, which is easier to read than %252E.
 func (c Codec) keyComment(e Entry, renamed bool) string {
 	if !renamed && e.TTL == 0 {
 		return ""
 	}
 	comment := "# key: " + fanout.EscapeBlanks(fanout.SubjectForm(e.Key))
-	if names := typed.Names(e.Key); c.Typed && typed.FlatName(e.Key) != e.Key && typed.Key(names) == e.Key && utf8.ValidString(e.Key) {
+	if names := c.rule().Names(e.Key, e.Spelling); strings.Join(names, ".") != e.Key && typed.Key(names) == e.Key && utf8.ValidString(e.Key) {
 		for i, name := range names {
 			names[i] = strings.ReplaceAll(quote(name), " ", `\u0020`)
 		}
@@ -89,7 +89,7 @@ func (c *keyComments) read(line int32, comment string) {
 func (c *keyComments) add(line int32, e Entry) error {
 	if k := c.unused[e.Key]; k != nil {
 		if first, ok := c.d.seen[e.Key]; ok && k.key != e.Key {
-			return alreadySet(line, e.Key, first.line)
+			return alreadySet(line, e.Key, c.d.Entries[first.entry].Line)
 		}
 		for _, name := range k.names {
 			if c.unused[name] == k {
@@ -99,16 +99,19 @@ func (c *keyComments) add(line int32, e Entry) error {
 		c.used[e.Key], k.names = k, nil
 	}
 	if k := c.used[e.Key]; k != nil {
+		if k.key != e.Key {
+			e.Spelling = 0 // it was that of the name in the file
+		}
 		e.Key, e.TTL = k.key, k.ttl
 	}
-	return c.d.addText(line, e)
+	return c.d.add(line, e)
 }
 
 // checkPlacement rejects a name that is set only above its comment.
 func (c *keyComments) checkPlacement() error {
 	for _, e := range c.d.Entries {
 		if k := c.unused[e.Key]; k != nil && (k.key != e.Key || k.ttl != e.TTL) {
-			return document.Errorf(c.d.seen[e.Key].line, "%s is above its key comment in line %d; move the comment above it, or remove the comment", fanout.SubjectForm(e.Key), k.line)
+			return document.Errorf(e.Line, "%s is above its key comment in line %d; move the comment above it, or remove the comment", fanout.SubjectForm(e.Key), k.line)
 		}
 	}
 	return nil

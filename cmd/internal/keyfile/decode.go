@@ -3,14 +3,12 @@ package keyfile
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/textfile"
-	"github.com/watchcast/watchcast/internal/typed"
 )
 
 // File is a decoded file.
@@ -21,12 +19,14 @@ type File struct {
 	Foreign bool
 	// Leased are the keys of an etcd export that Entries omits, because their TTL is unknown.
 	Leased []string
+	// Escaped are the folders of such an export that have %2E for a dot in their keys.
+	Escaped []string
 }
 
 // Decode returns the entries of a file in their order. It rejects a file whose meaning is
 // ambiguous. The error is one line, with a line number where that helps.
 func (c Codec) Decode(data []byte) (File, error) {
-	d := &decoder{Codec: c, seen: make(map[string]place)}
+	d := &decoder{seen: make(map[string]place)}
 	text, err := textfile.Decode(data)
 	if err != nil {
 		return File{}, document.Errorf(firstMalformedLine(data), "%w", err)
@@ -48,10 +48,6 @@ func (c Codec) Decode(data []byte) (File, error) {
 	default:
 		_, err = ParseFormat(string(c.Format))
 	}
-	// A single nested document cannot contain a clash.
-	if err == nil && d.Typed && (c.Format == Env || c.Format == Properties || d.document > 1 || d.Foreign) {
-		err = d.checkClashes()
-	}
 	if err != nil {
 		return File{Foreign: d.Foreign}, err
 	}
@@ -60,7 +56,6 @@ func (c Codec) Decode(data []byte) (File, error) {
 
 // decoder collects the entries of a file.
 type decoder struct {
-	Codec
 	File
 	seen     map[string]place
 	size     int    // bytes in keys and values
@@ -69,7 +64,7 @@ type decoder struct {
 }
 
 // place is where a key was first set.
-type place struct{ document, line, entry int32 }
+type place struct{ document, entry int32 }
 
 // firstMalformedLine returns the number of the first line that is not UTF-8 text.
 func firstMalformedLine(data []byte) int {
@@ -132,54 +127,35 @@ func (d *decoder) add(line int32, e Entry) error {
 	d.size += len(e.Key) + len(e.Value)
 	switch {
 	case e.Key == "":
-		return emptyName(line)
+		return document.Errorf(line, "a name is empty; give each value a name")
 	case len(e.Key) > fanout.MaxKeyBytes:
 		return document.Errorf(line, "the key %.40q… is %d bytes long; the limit is %d", e.Key, len(e.Key), fanout.MaxKeyBytes)
 	case d.size > document.MaxExpandedBytes || len(d.Entries) == document.MaxValues:
 		return document.Errorf(line, "%w", document.ErrTooManyKeys)
 	case d.profile != "" && len(d.Entries) > 0 && d.seen[d.Entries[0].Key].document != d.document:
-		return document.Errorf(line, "the file has one document per Spring profile (%s), and merging them would apply every profile", typed.FlatName(d.profile))
-	case twice && d.isHarmlessRepeat(d.Entries[first.entry], e):
+		return document.Errorf(line, "the file has one document per Spring profile (%s), and merging them would apply every profile", d.profile)
+	case twice && isHarmlessRepeat(d.Entries[first.entry], e):
 		return nil
 	case twice && first.document != d.document:
-		return document.Errorf(line, "%s is also set in line %d, in another document", fanout.SubjectForm(e.Key), first.line)
-	case twice && line == 0:
-		return fmt.Errorf("%s is set twice; remove one of them", fanout.SubjectForm(e.Key))
+		return document.Errorf(line, "%s is also set in line %d, in another document", fanout.SubjectForm(e.Key), d.Entries[first.entry].Line)
 	case twice:
-		return alreadySet(line, e.Key, first.line)
+		return alreadySet(line, e.Key, d.Entries[first.entry].Line)
 	}
-	d.seen[e.Key] = place{d.document, line, int32(len(d.Entries))}
+	e.Line, d.seen[e.Key] = line, place{d.document, int32(len(d.Entries))}
 	d.Entries = append(d.Entries, e)
 	return nil
 }
 
-// isHarmlessRepeat reports whether e only repeats the first entry of its key, in a format whose
-// other readers allow that.
-func (d *decoder) isHarmlessRepeat(first, e Entry) bool {
-	return (d.Format == Env || d.Format == Properties) && e.TTL == first.TTL && bytes.Equal(e.Value, first.Value)
-}
-
-// addText adds an entry from a format without types.
-func (d *decoder) addText(line int32, e Entry) error {
-	if !bytes.Equal(d.Text(e.Value), e.Value) { // quotes, and the word null, are content
-		e.Value = []byte(quote(string(e.Value)))
-	}
-	return d.add(line, e)
+// isHarmlessRepeat reports whether e only repeats the first entry of its key.
+func isHarmlessRepeat(first, e Entry) bool {
+	return e.TTL == first.TTL && e.Type == first.Type && bytes.Equal(e.Value, first.Value)
 }
 
 // isProfileKey reports whether Spring applies the document with this key only under a condition.
 func isProfileKey(key string) bool {
-	if !strings.HasPrefix(key, "spring") {
-		return false
-	}
-	key = typed.FlatName(key)
 	return key == "spring.profiles" || strings.HasPrefix(key, "spring.profiles[") || strings.HasPrefix(key, "spring.config.activate.")
 }
 
 func alreadySet(line int32, key string, first int32) error {
 	return document.Errorf(line, "%s is already set in line %d; remove one of them", fanout.SubjectForm(key), first)
-}
-
-func emptyName(line int32) error {
-	return document.Errorf(line, "a name is empty; give each value a name")
 }

@@ -6,8 +6,6 @@ import (
 	"regexp"
 	"strings"
 	"unicode/utf8"
-
-	"github.com/watchcast/watchcast/fanout"
 )
 
 // envEntry returns the line for an entry in a .env file. A POSIX shell that sources the file (".
@@ -17,34 +15,40 @@ func (c Codec) envEntry(name string, e Entry) ([]byte, error) {
 	if !utf8.Valid(e.Value) || bytes.IndexByte(e.Value, 0) >= 0 {
 		return nil, notText(e, "a .env file")
 	}
-	value := string(e.Value)
-	switch {
-	case plainEnv.MatchString(value):
-	case !c.ShellQuoting && !isPortable(value):
-		return nil, fmt.Errorf("no quoting of the value of %s suits all readers of .env files; pass --shell-quoting if a shell, systemd or watchcast import reads it, "+
-			"or else use a .json file, or start the program with watchcast run", fanout.SubjectForm(e.Key))
-	case !strings.Contains(value, "'"):
-		value = "'" + value + "'"
-	default:
-		value = `"` + envEscapes.Replace(value) + `"`
+	value, portable := quoteEnv(string(e.Value))
+	if !portable && !c.ShellQuoting {
+		c.notify("the value of %s is quoted for shells and systemd, and Node.js or python-dotenv would misread it; "+
+			"for those, use a .json file or watchcast run, and otherwise pass --shell-quoting", e.describe())
 	}
 	return []byte(c.keyComment(e, name != e.Key) + name + "=" + value + "\n"), nil
 }
 
 var (
-	plainEnv   = regexp.MustCompile(`^[A-Za-z0-9_./:@%+,=-]*$`)
-	envEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `$`, `\$`, "`", "\\`")
+	plainEnv = regexp.MustCompile(`^[A-Za-z0-9_./:@%+,=-]*$`)
+	// dotenvReference is expanded by python-dotenv, even in single quotes.
+	dotenvReference = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
+	// needsEscapes matches what some reader interprets in double quotes. All of them keep any other
+	// dollar sign or backslash.
+	needsEscapes = regexp.MustCompile("[\"`]|" + `\$[^ %&'),./:;<>\]|}]|\\([$\\'abfnrtv\n]|$)`)
+	envEscapes   = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `$`, `\$`, "`", "\\`")
 )
 
-// isPortable reports whether the common readers of .env files also get a value right as
-// [Codec.envEntry] quotes it. No quoting of the other values suits all of them.
-func isPortable(value string) bool {
-	doubleQuoted := strings.Contains(value, "'")
-	nodeMisreads := strings.Contains(value, "\r") || doubleQuoted && strings.ContainsAny(value, "\\\"$`")
-	pythonMisreads := strings.Contains(value, "${") || strings.Contains(value, `\\`) || strings.HasSuffix(value, `\`)
-	return !nodeMisreads && !pythonMisreads
+// quoteEnv returns a value as a shell reads it, and reports whether the common readers of .env
+// files agree. If they do not, no other quoting suits all of them.
+func quoteEnv(value string) (quoted string, portable bool) {
+	if plainEnv.MatchString(value) {
+		return value, true
+	}
+	portable = !strings.Contains(value, "\r") && !dotenvReference.MatchString(value)
+	switch {
+	case !strings.Contains(value, "'"):
+		return "'" + value + "'", portable && !strings.Contains(value, `\\`) && !strings.HasSuffix(value, `\`)
+	case needsEscapes.MatchString(value):
+		return `"` + envEscapes.Replace(value) + `"`, false // Node.js keeps the backslashes
+	}
+	return `"` + value + `"`, portable
 }
 
 func notText(e Entry, where string) error {
-	return fmt.Errorf("the value of %s is not text, so %s cannot carry it; use .json or .yaml", fanout.SubjectForm(e.Key), where)
+	return fmt.Errorf("the value of %s is not text, so %s cannot carry it; use .json or .yaml", e.describe(), where)
 }

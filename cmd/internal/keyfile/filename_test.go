@@ -56,7 +56,7 @@ func TestShort(t *testing.T) {
 
 func TestEnvName(t *testing.T) {
 	for key, want := range map[string]string{"db.host": "DB_HOST", "1st": "_1ST", "a-é b": "A___B", "_x": "_X", "é": "", "": ""} {
-		if name, err := (Codec{}).EnvName(key); name != want || (err == nil) != (want != "") {
+		if name, err := (Codec{}).flatName(Entry{Key: key}); name != want || (err == nil) != (want != "") {
 			t.Errorf("EnvName(%q) = %q, %v, want %q", key, name, err, want)
 		}
 	}

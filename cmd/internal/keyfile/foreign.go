@@ -76,28 +76,32 @@ func (d *decoder) addForeignExport(root document.Node) error {
 			d.Leased = append(d.Leased, strings.Join(pathNames(name), "."))
 			continue
 		}
-		if name, err = d.foreignKey(name, hasFolders); err != nil {
-			return document.Errorf(key.Line, "%w", err)
+		e, names := Entry{Value: data}, pathNames(name)
+		if hasFolders { // otherwise dots already separate the levels
+			d.escapeFolders(names)
+			if e.Spelling, err = SpellingOf(names); err != nil {
+				return document.Errorf(key.Line, "%w", err)
+			}
 		}
-		if err := d.add(key.Line, Entry{Key: name, Value: data}); err != nil {
+		e.Key = strings.Join(names, ".")
+		if err := d.add(key.Line, e); err != nil {
 			return err
 		}
 	}
+	slices.Sort(d.Escaped)
+	d.Escaped = slices.Compact(d.Escaped)
 	return nil
 }
 
-// foreignKey returns the key for a path. In an export without folders, dots already separate the
-// levels. In any other, a dot that became a separator would move shop.billing/ into shop/, where
-// other users can read it.
-func (d *decoder) foreignKey(path string, hasFolders bool) (string, error) {
-	names := pathNames(path)
-	switch {
-	case hasFolders && d.Typed:
-		return typed.Key(names), nil
-	case hasFolders && strings.Contains(path, "."):
-		return "", fmt.Errorf("the key %.100q contains a dot, which would start a new level; pass --typed to keep it in its name, or replace it with a slash in the export", path)
+// escapeFolders replaces the dots in the folders of a path, and in a name at the top level. Patterns
+// treat every dot as a level, so shop.billing/ would otherwise be readable by the users of shop/.
+func (d *decoder) escapeFolders(names []string) {
+	for i, name := range names[:max(len(names)-1, 1)] {
+		if strings.Contains(name, ".") {
+			names[i] = typed.Token(name)
+			d.Escaped = append(d.Escaped, strings.Join(names[:i+1], "."))
+		}
 	}
-	return strings.Join(names, "."), nil
 }
 
 func pathNames(path string) []string { return strings.Split(strings.TrimPrefix(path, "/"), "/") }

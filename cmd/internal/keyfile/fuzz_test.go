@@ -24,12 +24,12 @@ func FuzzDecode(f *testing.F) {
 			return
 		}
 		for _, f := range []Format{JSON, YAML} {
-			text, err := Encode(f, entries)
+			text, err := Codec{Format: f, Strings: true, Exact: true}.Encode(stored(entries))
 			if err != nil {
 				t.Fatalf("%s: %v", f, err)
 			}
-			if back, err := Decode(f, text); err != nil || !slices.EqualFunc(back, entries, same) {
-				t.Fatalf("%q was written as\n%s\nand read as %q, %v", entries, text, back, err)
+			if back, err := Decode(f, text); err != nil || !slices.EqualFunc(sorted(back), sorted(entries), same) {
+				t.Fatalf("%q was written as\n%s\nand read as %q, %v", formatEntries(entries), text, formatEntries(back), err)
 			}
 		}
 	})

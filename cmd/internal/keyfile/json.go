@@ -2,7 +2,6 @@ package keyfile
 
 import (
 	"encoding/base64"
-	"encoding/json"
 	"fmt"
 	"unicode"
 	"unicode/utf8"
@@ -10,11 +9,14 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/document"
 )
 
+// maxIndented is the number of levels that are indented.
+const maxIndented = 33
+
 // inline reports whether n is written on one line: a scalar, an empty map or list, a wrapper, or
 // anything nested so deeply that indentation would dwarf it.
 func inline(n document.Node, indent string) bool {
-	return len(n.Children) == 0 || len(indent) > 2*(maxDepth+1) ||
-		indent != "" && len(n.Children) <= 2 && (n.Children[0].Name == valueName || n.Children[0].Name == base64Name)
+	return len(n.Children) == 0 || len(indent) > 2*maxIndented ||
+		indent != "" && isWrapper(n)
 }
 
 // appendIndented appends n as JSON. newline includes the indentation of n.
@@ -47,15 +49,13 @@ func bracketsOf(n document.Node) string {
 func appendCompact(data []byte, n document.Node) []byte { return appendJSON(data, n, "") }
 
 // appendJSON appends n as one line of JSON, which is also YAML, with space after each colon and
-// comma. A number keeps its spelling, and becomes a string if JSON lacks that notation.
+// comma. A number keeps its spelling.
 func appendJSON(data []byte, n document.Node, space string) []byte {
 	switch n.Kind {
 	case document.Null:
 		return append(data, "null"...)
 	case document.Number, document.Bool:
-		if json.Valid([]byte(n.Text)) {
-			return append(data, n.Text...)
-		}
+		return append(data, n.Text...)
 	case document.Binary:
 		return append(data, quote(base64.StdEncoding.EncodeToString([]byte(n.Text)))...)
 	case document.Map, document.List:
@@ -70,6 +70,9 @@ func appendJSON(data []byte, n document.Node, space string) []byte {
 			data = appendJSON(data, child, space)
 		}
 		return append(data, bracketsOf(n)[1])
+	}
+	if n.Escaped { // see storedValue; such text is ASCII without quotes or backslashes
+		return fmt.Appendf(data, `"\u%04x%s"`, n.Text[0], n.Text[1:])
 	}
 	return appendQuoted(data, n.Text)
 }

@@ -1,21 +1,37 @@
 package keyfile
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 	"unsafe"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
-// Entry is a key with its value, and its TTL or 0.
+// Entry is a key with its value, its form, and its TTL or 0.
 type Entry struct {
 	Key   string
 	Value []byte
 	TTL   time.Duration
+	// In a decoded entry, the form is that of a write: what the file does not specify is zero.
+	form.Form
+
+	Line   int32  // where a decoded entry is in its file
+	Layer  int    // of an entry to encode; a higher one overrides a lower one
+	Stored string // the whole key of an entry to encode, for messages; Key if empty
 }
+
+func (e Entry) storedKey() string { return cmp.Or(e.Stored, e.Key) }
+
+// describe returns the key for a message.
+func (e Entry) describe() string { return fanout.SubjectForm(e.storedKey()) }
 
 // Format is the format of a file.
 type Format string
@@ -62,45 +78,74 @@ func FormatOf(fileName string) (Format, error) {
 	return "", fmt.Errorf("cannot determine the format of %q; end the name with .json, .yaml, .yml, .toml, .env or .properties", fileName)
 }
 
-// Codec reads and writes files in one format.
+// Codec reads and writes files in one format. The other fields only affect writing.
 type Codec struct {
 	Format Format
-	// Typed preserves types, and names that contain dots. Package typed defines the rule.
+	// Typed reads keys without a form as 0.20's import --typed stored them.
 	Typed bool
+	// Strings writes every value as a string, unless Typed is set.
+	Strings bool
+	// Exact writes a wrapper wherever importing a plain entry would store other bytes or keys.
+	Exact bool
 	// KeepCase does not convert the names in a .env file to upper case.
 	KeepCase bool
-	// ShellQuoting allows values in a .env file that a shell reads correctly, but other parsers do not.
+	// ShellQuoting omits the notice for a value in a .env file that only a shell reads correctly.
 	ShellQuoting bool
+	// Notice, if set, is called for each key that is written in a way that may surprise; see [Once].
+	Notice func(message string)
 }
 
-// Encode returns a file that contains the entries in their order. If two keys have the same name in
-// the file, the error is a [*SameNameError].
-func (c Codec) Encode(entries []Entry) (data []byte, err error) {
+// Once returns a [Codec.Notice] that prints each message only the first time.
+func Once(printf func(format string, args ...any)) func(string) {
+	var printed sync.Map
+	return func(message string) {
+		if _, repeated := printed.LoadOrStore(message, nil); !repeated {
+			printf("%s", message)
+		}
+	}
+}
+
+func (c Codec) notify(format string, args ...any) {
+	if c.Notice != nil {
+		c.Notice(fmt.Sprintf(format, args...))
+	}
+}
+
+// rule returns the rule by which c reads keys without a form.
+func (c Codec) rule() typed.Rule {
+	switch {
+	case c.Typed:
+		return typed.Typed
+	case c.Strings:
+		return typed.Strings
+	}
+	return typed.Plain
+}
+
+// Encode returns a file that contains the entries, whose keys must differ, in their order. If two
+// keys of one layer have the same name in the file, the error is a [*SameNameError].
+func (c Codec) Encode(entries []Entry) ([]byte, error) {
 	if c.Format == Env || c.Format == Properties {
 		return c.encodeLines(entries)
 	}
-	root := document.Node{Kind: document.Map}
-	if c.Typed {
-		root, err = typedTree(entries)
-	} else if err = checkDistinct(entries); err == nil {
-		root.Children = nested(entries)
-	}
+	root, err := c.nested(entries)
 	if err != nil {
 		return nil, err
 	}
-	switch c.Format {
-	case JSON:
-		data = append(appendIndented(bufferFor(entries), root, "\n"), '\n')
-	case YAML:
-		if data = appendYAML(bufferFor(entries), root, ""); len(data) == 0 && c.Typed {
-			data = []byte("{}\n") // an empty file would be null
-		}
-	case TOML:
-		data, err = encodeTOML(root)
-	default:
-		_, err = ParseFormat(string(c.Format))
+	return c.encodeDocument(bufferFor(entries), root)
+}
+
+func (c Codec) encodeDocument(buffer []byte, root document.Node) ([]byte, error) {
+	switch {
+	case c.Format == JSON, c.Format == YAML && len(root.Children) == 0: // an empty YAML file would be null
+		return append(appendIndented(buffer, root, "\n"), '\n'), nil
+	case c.Format == YAML:
+		return appendYAML(buffer, root, ""), nil
+	case c.Format == TOML:
+		return encodeTOML(root)
 	}
-	return data, err
+	_, err := ParseFormat(string(c.Format))
+	return nil, err
 }
 
 // bufferFor returns an empty buffer that usually has room for a file with the entries.
@@ -116,44 +161,3 @@ func bufferFor(entries []Entry) []byte {
 // borrowString returns data as a string without copying it. The string must not outlive the call
 // of the [Codec] that received data.
 func borrowString(data []byte) string { return unsafe.String(unsafe.SliceData(data), len(data)) }
-
-func checkDistinct(entries []Entry) error {
-	ascending := true
-	for i := 1; i < len(entries) && ascending; i++ {
-		ascending = entries[i-1].Key < entries[i].Key
-	}
-	if ascending { // as the keys of a list or a mirror are
-		return nil
-	}
-	taken := make(names, len(entries))
-	for _, e := range entries {
-		if err := taken.add(e.Key, e.Key); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// encodeLines encodes the formats that have one assignment per key, and no types.
-func (c Codec) encodeLines(entries []Entry) (data []byte, err error) {
-	taken := make(names, len(entries))
-	for _, e := range entries {
-		name, line := c.propertyName(e.Key), c.propertiesEntry
-		e.Value = c.Text(e.Value)
-		if c.Format == Env {
-			if name, err = c.EnvName(e.Key); err != nil {
-				return nil, err
-			}
-			line = c.envEntry
-		}
-		if err := taken.add(name, e.Key); err != nil {
-			return nil, err
-		}
-		text, err := line(name, e)
-		if err != nil {
-			return nil, err
-		}
-		data = append(data, text...)
-	}
-	return data, nil
-}

@@ -9,6 +9,9 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
 var formats = []Format{JSON, YAML, Env, Properties, TOML}
@@ -22,6 +25,12 @@ var specialFragments = []string{
 	"/", ".", "$value", "export ", "key: ", "<<",
 }
 
+// specialValues are whole values that some format would respell.
+var specialValues = []string{
+	"null", "true", "True", "off", "8080", "8080\n", "-0", "1.10", "1e3", "1e+21", "0x1F", "0644", "12345678901234567890", "2024-06-20", `"8080"`,
+	"{}", "[]", "[1, 2]", `[null]`, `["off","\u006ff"]`, `{"b":1,"a":1.10}`, `{"a":1,"a":2}`, `{"$value":1,"$ttl":"1s"}`, `{"$base64":"/w=="}`,
+}
+
 func anyText() *rapid.Generator[string] {
 	return rapid.Map(rapid.SliceOfN(rapid.SampledFrom(specialFragments), 0, 12), func(parts []string) string { return strings.Join(parts, "") })
 }
@@ -31,14 +40,45 @@ func anyEntries() *rapid.Generator[[]Entry] {
 	entry := rapid.Custom(func(t *rapid.T) Entry {
 		return Entry{
 			Key:   rapid.SampledFrom([]string{"k", "k.", "k.k", "k.k.", "header.cluster_id", "kvs"}).Draw(t, "start") + anyText().Draw(t, "key"),
-			Value: []byte(anyText().Draw(t, "value")),
+			Value: []byte(rapid.OneOf(anyText(), rapid.SampledFrom(specialValues)).Draw(t, "value")),
+			Form:  form.Form{Type: rapid.SampledFrom([]form.Type{0, 0, form.String, form.JSON, form.Bare}).Draw(t, "type")},
 			TTL:   time.Duration(rapid.SampledFrom([]int64{0, 0, 1, 30e9, 1500e6}).Draw(t, "ttl")),
 		}
 	})
-	return rapid.SliceOfNDistinct(entry, 0, 6, func(e Entry) string { name, _ := (Codec{}).EnvName(e.Key); return name })
+	return rapid.SliceOfNDistinct(entry, 0, 6, func(e Entry) string { return EnvName(e.Key, 0) }).Filter(func(all []Entry) bool {
+		return !slices.ContainsFunc(all, func(e Entry) bool { // an imported null or {} gives way to the keys under it
+			return e.Type != 0 && typed.Plain.Read(e.Value, e.Type).IsPlaceholder() &&
+				slices.ContainsFunc(all, func(under Entry) bool { return strings.HasPrefix(under.Key, e.Key+".") })
+		})
+	})
 }
 
 func same(a, b Entry) bool { return a.Key == b.Key && a.TTL == b.TTL && bytes.Equal(a.Value, b.Value) }
+
+func sorted(entries []Entry) []Entry {
+	return slices.SortedFunc(slices.Values(entries), func(a, b Entry) int { return strings.Compare(a.Key, b.Key) })
+}
+
+// stored returns decoded entries as a store would list them.
+func stored(entries []Entry) []Entry {
+	entries = sorted(entries)
+	for i, e := range entries {
+		entries[i].Form = e.Over(form.Form{}, e.Value)
+	}
+	return entries
+}
+
+// syncJSON returns how each entry reads on its own.
+func syncJSON(t *rapid.T, entries []Entry) (all string) {
+	for _, e := range sorted(entries) {
+		data, err := Codec{Format: JSON}.Encode([]Entry{{Key: "k", Value: e.Value, Form: form.Form{Type: e.Type}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		all += string(data)
+	}
+	return all
+}
 
 // Each format decodes to the entries that it encoded, or rejects a value that it cannot represent.
 func TestRoundTrip(t *testing.T) {
@@ -55,13 +95,11 @@ func TestRoundTrip(t *testing.T) {
 				return
 			}
 			back, err := Decode(format, data)
-			if format == TOML { // sorts its names
-				for _, all := range [][]Entry{back, entries} {
-					slices.SortFunc(all, func(a, b Entry) int { return strings.Compare(a.Key, b.Key) })
-				}
+			if err != nil || !slices.EqualFunc(sorted(back), sorted(entries), same) {
+				t.Fatalf("%q was written as\n%s\nand read as %q, %v", formatEntries(entries), data, formatEntries(back), err)
 			}
-			if err != nil || !slices.EqualFunc(back, entries, same) {
-				t.Fatalf("%s\nis read as %q, %v", data, back, err)
+			if before, after := syncJSON(t, entries), syncJSON(t, stored(back)); format != Env && format != Properties && before != after {
+				t.Fatalf("%s\nreads as\n%s\nwant\n%s", data, after, before)
 			}
 		}))
 	}

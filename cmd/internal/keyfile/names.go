@@ -2,12 +2,12 @@ package keyfile
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
-	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/form"
 )
 
 // Short returns a key that matches pattern without the tokens before the pattern's first wildcard:
@@ -62,29 +62,19 @@ func (n names) add(name, key string) error {
 	return nil
 }
 
-// EnvName returns the environment variable for a key: db.host is DB_HOST, or db_host with KeepCase.
-// Characters other than ASCII letters and digits become underscores, and a leading digit gets one.
-// A key without a letter or digit is an error, because shells use the variable _ themselves.
-func (c Codec) EnvName(short string) (string, error) {
-	if c.Typed {
-		short = typed.FlatName(short)
-	}
-	name := strings.Map(func(r rune) rune {
-		switch {
-		case 'a' <= r && r <= 'z' && !c.KeepCase:
-			return r - 'a' + 'A'
-		case 'a' <= r && r <= 'z', 'A' <= r && r <= 'Z', '0' <= r && r <= '9':
-			return r
+// SpellingOf returns the spelling of the key that joins these names with dots.
+func SpellingOf(names []string) (form.Spelling, error) {
+	spelling, dots := form.Plain, 0
+	for _, name := range slices.Backward(names) {
+		for range strings.Count(name, ".") {
+			if dots++; dots > form.MaxDot {
+				return 0, fmt.Errorf("the name %.40q has a dot that is not among the last %d of its key; use fewer dots or levels", name, form.MaxDot)
+			}
+			spelling |= form.InnerDot(dots)
 		}
-		return '_'
-	}, short)
-	switch {
-	case strings.Trim(name, "_") == "":
-		return "", fmt.Errorf("the key %q contains no ASCII letter or digit to form a variable name; rename it", short)
-	case name[0] <= '9':
-		name = "_" + name
+		dots++
 	}
-	return name, nil
+	return spelling, nil
 }
 
 const upperHex = "0123456789ABCDEF"
@@ -120,10 +110,6 @@ func nameOf(key string) string {
 func hasForeignEscape(name string) bool {
 	key := unescape(name)
 	return key != name && nameOf(key) != name
-}
-
-func foreignEscapeError(line int32, name string) error {
-	return document.Errorf(line, "the name %.100q contains a percent escape; pass --typed to keep it, or write the character itself", name)
 }
 
 // startsEscape reports whether s starts with an escape, or with the hash mark of a truncated file

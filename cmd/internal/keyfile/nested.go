@@ -3,73 +3,105 @@ package keyfile
 import (
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
+	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
-// nested returns entries as a tree: db.host becomes the member host of db. It preserves their
-// order.
-//
-// [decoder.addMembers] joins the names again, so a key can stay flat wherever nesting would change
-// its meaning. For example, if db itself has a value, db.host stays db.host.
-func nested(entries []Entry) []document.Node {
-	rest := make([]string, len(entries))
-	for i, e := range entries {
-		rest[i] = e.Key
-	}
-	return nestedBelow(entries, rest, maxDepth)
+// nester turns entries into a document, in which db.host is the member host of db.
+type nester struct {
+	Codec
+	entries []Entry
 }
 
-// maxDepth limits the nesting of a file. With hundreds of levels, the indentation would dwarf the
-// keys.
-const maxDepth = 32
+// nested returns the entries as a map, in their order.
+func (c Codec) nested(entries []Entry) (document.Node, error) {
+	all := make([]typed.Entry, len(entries))
+	for i, e := range entries {
+		all[i] = typed.Entry{Key: e.Key, Value: e.Value, Form: e.Form, Layer: e.Layer}
+		if e.Key == emptyNameKey && e.Spelling == 0 {
+			all[i].Key = ""
+		}
+		if c.Exact && !c.Typed && e.Type == 0 {
+			all[i].Type = form.String // keeps a null or {} that has keys under it
+		}
+	}
+	n, tree := nester{c, entries}, c.rule().Tree(all)
+	members, err := n.members(tree, false)
+	root := document.Node{Kind: document.Map, Children: members}
+	if c.Exact && isEtcdExport(root) {
+		root.Children, err = n.members(flatten("", tree), false)
+	}
+	return root, err
+}
 
-// nestedBelow returns the members of one map, nested at most levels deep. rest holds each key
-// relative to that map.
-func nestedBelow(entries []Entry, rest []string, levels int) (all []document.Node) {
-	taken, leaves := make(map[string]bool), 0
-	for _, name := range rest {
-		if !strings.Contains(name, ".") {
-			leaves++
+// members returns the members of one map. If literal is set, the map's name has a % that is not
+// escaped, so [keyOf] will not unescape theirs either.
+func (n nester) members(members []typed.Member, literal bool) ([]document.Node, error) {
+	nodes := make([]document.Node, 0, len(members))
+	for _, m := range members {
+		name, literalBelow := m.Name, literal
+		if !utf8.ValidString(name) || strings.Contains(name, "%") && !literal && !n.Typed && !n.hasSpelling(m) {
+			name = nameOf(name)
+		} else if hasForeignEscape(name) {
+			literalBelow = true
 		}
-	}
-	all = make([]document.Node, 0, leaves)
-	for i := 0; i < len(rest) && leaves < len(rest); i++ { // without a map among the members, no name can clash
-		if !strings.Contains(rest[i], ".") {
-			taken[rest[i]] = true
-		}
-	}
-	for i := 0; i < len(entries); {
-		name, _, _ := strings.Cut(rest[i], ".")
-		end := i
-		for end < len(rest) && len(rest[end]) > len(name) && rest[end][len(name)] == '.' && strings.HasPrefix(rest[end], name) {
-			end++
-		}
-		below := make([]string, end-i)
-		for k := range below {
-			below[k] = rest[i+k][len(name)+1:]
-		}
-		if len(below) > 0 && levels > 0 && !taken[name] && canNest(name, below) {
-			taken[name] = true
-			members := nestedBelow(entries[i:end], below, levels-1)
-			all = append(all, document.Node{Name: nameOf(name), Kind: document.Map, Children: members})
-			i = end
+		if m.Members == nil {
+			node, ok, err := n.value(n.entries[m.Index])
+			if err != nil {
+				return nil, err
+			}
+			if node.Name = name; ok {
+				nodes = append(nodes, node)
+			}
 			continue
 		}
-		for end = max(end, i+1); i < end; i++ {
-			n := wrap(entries[i], stringNode("", borrowString(entries[i].Value)))
-			n.Name = nameOf(rest[i])
-			all = append(all, n)
+		children, err := n.members(m.Members, literalBelow)
+		branch := []document.Node{{Name: name, Kind: document.Map, Children: children}}
+		if n.Exact && isWrapper(branch[0]) {
+			branch, err = n.members(flatten(m.Name+".", m.Members), literal)
 		}
+		if err != nil {
+			return nil, err
+		}
+		nodes = append(nodes, branch...)
 	}
-	return all
+	return nodes, nil
 }
 
-// canNest reports whether the keys in below would decode unchanged as the members of a map with
-// this name.
-func canNest(name string, below []string) bool {
-	return name != "" && !slices.ContainsFunc(below, func(key string) bool {
-		first, _, _ := strings.Cut(key, ".")
-		return key == "" || isWrapperName(first) || name == "header" && first == "cluster_id" // see isEtcdExport
-	})
+// value returns the node for an entry, or false if the file omits it.
+func (n nester) value(e Entry) (node document.Node, ok bool, err error) {
+	node = n.wrap(e)
+	switch {
+	case n.Format != TOML:
+	case node.Kind == document.Null && !n.Typed:
+		n.notify("the file omits %s, because TOML has no null", e.describe())
+		return node, false, nil
+	default:
+		err = checkTOML(e, node)
+	}
+	return node, true, err
+}
+
+// hasSpelling reports whether any key at or under m has one.
+func (n nester) hasSpelling(m typed.Member) bool {
+	if m.Members == nil {
+		return n.entries[m.Index].Spelling != 0
+	}
+	return slices.ContainsFunc(m.Members, n.hasSpelling)
+}
+
+// flatten returns the values under members with dotted names, for a map that import would mistake
+// for something else.
+func flatten(prefix string, members []typed.Member) (flat []typed.Member) {
+	for _, m := range members {
+		if m.Name = prefix + m.Name; m.Members == nil {
+			flat = append(flat, m)
+		} else {
+			flat = append(flat, flatten(m.Name+".", m.Members)...)
+		}
+	}
+	return flat
 }

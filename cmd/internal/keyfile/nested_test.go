@@ -15,7 +15,7 @@ var linesOfValues = regexp.MustCompile(`(?m)^ +[xy]\n`)
 // flat.
 func TestNestedOutput(t *testing.T) {
 	var entries []Entry
-	for _, key := range []string{"cache", "cache.size", "db.host", "db.port", "log.file.name", "log.level", "odd..key", "odd.$ttl"} {
+	for _, key := range []string{"cache", "cache.size", "db.host", "db.port", "log.file.name", "log.level", "odd.$ttl", "odd.$value"} {
 		entries = append(entries, Entry{Key: key, Value: []byte("x\ny")})
 	}
 	for format, want := range map[Format]string{
@@ -32,8 +32,8 @@ func TestNestedOutput(t *testing.T) {
     },
     "level": "x\ny"
   },
-  "odd..key": "x\ny",
-  "odd.$ttl": "x\ny"
+  "odd.$ttl": "x\ny",
+  "odd.$value": "x\ny"
 }
 `,
 		YAML: strings.ReplaceAll(`cache: V
@@ -45,8 +45,8 @@ log:
   file:
     name: V
   level: V
-odd..key: V
 "odd.$ttl": V
+"odd.$value": V
 `, "V", "|-"),
 	} {
 		data, err := Encode(format, entries)
@@ -77,7 +77,7 @@ func TestLongNames(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if back, err := Decode(format, data); err != nil || !slices.EqualFunc(back, entries, same) {
+		if back, err := Decode(format, data); err != nil || !slices.EqualFunc(sorted(back), sorted(entries), same) {
 			t.Errorf("%s: read %d keys, %v", format, len(back), err)
 		}
 	}

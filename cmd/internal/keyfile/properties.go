@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/textfile"
 	"github.com/watchcast/watchcast/internal/typed"
 )
@@ -19,22 +20,22 @@ func (c Codec) propertiesEntry(name string, e Entry) ([]byte, error) {
 	if !utf8.Valid(e.Value) {
 		return nil, notText(e, "a .properties file")
 	}
-	comment := c.keyComment(e, c.propertyKey(name) != e.Key)
+	comment := c.keyComment(e, propertyKey(name) != e.Key)
 	return []byte(comment + escapeProperty(name, true) + "=" + escapeProperty(string(e.Value), false) + "\n"), nil
 }
 
 // propertyName returns the name of a key in a .properties file.
-func (c Codec) propertyName(key string) string {
-	if c.Typed && utf8.ValidString(key) {
-		return typed.FlatName(key)
+func (c Codec) propertyName(e Entry) string {
+	if (c.Typed || e.Spelling != 0) && utf8.ValidString(e.Key) {
+		return c.rule().FlatName(e.Key, e.Spelling)
 	}
-	return nameOf(key)
+	return nameOf(e.Key)
 }
 
 // propertyKey returns the key for a name that has no key comment.
-func (c Codec) propertyKey(name string) string {
-	if c.Typed && name != "" {
-		return typed.Key(strings.Split(name, "."))
+func propertyKey(name string) string {
+	if hasForeignEscape(name) {
+		return name
 	}
 	return unescape(name)
 }
@@ -76,7 +77,7 @@ func (d *decoder) addProperties(data []byte) error {
 		return line
 	}
 	comments := newKeyComments(d, func(key string) []string {
-		return []string{key, d.propertyKey(d.propertyName(key)), d.propertyKey(typed.FlatName(key))}
+		return []string{key, propertyKey(key), propertyKey(typed.Typed.FlatName(key, 0))}
 	})
 	previous := ""
 	for rest != "" {
@@ -111,10 +112,10 @@ func (d *decoder) addProperties(data []byte) error {
 		if err != nil {
 			return document.Errorf(line, "%w", err)
 		}
-		if !d.Typed && hasForeignEscape(key) {
-			return foreignEscapeError(line, key)
+		e := Entry{Key: propertyKey(key)}
+		if hasForeignEscape(key) {
+			e.Spelling = form.Plain
 		}
-		e := Entry{Key: d.propertyKey(key)}
 		if value, err = unescapeProperty(value); err != nil {
 			return document.Errorf(line, "%w", err)
 		}

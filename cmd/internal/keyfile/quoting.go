@@ -2,6 +2,7 @@ package keyfile
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
@@ -9,11 +10,15 @@ import (
 )
 
 var (
-	// quotedTemplate matches a Go or Jinja template action with a character that double quotes
-	// would escape.
-	quotedTemplate = regexp.MustCompile(`\{[{%].*["\\].*[%}]\}`)
+	templateAction = regexp.MustCompile(`\{\{.*?\}\}|\{%.*?%\}`)
 	rubySymbol     = regexp.MustCompile(`^:[A-Za-z_]\w*$`)
 )
+
+// hasQuotedAction reports whether text has a Go or Jinja template action with a character that
+// double quotes would escape.
+func hasQuotedAction(text string) bool {
+	return slices.ContainsFunc(templateAction.FindAllString(text, -1), func(action string) bool { return strings.ContainsAny(action, `"\`) })
+}
 
 // checkQuoting rejects a YAML name or scalar whose meaning depends on how it is quoted. Keys do not
 // record that, and [Codec.Encode] would write it in double quotes. Text that already has the form
@@ -24,9 +29,9 @@ func checkQuoting(key string, n document.Node) error {
 		symbol   = "%s contains a Ruby symbol, which would be written back as a string; put it in double quotes if it is one"
 	)
 	switch {
-	case n.BareName && (strings.Contains(n.Name, "<%") || quotedTemplate.MatchString(n.Name)),
+	case n.BareName && (strings.Contains(n.Name, "<%") || hasQuotedAction(n.Name)),
 		n.Bare && n.Kind == document.String && strings.Contains(n.Text, "<%") && !blockYAML(n.Text),
-		n.Plain && quotedTemplate.MatchString(n.Text):
+		n.Plain && hasQuotedAction(n.Text):
 		return document.Errorf(n.Line, template, fanout.SubjectForm(key))
 	case n.BareName && rubySymbol.MatchString(n.Name), n.Plain && rubySymbol.MatchString(n.Text):
 		return document.Errorf(n.Line, symbol, fanout.SubjectForm(key))

@@ -1,7 +1,9 @@
 package keyfile
 
 import (
+	"errors"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 
@@ -11,7 +13,7 @@ import (
 )
 
 func encodeTOML(root document.Node) ([]byte, error) {
-	value, err := tomlValue(root, "")
+	value, err := tomlValue(root)
 	if err != nil {
 		return nil, err
 	}
@@ -22,13 +24,21 @@ func encodeTOML(root document.Node) ([]byte, error) {
 	return data, err
 }
 
-// tomlValue converts n, which is at path, for the library.
-func tomlValue(n document.Node, path string) (value any, err error) {
+// checkTOML returns an error that names the key of e if TOML cannot express its node.
+func checkTOML(e Entry, n document.Node) error {
+	if _, err := tomlValue(n); err != nil {
+		return fmt.Errorf("%s: %w", e.describe(), err)
+	}
+	return nil
+}
+
+// tomlValue converts n for the library.
+func tomlValue(n document.Node) (value any, err error) {
 	switch n.Kind {
 	case document.Map:
 		table := make(map[string]any, len(n.Children))
 		for _, m := range n.Children {
-			if table[m.Name], err = tomlValue(m, path+"."+m.Name); err != nil {
+			if table[m.Name], err = tomlValue(m); err != nil {
 				return nil, err
 			}
 		}
@@ -36,11 +46,11 @@ func tomlValue(n document.Node, path string) (value any, err error) {
 	case document.List:
 		list := make([]any, len(n.Children))
 		for i := 0; i < len(list) && err == nil; i++ {
-			list[i], err = tomlValue(n.Children[i], path)
+			list[i], err = tomlValue(n.Children[i])
 		}
 		return list, err
 	case document.Null:
-		return nil, fmt.Errorf("%q is or contains null, which TOML does not have; change it, or use .json or .yaml", path[1:])
+		return nil, errors.New("the value is or contains null, which TOML does not have; change it, or use .json or .yaml")
 	case document.Bool:
 		return n.Text == "true", nil
 	case document.Number:
@@ -50,9 +60,29 @@ func tomlValue(n document.Node, path string) (value any, err error) {
 			value, err = strconv.ParseInt(n.Text, 10, 64)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("the number in %q is too large for TOML; store it in quotes, or use .json or .yaml", path[1:])
+			return nil, errors.New("a number is too large for TOML; store it with --type string, or use .json or .yaml")
 		}
 		return value, nil
 	}
+	if n.Plain {
+		return bareTOML(n.Text), nil
+	}
 	return n.Text, nil
+}
+
+// bareTOML returns the date, time, infinity or NaN that text spells in TOML, and otherwise text.
+func bareTOML(text string) any {
+	var file struct{ V any }
+	if toml.Unmarshal([]byte("V="+text), &file) != nil {
+		return text
+	}
+	switch v := file.V.(type) {
+	case int64:
+		return text
+	case float64:
+		if !math.IsInf(v, 0) && !math.IsNaN(v) {
+			return text
+		}
+	}
+	return file.V
 }

@@ -1,40 +1,27 @@
 package keyfile
 
 import (
-	"encoding/base64"
 	"slices"
-	"unicode/utf8"
+	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/form"
 )
-
-// The names in a wrapper, which is a map that stands for one value that is binary or has a TTL.
-const (
-	valueName  = "$value"
-	base64Name = "$base64"
-	ttlName    = "$ttl"
-)
-
-func isWrapperName(name string) bool {
-	return name == valueName || name == base64Name || name == ttlName
-}
 
 // addDocument adds the entries of a top-level map, unless their keys would take too much memory.
 func (d *decoder) addDocument(root document.Node) error {
-	if int64(d.size)+d.keyBytes(0, root) > document.MaxExpandedBytes {
+	if int64(d.size)+keyBytes(0, root) > document.MaxExpandedBytes {
 		return document.ErrTooManyKeys
 	}
-	return d.addMembers("", root)
+	return d.addMembers(nil, root)
 }
 
 // keyBytes returns the total length of the keys in a map, each after a prefix of this length.
-func (d *decoder) keyBytes(prefix int, n document.Node) (total int64) {
+func keyBytes(prefix int, n document.Node) (total int64) {
 	for _, m := range n.Children {
-		if m.Kind == document.Map && len(m.Children) > 0 && !d.isWrapper(m) {
-			total += d.keyBytes(prefix+len(m.Name)+1, m)
+		if isBranch(m) && !isWrapper(m) {
+			total += keyBytes(prefix+len(m.Name)+1, m)
 		} else {
 			total += int64(prefix + len(m.Name))
 		}
@@ -42,121 +29,65 @@ func (d *decoder) keyBytes(prefix int, n document.Node) (total int64) {
 	return total
 }
 
-// addMembers adds the entries of a map. prefix is its key followed by a dot, or empty.
-func (d *decoder) addMembers(prefix string, n document.Node) error {
-	if len(prefix) > fanout.MaxKeyBytes {
-		return document.Errorf(n.Line, "the key %.40q… is too long; the limit is %d bytes", prefix, fanout.MaxKeyBytes)
-	}
+// addMembers adds the entries of the map that the names in path lead to.
+func (d *decoder) addMembers(path []string, n document.Node) error {
+	path = append(path, "")
 	for _, m := range n.Children {
-		if err := d.addMember(prefix, m); err != nil {
+		path[len(path)-1] = m.Name
+		if err := d.addMember(path, m); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (d *decoder) addMember(prefix string, m document.Node) error {
-	key := prefix + unescape(m.Name)
-	switch {
-	case d.Typed:
-		key = prefix + typed.Token(m.Name)
-	case m.Name == "":
-		return emptyName(m.Line)
-	case hasForeignEscape(m.Name):
-		return foreignEscapeError(m.Line, m.Name)
+func (d *decoder) addMember(path []string, m document.Node) (err error) {
+	e := Entry{}
+	if e.Key, e.Spelling, err = keyOf(path); err != nil {
+		return document.Errorf(m.Line, "%w", err)
 	}
-	if err := checkQuoting(key, m); err != nil {
+	if err := checkQuoting(e.Key, m); err != nil {
 		return err
 	}
-	isWrapper := d.isWrapper(m)
-	if m.Kind == document.Map && len(m.Children) > 0 && !isWrapper {
-		return d.addMembers(key+".", m)
-	}
-	if err := checkQuotingInside(key, m); err != nil {
-		return err
-	}
-	if isWrapper {
-		return d.wrapper(key, m)
-	}
-	value, err := d.value(key, m)
-	if err != nil {
-		return err
-	}
-	return d.add(m.Line, Entry{Key: key, Value: value})
-}
-
-// value returns the value to store for a node.
-func (d *decoder) value(key string, n document.Node) ([]byte, error) {
-	switch {
-	case d.Typed:
-		return typedValue(key, n)
-	case n.Kind >= document.Map:
-		return appendCompact(nil, n), nil
-	}
-	return []byte(n.Text), nil
-}
-
-// isWrapper reports whether n stands for one value. Other programs use $value as an ordinary name,
-// so a typed file has wrappers only in the shapes that [wrap] produces.
-func (d *decoder) isWrapper(n document.Node) bool {
-	if !slices.ContainsFunc(n.Children, func(m document.Node) bool { return isWrapperName(m.Name) }) {
-		return false
-	}
-	if !d.Typed {
-		return true
-	}
-	if _, ok := protocol.ParseTTL(n.Member(ttlName).Text); ok && len(n.Children) == 2 {
-		return n.Children[0].Name == valueName || n.Children[1].Name == valueName || n.Member(base64Name).Kind == document.String
-	}
-	raw, err := base64.StdEncoding.DecodeString(n.Member(base64Name).Text)
-	return len(n.Children) == 1 && err == nil && !utf8.Valid(raw)
-}
-
-// wrapper adds the entry that a wrapper stands for.
-func (d *decoder) wrapper(key string, n document.Node) error {
-	e, values := Entry{Key: key}, 0
-	for _, m := range n.Children {
-		var err error
-		ok := m.Kind < document.Map
-		switch m.Name {
-		case valueName:
-			if e.Value, err = d.value(key, m); err != nil {
-				return err
-			}
-			ok, values = ok || d.Typed, values+1
-		case base64Name:
-			e.Value, err = base64.StdEncoding.DecodeString(m.Text)
-			ok, values = ok && err == nil, values+1
-		case ttlName:
-			e.TTL, ok = protocol.ParseTTL(m.Text)
-		default:
-			return document.Errorf(m.Line, "%q is next to %s, %s or %s, which describe a single value; remove it, or pass --typed", m.Name, valueName, base64Name, ttlName)
+	wrapped := isWrapper(m)
+	if isBranch(m) && !wrapped {
+		if len(e.Key) >= fanout.MaxKeyBytes {
+			return document.Errorf(m.Line, "the key %.40q… is too long; the limit is %d bytes", e.Key, fanout.MaxKeyBytes)
 		}
-		if !ok {
-			return document.Errorf(m.Line, "%s of %s is malformed; expected a string, base64, or a TTL such as 30s", m.Name, fanout.SubjectForm(key))
-		}
+		return d.addMembers(path, m)
 	}
-	if values != 1 {
-		return document.Errorf(n.Line, "%s needs either %s or %s", fanout.SubjectForm(key), valueName, base64Name)
+	if err := checkQuotingInside(e.Key, m); err != nil {
+		return err
 	}
-	return d.add(n.Line, e)
+	if !wrapped {
+		e.Value, e.Type = storedValue(m)
+	} else if err := unwrap(&e, m); err != nil {
+		return err
+	}
+	return d.add(m.Line, e)
 }
 
-// wrap returns the node to write for an entry: value itself, or a wrapper.
-func wrap(e Entry, value document.Node) document.Node {
-	value.Name = valueName
-	if !utf8.Valid(e.Value) {
-		value = stringNode(base64Name, base64.StdEncoding.EncodeToString(e.Value))
-	} else if e.TTL == 0 {
-		return value
-	}
-	wrapper := document.Node{Kind: document.Map, Children: []document.Node{value}}
-	if e.TTL != 0 {
-		wrapper.Children = append(wrapper.Children, stringNode(ttlName, e.TTL.String()))
-	}
-	return wrapper
-}
+// emptyNameKey, without a spelling, stands for an empty name at the top level, because no key is empty.
+const emptyNameKey = "%"
 
-func stringNode(name, text string) document.Node {
-	return document.Node{Name: name, Kind: document.String, Text: text}
+// keyOf returns the key for the names that lead to a value.
+//
+// The escapes that [nameOf] writes for a key without a spelling are decoded, and that key gets no
+// spelling again, so that it is written the same way. From a name with any other escape on, names
+// are literal.
+func keyOf(path []string) (string, form.Spelling, error) {
+	written := strings.Join(path, ".")
+	if written == "" {
+		return emptyNameKey, form.NoSpelling, nil
+	}
+	spelling, err := SpellingOf(path)
+	if foreign := slices.IndexFunc(path, hasForeignEscape); foreign >= 0 {
+		literal := strings.Join(path[foreign:], ".")
+		return unescape(strings.TrimSuffix(written, literal)) + literal, spelling, err
+	}
+	key := unescape(written)
+	if key != written && spelling == form.Plain {
+		spelling = form.NoSpelling
+	}
+	return key, spelling, err
 }

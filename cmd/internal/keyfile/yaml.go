@@ -1,8 +1,8 @@
 package keyfile
 
 import (
+	"encoding/base64"
 	"regexp"
-	"slices"
 	"strings"
 	"unicode"
 
@@ -48,6 +48,8 @@ func yamlName(name, indent string) string {
 // appendYAMLValue appends an inline value. indent starts each line of a multi-line string.
 func appendYAMLValue(data []byte, n document.Node, indent string) []byte {
 	switch {
+	case n.Kind == document.Binary:
+		return base64.StdEncoding.AppendEncode(append(data, "!!binary "...), []byte(n.Text))
 	case n.Kind == document.String && plainYAML(n.Text):
 		return append(data, n.Text...)
 	case n.Kind == document.String && blockYAML(n.Text):
@@ -58,17 +60,15 @@ func appendYAMLValue(data []byte, n document.Node, indent string) []byte {
 		}
 		return append(data, strings.ReplaceAll("\n"+body, "\n", "\n"+indent)...)
 	}
-	return appendJSON(data, withYAMLNumbers(n), " ")
+	return appendJSON(data, mapScalars(n, yamlScalar), " ")
 }
 
-// withYAMLNumbers returns a copy of n in which each number has the notation of [YAMLNumber].
-func withYAMLNumbers(n document.Node) document.Node {
-	if n.Kind == document.Number {
+// yamlScalar prepares a scalar for [appendJSON], which writes numbers without quotes.
+func yamlScalar(n document.Node) document.Node {
+	if n.Plain {
+		n.Kind = document.Number
+	} else if n.Kind == document.Number {
 		n.Text = YAMLNumber(n.Text)
-	}
-	n.Children = slices.Clone(n.Children)
-	for i, child := range n.Children {
-		n.Children[i] = withYAMLNumbers(child)
 	}
 	return n
 }
@@ -96,7 +96,7 @@ func plainYAML(text string) bool {
 
 var (
 	plainWord       = regexp.MustCompile(`^[A-Za-z/][A-Za-z0-9_./@+-]*$`)
-	otherThanString = regexp.MustCompile(`(?i)^(true|false|yes|no|on|off|y|n|null)$`)
+	otherThanString = regexp.MustCompile(`(?i)^(true|false|yes|no|on|off|y|n|null|inf|nan)$`)
 )
 
 // blockYAML reports whether text can be written as a block scalar, which is easier to read than

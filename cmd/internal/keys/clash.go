@@ -20,7 +20,9 @@ import (
 // typed file cannot represent it, so it stops sync --typed.
 type clash struct{ key, under string }
 
-func (c clash) String() string { return keyfile.DescribeClash(c.key, c.under) }
+func (c clash) String() string {
+	return fmt.Sprintf("%s cannot be both a value and the map that contains %s", fanout.SubjectForm(c.key), fanout.SubjectForm(c.under))
+}
 
 func (c clash) warning() string {
 	return fmt.Sprintf("%v, so sync --typed stops updating a nested file with both; if you use it, delete one of them", c)

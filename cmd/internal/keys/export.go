@@ -19,7 +19,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const exportText = `Writes the keys that match a pattern to a file. Names omit the part of the pattern before its first wildcard. New files are readable only by you.
+const exportText = `Writes the keys that match a pattern to a file. Names omit the part of the pattern before its first wildcard. Values keep their types, and the keys of locks are omitted. New files are readable only by you.
 
     watchcast export 'app.>'                # JSON on standard output; app.db.host is {"db": {"host": …}}
     watchcast export 'app.>' app.yaml       # or .json, .toml, .env, .properties
@@ -49,6 +49,9 @@ func Export(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		f.To = ""
 	}
 	err := connect.CheckPattern(f.Pattern)
+	if err == nil {
+		err = f.CheckTypes(args)
+	}
 	var format keyfile.Format
 	if err == nil {
 		format, err = f.format()
@@ -123,12 +126,6 @@ func formatOf(flag string, json bool, file string) (keyfile.Format, error) {
 
 func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (entries []keyfile.Entry, revision uint64, err error) {
 	list, err := c.List(ctx, f.Pattern, append(readOptions(f.Stale), nats.Internal(private.Key{}).WithTTLs())...)
-	if f.Stale && errors.Is(err, &nats.Error{Code: nats.CodeBadRequest}) { // during an upgrade from 0.19
-		// Without their TTLs, an import would make locks and held keys permanent.
-		if list, err = c.List(ctx, f.Pattern); errors.Is(err, nats.ErrUnavailable) {
-			err = errors.New("no leader responds, and a node of 0.19 omits TTLs with --stale; use watchcast list --stale, or watchcast backup --stale")
-		}
-	}
 	if err != nil {
 		return nil, 0, err
 	}
@@ -139,11 +136,14 @@ func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (en
 		if err != nil {
 			return nil, 0, err
 		}
+		if keyfile.IsUnwantedLock(f.Pattern, e.Key, e.TTL) {
+			continue
+		}
 		size += len(e.Key) + len(e.Value)
 		if size > keyfile.MaxBytes {
 			return nil, 0, connect.UsageErrorf("the keys that match %s total more than %d MiB; export them in parts, or see watchcast backup", f.Pattern, keyfile.MaxBytes>>20)
 		}
-		entries = append(entries, keyfile.Entry{Key: keyfile.Short(f.Pattern, e.Key), Value: e.Value, TTL: e.TTL})
+		entries = append(entries, keyfile.Entry{Key: keyfile.Short(f.Pattern, e.Key), Value: e.Value, TTL: e.TTL, Form: e.Form, Stored: e.Key})
 		p.show("%d keys read", len(entries))
 	}
 	if len(entries) == 0 {
@@ -159,7 +159,9 @@ func (f *exportFlags) write(stdout io.Writer, reporter *connect.Reporter, format
 	if format == directory {
 		return asUsageError(keyfile.WriteDir(f.To, entries))
 	}
-	data, err := f.Codec(format).Encode(entries)
+	codec := f.Codec(format)
+	codec.Exact, codec.Notice = true, keyfile.Once(reporter.Printf)
+	data, err := codec.Encode(entries)
 	if err != nil {
 		return asUsageError(err)
 	}

@@ -42,7 +42,7 @@ func TestExportToStandardOutput(t *testing.T) {
 	for _, to := range []string{"", " -"} {
 		var out, stderr bytes.Buffer
 		code := Export(t.Context(), strings.Fields("-s "+n.NATSURL()+" app.>"+to), &out, &stderr)
-		if want := "{\n  \"a\": \"1\"\n}\n"; code != cli.OK || out.String() != want || stderr.Len() > 0 {
+		if want := "{\n  \"a\": 1\n}\n"; code != cli.OK || out.String() != want || stderr.Len() > 0 {
 			t.Errorf("export%s: exit code %d, stdout %q, stderr %q; want %q", to, code, &out, &stderr, want)
 		}
 	}

@@ -2,6 +2,7 @@ package run
 
 import (
 	"bytes"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -85,12 +86,12 @@ func TestRunReplacesPathOnlyOnPurpose(t *testing.T) {
 		code        int
 		out, stderr string
 	}{
-		{"app.>", cli.Failed, "", "the key app.path would replace PATH"},
+		{"app.>", cli.OK, os.Getenv("PATH") + " /data\n", "the variable of app.path is PATH_"},
 		{"meant.>", cli.OK, "/none /data\n", ""},
 		{"meant.> --probation 1s", cli.OK, "/none /data\n", "--probation has no effect without --cache"},
 	} {
 		var stdout, stderr bytes.Buffer
-		args := append(strings.Fields(c.flags), "-s", n.NATSURL(), "--", "sh", "-c", "echo $PATH $DB_PATH")
+		args := append(strings.Fields(c.flags), "-s", n.NATSURL(), "--", "sh", "-c", "echo \"$PATH\" $DB_PATH $PATH_")
 		code := Run(t.Context(), args, nil, &stdout, &stderr)
 		if code != c.code || stdout.String() != c.out || !strings.Contains(stderr.String(), c.stderr) {
 			t.Errorf("%s: exit code %d, printed %q, stderr %q", c.flags, code, &stdout, &stderr)
