@@ -7,34 +7,41 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"text/tabwriter"
 	"time"
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/jsonline"
 	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
 
-const historyText = `Prints the last versions of a key, or the recent changes under a pattern, newest first, with their times and authors. Deletes are included.
+const historyText = `Prints the last versions of a key, or the recent changes under a pattern, newest first, with their times, authors, messages and types. Deletes are included.
 
     watchcast history app.db.host
     watchcast history --diff nginx.conf  # what each change did, line by line
     watchcast history 'app.>'            # all keys under app., grouped by revision
+    watchcast history --purge app.token  # drop the older versions, and keep the key
 
 For a pattern, it shows up to 20 keys of each write, with the first changed lines of each large value, and the flag with which revert undoes it: --only for that write alone, or --to if later ones must be undone with it. It marks where changes are missing from the history. --json lists every key.
 
 The author is the client's claim, unless it is marked as verified. Keys with a TTL have no history.
 
-Exit codes: 0 done; 1 failed or history is off; 2 usage error; 3 there are no versions.`
+A purge cannot be undone. The values remain in the Raft log and snapshots until they are replaced, and in existing backups, so rotate a leaked secret anyway.
+
+Exit codes: 0 done; 1 failed or history is off; 2 usage error; 3 there are no versions, or no key to purge.`
 
 type historyFlags struct {
 	Diff   bool   `env:"-" help:"Print each change as a diff against the version before it."`
 	Limit  int    `env:"-" placeholder:"N" default:"20" help:"For a pattern, print at most this many writes (default: ${default})."`
 	Before uint64 `env:"-" placeholder:"REVISION" help:"For a pattern, print only changes before this revision."`
 	Stale  bool   `help:"Read from any node, even while there is no leader."`
+	Purge  bool   `env:"-" help:"Drop all versions of the key except the current one."`
 	Key    string `arg:"" help:"Key or pattern."`
 	request
 }
@@ -48,6 +55,10 @@ func (f *historyFlags) check() error {
 		return connect.UsageErrorf("--limit is %d; pass 1 to %d", f.Limit, protocol.MaxTimelineRevisions)
 	case isKey && (f.Before != 0 || f.Limit != protocol.DefaultTimelineRevisions):
 		return connect.UsageErrorf("--limit and --before apply to a pattern; omit them for a single key")
+	case f.Purge && !isKey:
+		return connect.UsageErrorf("--purge applies to a single key; run it once for each")
+	case f.Purge && (f.Diff || f.Stale):
+		return connect.UsageErrorf("--diff and --stale apply to reading the history; omit them with --purge")
 	}
 	return nil
 }
@@ -72,6 +83,9 @@ func History(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return connect.ExitCode(name, err, stderr)
 	}
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+		if f.Purge {
+			return f.purge(ctx, c, key, connect.NewReporter(name, stderr))
+		}
 		versions, err := c.History(ctx, key, readOptions(f.Stale)...)
 		if absent, ok := errors.AsType[*nats.Error](err); ok && absent.Code == nats.CodeNotFound {
 			absent.Description += connect.PrefixHint(f.Key)
@@ -92,10 +106,35 @@ func History(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	})
 }
 
+func (f *historyFlags) purge(ctx context.Context, c *nats.Client, key string, reporter *connect.Reporter) error {
+	err := c.PurgeHistory(ctx, key)
+	if errors.Is(err, nats.ErrNotFound) {
+		return &nats.Error{Code: nats.CodeNotFound, Description: connect.NoMatch(f.Key) + "; to drop the history of a deleted key, use watchcast delete --purge"}
+	}
+	if err == nil {
+		reporter.Printf("dropped the older versions of %s", f.Key)
+	}
+	return err
+}
+
+// printVersionTable has columns for types and messages only if a version has one.
 func printVersionTable(out io.Writer, versions []nats.Version, format func([]byte) string) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	defer w.Flush()
-	fmt.Fprintln(w, "REVISION\tTIME\tCHANGE\tAUTHOR\tVERIFIED\tVALUE")
+	hasTypes := slices.ContainsFunc(versions, func(v nats.Version) bool { return v.Type != 0 })
+	hasMessages := slices.ContainsFunc(versions, func(v nats.Version) bool { return v.Author.Message != "" })
+	printRow := func(start, typ, value, message string) {
+		cells := []string{start}
+		if hasTypes {
+			cells = append(cells, cmp.Or(typ, "-"))
+		}
+		cells = append(cells, value)
+		if hasMessages {
+			cells = append(cells, cmp.Or(message, "-"))
+		}
+		fmt.Fprintln(w, strings.Join(cells, "\t"))
+	}
+	printRow("REVISION\tTIME\tCHANGE\tAUTHOR\tVERIFIED", "TYPE", "VALUE", "MESSAGE")
 	for _, v := range versions {
 		verified, value := "no", "-"
 		if v.Author.Verified {
@@ -104,8 +143,27 @@ func printVersionTable(out io.Writer, versions []nats.Version, format func([]byt
 		if v.Kind == nats.VersionPut {
 			value = format(shown(v.Value))
 		}
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", v.Revision, v.Time.Format(time.RFC3339), v.Kind, authorName(v.Author.Name), verified, value)
+		start := fmt.Sprintf("%d\t%s\t%s\t%s\t%s", v.Revision, v.Time.Format(time.RFC3339), v.Kind, authorName(v.Author.Name), verified)
+		printRow(start, v.Type.String(), value, shownMessage(v.Author.Message))
 	}
+}
+
+func shownMessage(message string) string { return protocol.Printable(message, maxMessageBytes) }
+
+// messageLine returns the line that follows the heading of a write, or "" if it has no message.
+func messageLine(message string) string {
+	if message == "" {
+		return ""
+	}
+	return "  message: " + shownMessage(message) + "\n"
+}
+
+// typeSuffix returns what follows a key or a change that has a type.
+func typeSuffix(t form.Type) string {
+	if t == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (%v)", t)
 }
 
 func authorName(name string) string {
@@ -121,7 +179,8 @@ func printVersionDiffs(out io.Writer, versions []nats.Version) {
 		if v.Author.Verified {
 			role = "verified author"
 		}
-		fmt.Fprintf(out, "revision %d, %s, %s, %s: %s\n%s", v.Revision, v.Time.Format(time.RFC3339), v.Kind, role, authorName(v.Author.Name), diffOf(versions, i))
+		fmt.Fprintf(out, "revision %d, %s, %s%s, %s: %s\n", v.Revision, v.Time.Format(time.RFC3339), v.Kind, typeSuffix(v.Type), role, authorName(v.Author.Name))
+		fmt.Fprint(out, messageLine(v.Author.Message), diffOf(versions, i))
 	}
 }
 
@@ -160,11 +219,13 @@ func printVersionsJSON(out io.Writer, key string, versions []nats.Version, withD
 			Time     time.Time        `json:"time"`
 			Author   string           `json:"author,omitempty"`
 			Verified bool             `json:"verified"`
+			Message  string           `json:"message,omitempty"`
 			jsonValue
+			form.Form
 			Diff string `json:"diff,omitempty"`
-		}{Key: fanout.SubjectForm(key), Op: v.Kind, Revision: v.Revision, Time: v.Time, Author: v.Author.Name, Verified: v.Author.Verified}
+		}{Key: fanout.SubjectForm(key), Op: v.Kind, Revision: v.Revision, Time: v.Time, Author: v.Author.Name, Verified: v.Author.Verified, Message: v.Author.Message}
 		if v.Kind == nats.VersionPut {
-			line.jsonValue = jsonValueOf(v.Value)
+			line.jsonValue, line.Form = jsonValueOf(v.Value), v.Form
 		}
 		if withDiff {
 			line.Diff = diffOf(versions, i)

@@ -46,6 +46,9 @@ func (t terminal) runUntil(ctx context.Context, code int, args ...string) string
 	command := map[string]func(context.Context, []string, io.Writer, io.Writer) int{
 		"history": History, "revert": Revert, "delete": Delete,
 		"put": withoutInput(Put), "import": withoutInput(Import),
+		"list": func(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+			return List(ctx, args, nil, stdout, stderr)
+		},
 	}[args[0]]
 	var out strings.Builder
 	if got := command(ctx, append(t.flags[:len(t.flags):len(t.flags)], args[1:]...), &out, &out); got != code {
