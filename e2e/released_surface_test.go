@@ -330,11 +330,7 @@ func jsonFields(text []byte) (all []string) {
 func (s surface) addMetrics(t *testing.T, n node, source string) {
 	// A single node lacks some of the manual's metrics. TestMetricsAreDocumented compares these
 	// with a cluster's.
-	page := filepath.Join(source, "docs", "metrics.md") // as in 0.19
-	if _, err := os.Stat(page); err != nil {
-		page = filepath.Join(source, "docs/monitoring.md")
-	}
-	s.add("documented metrics", groups("`(watchcast_\\w+)`", readFile(t, page))...)
+	s.add("documented metrics", groups("`(watchcast_\\w+)`", readFile(t, filepath.Join(source, "docs/monitoring.md")))...)
 	_, text := n.request("GET", "/metrics", "")
 	for _, family := range strings.Split(text, "# TYPE ")[1:] {
 		head := mustMatch(t, "a metric", family, `^(\S+) (\S+)`)
