@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"bytes"
+	"errors"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -34,6 +35,7 @@ func TestScriptsUnderBusyBox(t *testing.T) {
 	cases := map[string]map[string]string{ // by script and arguments: a part of the output
 		"watchcast-reload-nginx": {}, // see TestReloadScript
 		"deb/restart-node":       {}, // it needs systemd; see e2e/deb
+		"deb/close-config":       {}, // see TestPackageClosesAConfigFileWithASecret
 		"deb/postinst":           {"configure": "starts the node", "configure 0.19.0": "systemctl restart --no-block", "abort-upgrade": ""},
 		"deb/prerm":              {"remove": "systemctl disable --now", "upgrade": ""},
 		"deb/postrm":             {"remove": "systemctl daemon-reload", "purge": "was kept"},
@@ -65,5 +67,33 @@ func TestScriptsUnderBusyBox(t *testing.T) {
 	})
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+// TestPackageClosesAConfigFileWithASecret: the service closes its config file to other users if it
+// holds a secret, and only then.
+func TestPackageClosesAConfigFileWithASecret(t *testing.T) {
+	tools, stubs := busyBoxTools(t), t.TempDir()
+	packaged, err := os.ReadFile(filepath.Join(deployDir, "deb/watchcast.yaml"))
+	script, scriptErr := os.ReadFile(filepath.Join(deployDir, "deb/close-config"))
+	if err != nil || scriptErr != nil {
+		t.Fatal(err, scriptErr)
+	}
+	writeExecutable(t, filepath.Join(stubs, "chgrp"), "#!/bin/sh\n") // this host lacks the group
+	script = bytes.ReplaceAll(script, []byte("chgrp"), []byte(filepath.Join(stubs, "chgrp")))
+	for line, want := range map[string]fs.FileMode{
+		"cluster-secret: 0123456789abcdef": 0o640, "nats-url: token@b1": 0o640, "nats-url:\n- nats://u:p@b1": 0o640,
+		"": 0o644, "cluster-secret:": 0o644, "cluster-secret-file: /etc/secret": 0o644, "nats-url: nats://b1 # ask ops@example.com": 0o644,
+	} {
+		file := filepath.Join(t.TempDir(), "watchcast.yaml")
+		if err := errors.Join(os.WriteFile(file, []byte(string(packaged)+line), 0o600), os.Chmod(file, 0o644)); err != nil {
+			t.Fatal(err)
+		}
+		cmd := exec.Command(filepath.Join(tools, "sh"), "-c", string(script), "close-config", file)
+		cmd.Env = []string{"PATH=" + tools}
+		out, err := proctest.CombinedOutput(cmd)
+		if info, statErr := os.Stat(file); err != nil || statErr != nil || info.Mode() != want {
+			t.Errorf("with %q: %v, %s; the file is %v, want the mode %o", line, err, out, info, want)
+		}
 	}
 }
