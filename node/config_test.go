@@ -84,8 +84,9 @@ func TestBadConfig(t *testing.T) {
 		{"a secret without routes", Config{ClusterSecret: "long enough"}, []string{"ClusterSecret", "set Raft"}},
 		{"a secret for an external broker", Config{NATSURL: "nats://127.0.0.1:4222", ClusterSecret: "long enough"}, []string{"ClusterSecret", "Raft", "omit it"}},
 		{"routes with a short secret", Config{Routes: "127.0.0.1:6222", ClusterSecret: "secret!"}, []string{"ClusterSecret", "7 bytes", "at least 8"}},
-		{"joined route without a port", Config{Routes: "127.0.0.1:6222", ClusterSecret: "long enough", JoinRoutes: []string{"there"}}, []string{"JoinRoutes", `"there"`, "host:port"}},
-		{"NATS without a port", Config{NATS: "127.0.0.1"}, []string{"NATS", `"127.0.0.1"`, "host:port"}},
+		{"malformed joined route", Config{Routes: "127.0.0.1:6222", ClusterSecret: "long enough", JoinRoutes: []string{"over there"}}, []string{"JoinRoutes", `"over there"`, "host:port"}},
+		{"NATS at an HTTP URL", Config{NATS: "http://127.0.0.1"}, []string{"NATS", `"http://127.0.0.1"`, "host:port"}},
+		{"NATS with TLS but no certificate", Config{NATS: "tls://127.0.0.1"}, []string{"NATS", "tls://", "NATSConfig"}},
 		{"NATS with a named port", Config{NATS: "127.0.0.1:nats"}, []string{"NATS", `"127.0.0.1:nats"`, "host:port"}},
 		{"NATS with a port too high", Config{NATS: "127.0.0.1:65536"}, []string{"NATS", `"127.0.0.1:65536"`, "host:port"}},
 		{"NATS with a negative port", Config{NATS: "127.0.0.1:-1"}, []string{"NATS", `"127.0.0.1:-1"`, "host:port"}},
@@ -96,7 +97,7 @@ func TestBadConfig(t *testing.T) {
 		{"NATS on every IPv6 interface", Config{NATS: "[::]:4222"}, []string{"NATS", `"[::]:4222"`, "Insecure"}},
 		{"NATS on a name", Config{NATS: "example.com:4222"}, []string{"NATS", `"example.com:4222"`, "Insecure"}},
 		{"HTTP for all", Config{HTTP: "0.0.0.0:8080"}, []string{"HTTP", `"0.0.0.0:8080"`, "Insecure"}},
-		{"HTTP without a port", Config{HTTP: "localhost"}, []string{"HTTP", `"localhost"`, "host:port"}},
+		{"HTTP with an empty port", Config{HTTP: "localhost:"}, []string{"HTTP", `"localhost:"`, "host:port"}},
 		{"Raft for all", Config{Raft: "10.0.0.1:7000"}, []string{"Raft", `"10.0.0.1:7000"`, "Insecure"}},
 		{"routes for all", Config{Routes: "10.0.0.1:6222", ClusterSecret: "long enough"}, []string{"Routes", `"10.0.0.1:6222"`, "Insecure"}},
 		{"subject root with a wildcard", Config{Subjects: nats.Subjects{Watch: "a.*"}}, []string{`"a.*"`}},
@@ -163,6 +164,21 @@ func TestGoodConfig(t *testing.T) {
 		if err := c.config.check(); err != nil {
 			t.Errorf("%s: %v", c.name, err)
 		}
+	}
+}
+
+// TestAddressesAreCompleted: every address may omit its default port, or be written as a URL.
+func TestAddressesAreCompleted(t *testing.T) {
+	c := Config{
+		NATS: "nats://0.0.0.0", HTTP: "localhost", Raft: "tcp://0.0.0.0:7001", RaftAdvertise: "n1", Routes: "::",
+		JoinRoutes: []string{"nats-route://n2:6223", "n3"}, Insecure: true, ClusterSecret: longSecret,
+	}
+	if err := c.check(); err != nil {
+		t.Fatal(err)
+	}
+	got := append([]string{c.NATS, c.HTTP, c.Raft, c.RaftAdvertise, c.Routes}, c.JoinRoutes...)
+	if want := strings.Fields("0.0.0.0:4222 localhost:8080 0.0.0.0:7001 n1:7001 [::]:6222 n2:6223 n3:6222"); !slices.Equal(got, want) {
+		t.Errorf("the addresses are %q, want %q", got, want)
 	}
 }
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,9 +13,9 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
-// Some settings work, but can leak a secret or mix two clusters. [Config.Check] reports them, and a
-// new node does not start. A node with data may be restarting unattended, so it closes what it can
-// and starts.
+// Some settings are valid, but can leak a secret, mix two clusters or isolate the node.
+// [Config.Check] reports them, and a new node does not start. A node with data may be restarting
+// unattended, so it closes what it can and starts.
 
 // checkRoots rejects a custom subject root if the other is unset. A cluster with the default roots
 // on the same servers would share that one, and with different event subjects neither cluster could
@@ -34,6 +35,14 @@ func (c *Config) checkRoots() error {
 		set, shared, unset)
 }
 
+// protectedFiles returns the secret files, including the one that the configuration was read from.
+func (c *Config) protectedFiles() []string {
+	if c.secretSource == "" {
+		return c.secretFiles()
+	}
+	return append(c.secretFiles(), c.secretSource)
+}
+
 // checkSecretFile returns an error if other users on this host can read or change a secret file.
 func checkSecretFile(file string) error {
 	if !isExposed(file) {
@@ -51,7 +60,15 @@ func (n *Node) closeHazards(roots error) error {
 		}
 		log.Warn("a new node would not start with these roots", "error", roots)
 	}
-	for _, file := range n.config.secretFiles() {
+	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
+	defer cancel()
+	if err := n.config.checkReachable(lookupUntil(ctx)); err != nil {
+		if isNew {
+			return err
+		}
+		log.Warn("a new node would not start with this address", "error", err)
+	}
+	for _, file := range n.config.protectedFiles() {
 		exposed := checkSecretFile(file)
 		if exposed == nil {
 			continue

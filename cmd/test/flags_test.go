@@ -88,7 +88,7 @@ func TestBadInput(t *testing.T) {
 		{"no buffer", nil, []string{"--dev", "--watch-buffer=-1"}, cli.Usage, `^node: --watch-buffer is -1; use 1 to`},
 		{"progress too often", nil, []string{"--dev", "--progress-interval", "1us"}, cli.Usage, `^node: --progress-interval is 1µs; use 1ms or more`},
 		{"unknown level", nil, []string{"--dev", "--log-level", "loud"}, cli.Usage, `log-level.*debug`},
-		{"malformed address", nil, []string{"--dev", "--nats", "nowhere"}, cli.Usage, `^node: --nats is "nowhere"; use host:port`},
+		{"malformed address", nil, []string{"--dev", "--nats", "no where"}, cli.Usage, `^node: --nats is "no where"; use host:port`},
 		{"HTTP for everyone", nil, []string{"--dev", "--http", "0.0.0.0:0", "--nats", "127.0.0.1:0"}, cli.Usage, `^node: --http is "0.0.0.0:0".*--http-token-file, or set --insecure\n$`},
 		{"address for everyone", nil, []string{"--dev", "--nats", "0.0.0.0:0"}, cli.Usage, `^node: --nats is "0.0.0.0:0", which other hosts can reach.*--insecure\n$`},
 		{"bad id", nil, []string{"--dev", "--id", "a b"}, cli.Usage, `^node: --id is "a b"`},

@@ -80,7 +80,7 @@ func TestNotHealthy(t *testing.T) {
 		{"no answer", []string{"--http", mute.Addr().String(), "--timeout", "50ms"}, `did not respond within 50ms; is it starting, stuck`},
 		{"off", []string{"--http", "off"}, `--http is off, so the node accepts no requests`},
 		{"any port", []string{"--http", "127.0.0.1:0"}, `--http is "127.0.0.1:0"; pass the host:port`},
-		{"no port", []string{"--http", "localhost"}, `--http is "localhost"; pass the host:port`},
+		{"empty port", []string{"--http", "localhost:"}, `--http is "localhost:"; pass the host:port`},
 		{"malformed host", []string{"--http", "a b:1"}, `--http is "a b:1"; pass the host:port`},
 		{"unknown flag", []string{"--htp", "x"}, `unknown flag --htp.*; see node health --help`},
 		{"malformed time", []string{"--timeout", "long"}, `--timeout`},

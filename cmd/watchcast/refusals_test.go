@@ -106,15 +106,18 @@ func TestAdminCommandsRejectASecondCluster(t *testing.T) {
 	for _, line := range []string{
 		"restore " + file, "restore --only k " + file, "backup --force " + file, "retention off",
 		"add n2 127.0.0.1:1", "promote n2", "demote n2", "remove n2", "transfer", "leave",
+		"clients k", "status", "members", "health --timeout 1m", "top", "compare", "retention",
 	} {
 		wantOutcome(t, line, cli.Failed, "belongs to another cluster than")
 	}
 	wantOutcome(t, "get k -s "+local.NATSURL(), cli.OK, "production")
-	wantOutcome(t, "members", cli.OK, "leader")
+	wantOutcome(t, "members --http "+local.HTTPURL(), cli.OK, "leader")
+	wantOutcome(t, "restart -- false", cli.Failed, "exit status 1")
 	wantOutcome(t, "backup --force "+file+" --http="+local.HTTPURL(), cli.OK, "")
 	for _, server := range []string{local.NATSURL(), freeport.Address(t)} {
 		t.Setenv("WATCHCAST_SERVER", server)
 		wantOutcome(t, "restore "+file, cli.OK, "restored 1 keys")
+		wantOutcome(t, "members", cli.OK, "leader")
 	}
 }
 
@@ -123,7 +126,7 @@ func TestAdminCommandsAcceptAListOfNodes(t *testing.T) {
 	t.Setenv("WATCHCAST_HTTP", dead+", "+n.HTTPURL())
 	wantOutcome(t, "members", cli.OK, "leader")
 	wantOutcome(t, "leave", cli.Usage, "acts on one")
-	wantOutcome(t, "restart -- true", cli.Usage, "acts on one")
-	wantOutcome(t, "status --http "+n.HTTPURL()+",nonsense", cli.Usage, `--http is "nonsense"`)
+	wantOutcome(t, "restart --http "+dead+","+n.HTTPURL()+" -- true", cli.Usage, "acts on one")
+	wantOutcome(t, "status --http "+n.HTTPURL()+",non:sense", cli.Usage, `--http is "non:sense"`)
 	wantOutcome(t, "status --http "+dead+","+freeport.Address(t), cli.Failed, "cannot reach a node at "+dead)
 }

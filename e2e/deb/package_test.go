@@ -139,13 +139,13 @@ Wants=network.target
 [Service]
 ExecStart=
 ExecStart=/usr/bin/watchcast node \
-	--config /etc/watchcast/watchcast.yaml --cluster-secret-file ${SECRET} --peers node-1=127.0.0.1:7000 --routes 127.0.0.1:6222
+	--config ${SECRET} --peers node-1=127.0.0.1:7000 --routes 127.0.0.1:6222
 Environment="SECRET=my secret"
 ExecStopPost=/usr/bin/touch stopped-once
 RuntimeDirectory=watchcast
 `)
-	const secret = "'/var/lib/watchcast/my secret'"
-	m.must("install -d -o watchcast -m 700 /var/lib/watchcast && echo 0123456789abcdef0123456789abcdef >" + secret)
+	const secret = "'/var/lib/watchcast/my secret'" // a config file, so the running node does not read it again
+	m.must("install -d -o watchcast -m 700 /var/lib/watchcast && echo '{data: /var/lib/watchcast, cluster-secret: abcdef0123456789abcdef}' >" + secret)
 	m.must("chown watchcast " + secret + " && chmod 600 " + secret + " && systemctl daemon-reload && systemctl start watchcast")
 	const pid = "systemctl show -P MainPID watchcast"
 	before := m.must(pid)

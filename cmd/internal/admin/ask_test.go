@@ -151,6 +151,7 @@ func TestHTTPAddress(t *testing.T) {
 	for text, want := range map[string]string{
 		"127.0.0.1:8081":          "http://127.0.0.1:8081/",
 		":8081":                   "http://127.0.0.1:8081/",
+		"0.0.0.0":                 "http://127.0.0.1:8080/",
 		"8081":                    "http://127.0.0.1:8081/",
 		"http://n1:8081":          "http://n1:8081/",
 		"http://n1":               "http://n1:80/",
@@ -160,7 +161,7 @@ func TestHTTPAddress(t *testing.T) {
 			t.Errorf("%s is queried at %s, %v; want %s", text, got, err, want)
 		}
 	}
-	for _, text := range []string{"n1", "http://", "ftp://n1:80", "http://n1/path?query", "70000"} {
+	for _, text := range []string{"n1:", "http://", "ftp://n1:80", "http://n1/path?query", "70000"} {
 		if _, err := (httpFlags{HTTP: text}).url("/"); err == nil || !strings.Contains(err.Error(), "pass the host:port") {
 			t.Errorf("%s: %v", text, err)
 		}

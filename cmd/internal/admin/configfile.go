@@ -61,6 +61,24 @@ func LoadConfig(r io.Reader) (_ kong.Resolver, err error) {
 	return values, nil
 }
 
+// Sets reports whether the file has a value for a flag.
+func (c ConfigFile) Sets(flag string) bool {
+	value, ok := c[flag]
+	return ok && value.Kind != document.Null
+}
+
+// HoldsSecret reports whether the file contains the cluster secret, or a URL with credentials. That
+// does not depend on whether a flag or a variable overrides them.
+func (c ConfigFile) HoldsSecret() bool {
+	hasLogin := func(n document.Node) bool { return strings.Contains(n.Text, "@") }
+	for _, flag := range []string{"nats-url", "nats-publisher-url", "join"} {
+		if hasLogin(c[flag]) || slices.ContainsFunc(c[flag].Children, hasLogin) {
+			return true
+		}
+	}
+	return c.Sets("cluster-secret") && c["cluster-secret"].Text != ""
+}
+
 // Validate rejects keys that are not flags, so that a misspelled setting is noticed.
 func (c ConfigFile) Validate(app *kong.Application) error {
 	var names []string
@@ -93,10 +111,10 @@ func (c ConfigFile) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any
 			return nil, nil
 		}
 	}
-	value, ok := c[flag.Name]
-	if !ok || value.Kind == document.Null {
+	if !c.Sets(flag.Name) {
 		return nil, nil
 	}
+	value := c[flag.Name]
 	kind := flag.Target.Kind()
 	if kind != reflect.String && kind != reflect.Slice && kind != reflect.Map && kind != reflect.Bool && value.Kind == document.Number {
 		value.Text = cli.Decimal(value.Text)

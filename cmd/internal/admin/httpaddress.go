@@ -3,19 +3,15 @@ package admin
 import (
 	"net"
 	"net/url"
-	"strconv"
 	"strings"
 
-	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/internal/hostport"
 )
 
-// HTTPAddress converts a value of --http to host:port. The value may be host:port, a bare local
-// port, or a URL. Anything else is returned unchanged, for the caller to reject.
+// HTTPAddress converts a value of --http to host:port. The value may be host:port, a host, a bare
+// local port, or a URL. Anything else is returned unchanged, for the caller to reject.
 func HTTPAddress(text string) (address string, encrypted bool) {
-	if text == node.Off {
-		return text, false
-	}
-	if address := WithHost(text); address != text {
+	if address := hostport.WithPort(hostport.WithHost(text), hostport.HTTPPort); address != text {
 		return address, false
 	}
 	u, err := url.Parse(text)
@@ -42,10 +38,7 @@ func cutPathPrefix(text string) (rest, prefix string) {
 	return u.String(), prefix
 }
 
-// WithHost turns a bare port into a loopback address. It returns anything else unchanged.
-func WithHost(text string) string {
-	if _, err := strconv.ParseUint(text, 10, 16); err != nil {
-		return text
-	}
-	return net.JoinHostPort("127.0.0.1", text)
+// IsHTTPList reports whether a value of --http lists several nodes.
+func IsHTTPList(text string) bool {
+	return strings.Contains(text, ",") && !strings.ContainsAny(text, "@?") // the comma may be part of a secret
 }

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"slices"
@@ -16,12 +17,11 @@ import (
 type nodeSettings string
 
 // BeforeResolve reads the file. kong calls it before it resolves the flags that were not passed.
-// The packaged config file need not exist, or be readable by this user.
 func (s nodeSettings) BeforeResolve(ctx *kong.Context, trace *kong.Path) error {
 	path := string(ctx.FlagValue(trace.Flag).(nodeSettings))
 	file, err := os.Open(path)
 	if err != nil {
-		if path == cli.NodeSettings && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)) {
+		if isOptional(path, err) {
 			return nil
 		}
 		return err
@@ -32,6 +32,32 @@ func (s nodeSettings) BeforeResolve(ctx *kong.Context, trace *kong.Path) error {
 		ctx.AddResolver(httpSettings{settings})
 	}
 	return err
+}
+
+// isOptional reports whether an error is about the packaged config file, which need not exist, or be
+// readable by this user.
+func isOptional(path string, err error) bool {
+	return path == cli.NodeSettings && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission))
+}
+
+// check passes the file to checkFile, if there is one. It skips a pipe, which was read already.
+func (s nodeSettings) check(checkFile func(path string) error) error {
+	path := string(s)
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
+		return nil
+	}
+	file, err := os.Open(path)
+	if isOptional(path, err) {
+		return nil
+	}
+	if err == nil {
+		file.Close()
+		err = checkFile(path)
+	}
+	if err != nil {
+		return fmt.Errorf("the node keeps running, because it could not start with %s: %w", path, err)
+	}
+	return nil
 }
 
 // httpSettings resolves only the flags that [httpFlags] shares with a node. A command's other flags

@@ -252,3 +252,40 @@ func TestRestartCommand(t *testing.T) {
 		return errors.New("no restart")
 	})
 }
+
+// TestRestartSparesANodeThatCannotStart: the command does not stop a node whose config file has a
+// fault, or that has rejected its users. It finds the node even if the admin commands' variables are
+// set.
+func TestRestartSparesANodeThatCannotStart(t *testing.T) {
+	t.Parallel()
+	const validUsers = "authorization { users = [{user: admin, password: secret}] }"
+	users := clitest.TempFile(t, "users.conf", validUsers)
+	n := clitest.StartProcess(t, nil, append(clitest.NodeArgs(t.TempDir()), "--nats-config", users)...)
+	n.AwaitReady()
+	config := clitest.TempFile(t, "watchcast.yaml", "http: "+n.HTTPAddr()+"\nlog-levle: debug")
+	env := []string{
+		"WATCHCAST_HTTP=https://127.0.0.1:1,https://127.0.0.1:2", "WATCHCAST_HTTP_CA=ca.pem", "WATCHCAST_USER=admin", "WATCHCAST_PASSWORD=secret",
+	}
+	restart := func(code int, want string) {
+		t.Helper()
+		if _, said := clitest.MustRun(t, env, code, "restart", "--config", config, "--", "false"); !strings.Contains(said, want) {
+			t.Errorf("stderr %q, want %q", said, want)
+		}
+	}
+	awaitMetric := func(want bool) {
+		wait.Eventually(t, "the node notices its users file", func() bool {
+			metrics, err := httpFlags{HTTP: n.HTTPAddr(), User: "admin", Password: "secret"}.metrics(t.Context())
+			return err == nil && reloadFailing.Match(metrics) == want
+		})
+	}
+	restart(cli.Usage, `did you mean "log-level"`)
+
+	clitest.WriteFile(t, config, "http: "+n.HTTPAddr())
+	clitest.WriteFile(t, users, "authorization {")
+	awaitMetric(true)
+	restart(cli.Failed, "the node keeps running, because it has rejected a changed file")
+
+	clitest.WriteFile(t, users, validUsers)
+	awaitMetric(false)
+	restart(cli.Failed, "false: exit status 1")
+}

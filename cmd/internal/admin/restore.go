@@ -39,7 +39,7 @@ type restoreFlags struct {
 
 // target leaves the check to [restoreFlags.chooseCluster] if the command may also use NATS.
 func (f *restoreFlags) target() target {
-	return target{leader: f.Only == nil, guarded: f.Only == nil || !f.overNATS}
+	return target{leader: f.Only == nil, anyCluster: f.Only != nil && f.overNATS}
 }
 
 // restored is a node's response to a restore.

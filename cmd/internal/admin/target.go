@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/alecthomas/kong"
+
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/internal/clusterid"
@@ -20,12 +22,17 @@ import (
 // probeTimeout is how long a server may take to say what it is.
 const probeTimeout = 3 * time.Second
 
-// target is what a command requires of the node at --http. The zero value accepts any node.
+// target is what a command requires of the node at --http. The zero value accepts any node of the
+// cluster that the key commands use.
 type target struct {
-	unused  bool // the command sends no request
-	single  bool // the command acts on that very node, so a list is ambiguous
-	leader  bool
-	guarded bool // the wrong cluster would lose data or members, or yield the wrong backup
+	unused     bool // the command sends no request
+	single     bool // the command acts on that very node, so a list is ambiguous
+	leader     bool
+	anyCluster bool // the command is about this host, or chooses the cluster itself
+
+	// probe is set for a health check. It limits the comparison of the clusters, and excuses
+	// misspelled variables, as the node does whose environment it shares.
+	probe time.Duration
 }
 
 // httpCommand is the flags of a command that embed [httpFlags].
@@ -40,14 +47,14 @@ func (*httpFlags) target() target { return target{} }
 
 // parse is [cli.Parse] for a command that sends HTTP requests. Unless done is true, it leaves the
 // address of one node in --http.
-func parse(ctx context.Context, flags httpCommand, name, text string, args []string, stdout, stderr io.Writer) (code int, done bool) {
-	parser, code, done := cli.Parse(flags, name, text, args, stdout, stderr)
+func parse(ctx context.Context, flags httpCommand, name, text string, args []string, stdout, stderr io.Writer, options ...kong.Option) (code int, done bool) {
+	parser, code, done := cli.Parse(flags, name, text, args, stdout, stderr, options...)
 	f, t := flags.endpoint(), flags.target()
 	if done || t.unused {
 		return code, done
 	}
 	var err error
-	if t.guarded {
+	if !t.anyCluster && t.probe == 0 {
 		err = cli.CheckVariables(parser.Model, "SERVER", "CONTEXT")
 	}
 	if err == nil {
@@ -57,8 +64,8 @@ func parse(ctx context.Context, flags httpCommand, name, text string, args []str
 		cli.PrintUsageError(stderr, name, err)
 		return cli.Usage, true
 	}
-	if t.guarded && !slices.ContainsFunc(args, namesNode) {
-		if err := f.checkCluster(ctx, name); err != nil {
+	if !t.anyCluster && !slices.ContainsFunc(args, namesNode) {
+		if err := f.checkCluster(ctx, name, t.probe); err != nil {
 			fmt.Fprintf(stderr, "%s: %s\n", name, err)
 			return cli.Failed, true
 		}
@@ -76,7 +83,7 @@ func namesNode(arg string) bool {
 // it, or else the first that is ready, or else the first that responds. The command's own request
 // is never sent to a second node, because the first may have applied it.
 func (f *httpFlags) chooseNode(ctx context.Context, t target) error {
-	if !strings.Contains(f.HTTP, ",") || strings.ContainsAny(f.HTTP, "@?") { // the comma may be part of a secret
+	if !IsHTTPList(f.HTTP) {
 		return nil
 	}
 	var nodes []httpFlags
@@ -140,27 +147,39 @@ func (f httpFlags) rank(ctx context.Context, needsLeader bool) int {
 
 // checkCluster returns an error if the environment sends the key commands to another cluster than
 // that at --http, because the user may mean either. If one of them does not identify itself, the
-// command proceeds: it may be needed to end that outage.
-func (f httpFlags) checkCluster(ctx context.Context, name string) error {
+// command proceeds: it may be needed to end that outage. A limit of 0 means the usual timeouts.
+func (f httpFlags) checkCluster(ctx context.Context, name string, limit time.Duration) error {
 	if f.HTTP == node.Off || !connect.EnvironmentNamesServer() {
 		return nil
 	}
-	var other natsRestore
+	if limit > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, limit)
+		defer cancel()
+	}
+	id, url := environmentCluster(ctx, name, limit)
+	if id != "" && clusterid.Differ(id, f.localCluster(ctx)) {
+		return fmt.Errorf("the node at %s belongs to another cluster than %s, which get and put use; pass --http %[1]s for the first, or the --http of a node of the second",
+			f.HTTP, url)
+	}
+	return nil
+}
+
+// environmentCluster returns the ID and the URL of the cluster that the key commands use, or "". It
+// disconnects before it returns, so that a report does not count this client.
+func environmentCluster(ctx context.Context, name string, limit time.Duration) (id, url string) {
+	other := natsRestore{connectLimit: limit}
 	if _, failed := other.connect(name, io.Discard); failed {
-		return nil
+		return "", ""
 	}
 	defer other.session.Close()
-	limited, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	list, err := other.session.List(limited, "_", nats.StaleRead(0)) // any key will do
+	list, err := other.session.List(ctx, "_", nats.StaleRead(0)) // any key will do
 	if err != nil {
-		return nil
+		return "", ""
 	}
 	defer list.Close()
 	position, _ := clusterid.ParsePosition(list.Position())
-	if clusterid.Differ(position.Cluster, f.localCluster(ctx)) {
-		return fmt.Errorf("the node at %s belongs to another cluster than %s, which get and put use; pass --http %[1]s for the first, or the --http of a node of the second",
-			f.HTTP, other.session.URL)
-	}
-	return nil
+	return position.Cluster, other.session.URL
 }

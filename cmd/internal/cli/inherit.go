@@ -43,7 +43,7 @@ func (in *inheritance) ignore(k *kong.Kong) error {
 	for _, f := range k.Model.Flags {
 		own := meanings[in.command][f.Name]
 		meaning, value, ok := strings.Cut(in.used.Get(f.Name), ":")
-		if ok && own != "" && own != meaning && value == os.Getenv(variableOf(f)) {
+		if ok && own != "" && own != meaning && value == os.Getenv(VariableOf(f.Name)) {
 			f.Tag.Envs, in.ignored = nil, append(in.ignored, f)
 		}
 	}
@@ -59,16 +59,13 @@ func (in *inheritance) record(parsed *kong.Context) {
 		if meaning == "" || slices.ContainsFunc(parsed.Path, func(p *kong.Path) bool { return p.Flag == f }) {
 			continue
 		}
-		switch value := os.Getenv(variableOf(f)); {
+		switch value := os.Getenv(VariableOf(f.Name)); {
 		case slices.Contains(in.ignored, f):
 			fmt.Fprintf(parsed.Stderr, "%s: ignoring %s, which was set for an enclosing command; to use it here, pass --%s\n",
-				in.command, variableOf(f), f.Name)
+				in.command, VariableOf(f.Name), f.Name)
 		case value != "":
 			in.used.Set(f.Name, meaning+":"+value)
 			os.Setenv(usedVariable, in.used.Encode()) // fails only for an invalid name
 		}
 	}
 }
-
-// variableOf also works for a flag that was detached from its variable.
-func variableOf(f *kong.Flag) string { return Environment + "_" + strings.ToUpper(f.Name) }

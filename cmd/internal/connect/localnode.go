@@ -7,6 +7,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/document"
+	"github.com/watchcast/watchcast/internal/hostport"
 	"github.com/watchcast/watchcast/internal/textfile"
 )
 
@@ -25,7 +26,7 @@ func localNodeURL() string {
 		}
 		listens = documents[0].Member("nats").Text
 	}
-	host, port, err := net.SplitHostPort(listens)
+	host, port, err := net.SplitHostPort(hostport.Complete(listens, hostport.NATSPort, "nats", "tls", "tcp"))
 	if err != nil {
 		port = listens // a bare port
 	}

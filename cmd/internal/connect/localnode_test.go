@@ -16,6 +16,8 @@ func TestLocalNodeURL(t *testing.T) {
 		{"", "nats: '[::]:4300'\n", "nats://127.0.0.1:4300"},
 		{"", "nats: n1.example.com:4300\n", "nats://n1.example.com:4300"},
 		{"127.0.0.1:4301", "nats: 4300\n", "nats://127.0.0.1:4301"},
+		{"", "nats: 0.0.0.0\n", DefaultServer},
+		{"nats://localhost:4301", "", "nats://localhost:4301"},
 		{"", "nats: [\n", DefaultServer},
 	} {
 		path := filepath.Join(t.TempDir(), "watchcast.yaml")

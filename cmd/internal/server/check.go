@@ -18,11 +18,15 @@ import (
 // check implements --check. It prints every error and warning about the configuration, one per
 // line, and starts nothing. Warnings do not affect the exit code.
 func check(name, text string, args []string, stdout, stderr io.Writer) int {
+	// In an operator's shell, this variable tells the admin commands where the nodes are.
+	if variable := cli.VariableOf("http"); strings.Contains(os.Getenv(variable), "://") || admin.IsHTTPList(os.Getenv(variable)) {
+		os.Unsetenv(variable)
+	}
 	var problems []string
 	s := settings{args: args}
 	f := &flags{}
 	for {
-		_, code, done, err := cli.Read(f, name, text, s.args, stdout, stderr, nodeOptions(s.load)...)
+		_, code, done, err := cli.Read(f, name, text, s.args, stdout, stderr, nodeOptions(s.loader(f))...)
 		if done {
 			return code
 		}
@@ -99,7 +103,7 @@ func (s *settings) without(message string) bool {
 	if s.cut(func(arg string) bool { return arg == "--"+flag || strings.HasPrefix(arg, "--"+flag+"=") }) {
 		return true
 	}
-	variable := cli.Environment + "_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+	variable := cli.VariableOf(flag)
 	if _, set := os.LookupEnv(variable); set {
 		return os.Unsetenv(variable) == nil
 	}
@@ -132,17 +136,18 @@ func (s *settings) blank(from, to int) bool {
 	return !slices.Equal(s.args, before)
 }
 
-func (s *settings) load(r io.Reader) (kong.Resolver, error) {
-	resolver, err := admin.LoadConfig(r)
-	file, ok := resolver.(admin.ConfigFile)
-	if err != nil || !ok {
-		return nil, err
+// loader returns [flags.load] without the settings that were removed.
+func (s *settings) loader(f *flags) kong.ConfigurationLoader {
+	return func(r io.Reader) (kong.Resolver, error) {
+		if _, err := f.load(r); err != nil {
+			return nil, err
+		}
+		for _, flag := range s.dropped {
+			delete(f.file, flag)
+		}
+		if s.lenient {
+			return kong.ResolverFunc(f.file.Resolve), nil
+		}
+		return f.file, nil
 	}
-	for _, flag := range s.dropped {
-		delete(file, flag)
-	}
-	if s.lenient {
-		return kong.ResolverFunc(file.Resolve), nil
-	}
-	return file, nil
 }

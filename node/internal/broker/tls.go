@@ -174,6 +174,9 @@ func (c *Config) Certificates() (all []tls.Certificate) {
 	return all
 }
 
+// SecuresClients reports whether the file configures TLS for NATS clients.
+func (c *Config) SecuresClients() bool { return c != nil && c.blocks[clientsBlock] != nil }
+
 // CertificateExpiry returns the earliest expiry of the certificates and CAs that NATS connections
 // use, or zero if there are none from files.
 func (b *Broker) CertificateExpiry() (first time.Time) {
