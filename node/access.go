@@ -12,6 +12,8 @@ import (
 	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/health"
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/membership"
 	"github.com/watchcast/watchcast/node/internal/raftstore"
 	"github.com/watchcast/watchcast/node/internal/transport"
@@ -168,7 +170,7 @@ func (n *Node) confirmOpen(ctx context.Context, bootstrapping bool) {
 			return
 		case err != nil:
 			n.life.Fail(configError(err))
-			if server := n.broker.Server; server != nil {
+			if server := n.broker.Server(); server != nil {
 				server.Shutdown() // its routes lead to the other nodes
 			}
 			return
@@ -176,6 +178,21 @@ func (n *Node) confirmOpen(ctx context.Context, bootstrapping bool) {
 			return
 		}
 		timing.Sleep(ctx, usersPoll)
+	}
+}
+
+// sealWhileRemoved keeps NATS clients and routes away from a removed node, which nobody updates
+// when a user is revoked.
+func (n *Node) sealWhileRemoved(ctx context.Context) {
+	for lifecycle.Tick(ctx, health.Period) {
+		removed := n.members.Removed.Load()
+		if !removed && n.Err() != nil { // confirmOpen may have stopped the server
+			continue
+		}
+		if err := n.broker.Seal(removed); err != nil {
+			n.log.Error("cannot restart the NATS server after this node's membership changed", "error", err)
+			timing.Sleep(ctx, time.Second)
+		}
 	}
 }
 

@@ -16,12 +16,15 @@ func (n *Node) newHealthChecker() *health.Checker {
 		Dir:             n.dir,
 		Life:            n.life,
 		Logger:          n.log,
+		Users:           n.users.Result,
 		ID:              n.config.ID,
+		Quotas:          n.config.quotas(),
 		ElectionTimeout: n.config.ElectionTimeout,
 		CatchUpTimeout:  reads.CatchUpTimeout,
 		Recovered:       n.reads.RecoveryEnded,
 		Linearize:       n.reads.Linearize,
 		RejectedFile:    n.rejectedFile,
+		CloseUntrusted:  n.closeUntrusted,
 		EndTerm: func(term uint64) {
 			if t, _ := n.currentTerm(); t != nil && t.term == term {
 				t.cancel()

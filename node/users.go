@@ -2,12 +2,20 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"os"
 	"strings"
 
+	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/rights"
+	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/userdiff"
 )
 
 // checkUsers reads NATSConfig or HTTPUsersFile.
@@ -30,6 +38,33 @@ func (c *Config) checkUsers(found *problems) {
 			found.add("%s sets cluster.tls, which needs %s, the address on which this node's NATS server listens for routes", errs.Field("NATSConfig"), errs.Field("Routes"))
 		}
 	}
+}
+
+// compareUsers asks the other voters about this node's users, before it admits any.
+func (n *Node) compareUsers(ctx context.Context) {
+	var members []raft.Server
+	if n.dir != nil && n.config.Raft != "" && n.config.clients.HasUsers() {
+		members = transport.HostPorts(raftstore.ReadMembers(n.dir))
+	}
+	n.users = userdiff.Start(ctx, userdiff.Options{
+		ID:      n.config.ID,
+		Client:  n.consensus.Peers,
+		Cluster: func() string { return n.identity.Get().Cluster },
+		Users:   func() rights.Definitions { return n.config.clients.Users().Definitions },
+		Logger:  logging.Unlimited(n.log),
+	}, members)
+}
+
+// followUsers keeps comparing the users, and applies the result.
+func (n *Node) followUsers(ctx context.Context) {
+	n.users.Run(ctx, userdiff.Node{
+		Members: n.servers,
+		VersionOf: func(member string) (string, bool) {
+			report := n.health.ReportOf(member)
+			return report.UsersVersion, report.Node != ""
+		},
+		Refuse: n.broker.Refuse,
+	})
 }
 
 // checkRules rejects rules that can be bypassed, unless the node has data. It may then be restarting

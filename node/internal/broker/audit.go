@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"cmp"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
@@ -57,22 +59,34 @@ type UsersState struct {
 	// not depend on passwords. It is empty without users.
 	Digest    string
 	LockedOut []string // the users with a rule that can be bypassed, sorted
+
+	Definitions rights.Definitions
 }
 
 // Users returns the state of the users in the file of NATS or HTTP users.
-func (b *Broker) Users() UsersState {
-	if state := b.users.Load(); state != nil {
-		return *state
+func (b *Broker) Users() UsersState { return b.options.usersFile().Users() }
+
+// usersFile returns the file of NATS or HTTP users, or nil.
+func (o *Options) usersFile() *Config { return cmp.Or(o.Embedded.File, o.External.HTTPUsers) }
+
+// Users returns the state of the file's users, which follows their reloads. c may be nil.
+func (c *Config) Users() UsersState {
+	if c == nil {
+		return UsersState{}
 	}
-	return UsersState{}
+	if c.users.Load() == nil {
+		c.users.CompareAndSwap(nil, new(c.describeUsers()))
+	}
+	return *c.users.Load()
 }
 
-func (b *Broker) storeUsersState(file *Config) {
-	if !file.HasUsers() {
-		return
+func (c *Config) describeUsers() UsersState {
+	if !c.HasUsers() {
+		return UsersState{}
 	}
-	o := natsOptions(file)
+	o := natsOptions(c)
 	var users []string
+	defined := rights.Definitions{Version: rand.Text(), ByName: make(map[string]rights.Definition)}
 	add := func(name string, p *server.Permissions, types map[string]struct{}) {
 		rules := [][]string{slices.Sorted(maps.Keys(types))}
 		if p != nil {
@@ -82,7 +96,9 @@ func (b *Broker) storeUsersState(file *Config) {
 				}
 			}
 		}
-		users = append(users, fmt.Sprintf("%q %q", name, rules))
+		line := fmt.Sprintf("%q %q", name, rules)
+		users = append(users, line)
+		defined.ByName[name] = rights.Definition{Rights: digest(line), Password: c.passwords[name]}
 	}
 	for _, u := range o.Users {
 		add(u.Username, u.Permissions, u.AllowedConnectionTypes)
@@ -90,8 +106,12 @@ func (b *Broker) storeUsersState(file *Config) {
 	for _, u := range o.Nkeys {
 		add(u.Nkey, u.Permissions, u.AllowedConnectionTypes)
 	}
-	sum := sha256.Sum256(fmt.Append(nil, sortedSet(users)))
-	b.users.Store(&UsersState{Digest: hex.EncodeToString(sum[:16]), LockedOut: slices.Sorted(maps.Keys(file.lockedOut))})
+	return UsersState{Digest: digest(fmt.Sprint(sortedSet(users))), LockedOut: slices.Sorted(maps.Keys(c.lockedOut)), Definitions: defined}
+}
+
+func digest(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return hex.EncodeToString(sum[:16])
 }
 
 func sortedSet(items []string) []string { return slices.Compact(slices.Sorted(slices.Values(items))) }

@@ -78,11 +78,12 @@ func TestDigestCoversOnlyNamesAndRights(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var b Broker
-		b.storeUsersState(c)
-		return b.Users().Digest
+		return c.Users().Digest
 	}
 	first := digest(`{user: a, password: p}, {user: b, password: p, keys: {read: [x, y]}}`)
+	if want := "54e12225a5b656b478d309bdda4d8e1b"; first != want {
+		t.Errorf("digest = %s, want %s; if the same file gives other rights than in the previous release, an upgraded node refuses its users", first, want)
+	}
 	for users, same := range map[string]bool{
 		`{user: b, password: q, keys: {read: [y, x]}}, {user: a, password: r}`:  true,
 		`{user: a, password: p}, {user: c, password: p, keys: {read: [x, y]}}`:  false,

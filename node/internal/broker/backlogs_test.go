@@ -43,10 +43,16 @@ func slowServer(t *testing.T) *Broker {
 	if !s.ReadyForConnections(wait.Timeout) {
 		t.Fatalf("the NATS server was not ready within %v", wait.Timeout)
 	}
-	return &Broker{
-		Server: s, Publisher: natstest.Connect(t, s.ClientURL()), Service: natstest.Connect(t, s.ClientURL()),
+	return withServer(s, &Broker{
+		Publisher: natstest.Connect(t, s.ClientURL()), Service: natstest.Connect(t, s.ClientURL()),
 		options: o, log: o.Logger,
-	}
+	})
+}
+
+// withServer gives a broker a server that the test has started.
+func withServer(s *server.Server, b *Broker) *Broker {
+	b.instance.Store(&instance{server: s})
+	return b
 }
 
 func connections(t *testing.T, b *Broker, state server.ConnState) []*server.ConnInfo {
@@ -74,7 +80,7 @@ func twoBacklogs(t *testing.T, b *Broker) []uint64 {
 	t.Helper()
 	for i := range 3 {
 		if i < 2 {
-			natstest.NeverRead(t, b.Server.ClientURL())
+			natstest.NeverRead(t, b.Server().ClientURL())
 		}
 		if err := errors.Join(b.Publisher.Publish("watch.k", make([]byte, large-1<<20)), b.Publisher.FlushTimeout(wait.Timeout)); err != nil {
 			t.Fatal(err)
@@ -152,7 +158,7 @@ func TestNoMultipathTCP(t *testing.T) {
 	t.Parallel()
 	var dialer net.Dialer
 	dialer.SetMultipathTCP(true)
-	conn, err := dialer.Dial("tcp", slowServer(t).Server.Addr().String())
+	conn, err := dialer.Dial("tcp", slowServer(t).Server().Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,10 +21,10 @@ const (
 // nats-server cannot reserve connection slots, and the node cannot serve without its connections,
 // so if the server is full, some clients are disconnected first.
 func (b *Broker) InProcessConn() (net.Conn, error) {
-	if clients := b.Server.NumClients(); clients >= b.options.Embedded.MaxClients+ownConns {
+	if clients := b.Server().NumClients(); clients >= b.options.Embedded.MaxClients+ownConns {
 		b.disconnectNewest(clients)
 	}
-	return b.Server.InProcessConn()
+	return b.Server().InProcessConn()
 }
 
 // disconnectNewest disconnects the newest clients.
@@ -32,7 +32,7 @@ func (b *Broker) disconnectNewest(clients int) {
 	last := listConnections(b, server.ConnzOptions{Offset: max(0, clients-evictBatch), Limit: evictBatch})
 	for _, c := range last {
 		if c.IP != "" { // the node's own connections have no address
-			_ = b.Server.DisconnectClientByID(c.Cid) // an error means that the client has already left
+			_ = b.Server().DisconnectClientByID(c.Cid) // an error means that the client has already left
 		}
 	}
 	b.log.Warn("disconnected clients because the NATS server is at its connection limit and the node needs a connection", "clients", len(last))
@@ -40,10 +40,10 @@ func (b *Broker) disconnectNewest(clients int) {
 
 // Clients returns the number of clients of the embedded server, and the limit.
 func (b *Broker) Clients() (connected, limit int) {
-	if b.Server == nil {
+	if b.Server() == nil {
 		return 0, 0
 	}
-	return max(0, b.Server.NumClients()-ownConns), b.options.Embedded.MaxClients
+	return max(0, b.Server().NumClients()-ownConns), b.options.Embedded.MaxClients
 }
 
 // DisconnectSubscribers disconnects the embedded server's clients that subscribe to events and
@@ -70,7 +70,7 @@ func (b *Broker) DisconnectClients() int {
 // there were.
 func disconnect(b *Broker, condition func(*server.ConnInfo) bool) (count int) {
 	for _, c := range listConnections(b, server.ConnzOptions{Subscriptions: true}) {
-		if condition(c) && !isOwn(b, c) && b.Server.DisconnectClientByID(c.Cid) == nil {
+		if condition(c) && !isOwn(b, c) && b.Server().DisconnectClientByID(c.Cid) == nil {
 			count++
 		}
 	}
@@ -80,7 +80,7 @@ func disconnect(b *Broker, condition func(*server.ConnInfo) bool) (count int) {
 // listConnections returns the embedded server's connections, by default all and ordered by ID. It
 // locks each of them.
 func listConnections(b *Broker, o server.ConnzOptions) []*server.ConnInfo {
-	if b.Server == nil {
+	if b.Server() == nil {
 		return nil
 	}
 	o.Limit = cmp.Or(o.Limit, math.MaxInt32)

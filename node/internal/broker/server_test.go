@@ -35,7 +35,7 @@ func TestAddressTakenAfterCheck(t *testing.T) {
 		}
 		fatal := make(chan string, 1)
 		s.SetLoggerV2(logger{log: slog.New(slog.DiscardHandler), fatal: func(text string) { fatal <- text }}, false, false, false)
-		b := &Broker{Server: s}
+		b := withServer(s, &Broker{})
 		b.serving.Go(s.Start)
 		if err := awaitServer(fatal, s.ReadyForConnections); !errors.Is(err, errAddressTaken) {
 			t.Errorf("%s: error = %v, want %v", name, err, errAddressTaken)

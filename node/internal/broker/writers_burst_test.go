@@ -35,7 +35,7 @@ type socketSubscriber struct {
 
 func subscribeSocket(t *testing.T, b *Broker, subject string) *socketSubscriber {
 	t.Helper()
-	conn, err := net.Dial("tcp", b.Server.Addr().String())
+	conn, err := net.Dial("tcp", b.Server().Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}

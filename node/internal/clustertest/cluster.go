@@ -40,7 +40,7 @@ func StartCluster(t testing.TB, size int, adjust ...func(*node.Config)) []*node.
 	// A node's first beacon may disconnect its subscribers, which then move to another node.
 	wait.Eventually(t, "the NATS servers are connected and forward beacons", func() bool {
 		for _, n := range nodes {
-			if s := Inside(n).Broker.Server; s != nil && s.NumRemotes() < size-1 || !Inside(n).Publishing.HearsLeader() {
+			if s := Inside(n).Broker.Server(); s != nil && s.NumRemotes() < size-1 || !Inside(n).Publishing.HearsLeader() {
 				return false
 			}
 		}

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,51 +10,76 @@ import (
 )
 
 const (
-	// rolloutTime is how long the users of two nodes may differ before that is a problem. A new file
-	// reaches one node at a time.
+	// rolloutTime is how long the settings of two nodes may differ before that is a problem. A new
+	// file reaches one node at a time.
 	rolloutTime = 10 * time.Second
 	maxNamed    = 5 // users or nodes that a problem lists
 )
 
-// usersCheck notices members with other users, which are not replicated. Only one goroutine may
-// call update.
-type usersCheck struct {
-	digests   map[string]string // the latest of each peer
-	differing timer
-	others    atomic.Pointer[string] // the members that differ; nil if there is no problem
+// Quotas are the limits that a node enforces when it is the leader.
+type Quotas struct {
+	Prefixes string `json:"prefixes"` // a digest of the prefixes' quotas; never empty
+	Store    int64  `json:"store"`
+	Derived  bool   `json:"derived,omitempty"` // Store follows from the host's memory
 }
 
-// update compares this node's digest with those of its peers. A peer without users reports none,
-// and a silent peer keeps its last one.
-func (u *usersCheck) update(now time.Time, own string, peers []Peer) {
-	digests := make(map[string]string)
-	var others []string
+// differ ignores default quotas, because hosts may have different sizes.
+func (q Quotas) differ(other Quotas) bool {
+	return other.Prefixes != "" && (q.Prefixes != other.Prefixes || q.Store != other.Store && !(q.Derived && other.Derived))
+}
+
+// difference notices members with another value of a setting that is not replicated. Only one
+// goroutine may call update.
+type difference struct {
+	members []string // that differed last time
+	lasting timer
+	listed  atomic.Pointer[string] // the members; nil if there is no problem
+}
+
+// update compares this node with its peers. A silent peer keeps its last result.
+func (d *difference) update(now time.Time, peers []Peer, differs func(Peer) bool) {
+	var members []string
 	for _, p := range peers {
-		digest := p.UsersDigest
-		if p.Node == "" {
-			digest = u.digests[p.ID]
-		}
-		digests[p.ID] = digest
-		if own != "" && digest != "" && digest != own {
-			others = append(others, p.ID)
+		if p.Node == "" && slices.Contains(d.members, p.ID) || p.Node != "" && differs(p) {
+			members = append(members, p.ID)
 		}
 	}
-	u.digests = digests
-	if u.differing.run(now, others != nil) <= rolloutTime {
-		u.others.Store(nil)
-		return
+	d.members = members
+	if d.lasting.run(now, members != nil) <= rolloutTime {
+		d.listed.Store(nil)
+	} else {
+		d.listed.Store(new(listSome(members)))
 	}
-	slices.Sort(others)
-	list := listSome(others)
-	u.others.Store(&list)
 }
 
-func (u *usersCheck) problem() string {
-	others := u.others.Load()
-	if others == nil {
-		return ""
+// problem returns format with the members that have differed for a while, or "" if there are none.
+func (d *difference) problem(format string) string {
+	if members := d.listed.Load(); members != nil {
+		return fmt.Sprintf(format, *members)
 	}
-	return "this node's users or their rights differ from those of " + *others + ", so a revoked right may still work; give every node the same users file"
+	return ""
+}
+
+// compare updates the differences. A node without users has no digest, and differs from none.
+func (c *Checker) compare(now time.Time, peers []Peer) {
+	digest, otherPasswords := c.o.Broker.Users().Digest, c.o.Users().OtherPasswords
+	c.users.update(now, peers, func(p Peer) bool { return digest != "" && p.UsersDigest != "" && p.UsersDigest != digest })
+	c.passwords.update(now, peers, func(p Peer) bool { return slices.Contains(otherPasswords, p.ID) })
+	c.quotas.update(now, peers, func(p Peer) bool { return c.o.Quotas.differ(p.Quotas) })
+}
+
+func (c *Checker) usersProblem() string {
+	const remedy = "; give every node the same users file"
+	if refused := c.o.Users().Refused; refused != nil {
+		return "this node's users or their rights differ from those of the majority, so it refuses " + listSome(refused) + remedy
+	}
+	return cmp.Or(
+		c.users.problem("this node's users or their rights differ from those of %s, so a revoked right may still work"+remedy),
+		c.passwords.problem("this node's passwords or their hashes differ from those of %s, so an old password may still work"+remedy))
+}
+
+func (c *Checker) quotasProblem() string {
+	return c.quotas.problem("this node's quotas differ from those of %s, so they change with the leader; give every node the same --max-data-bytes and --max-prefix-bytes")
 }
 
 func lockedOutProblem(users []string) string {

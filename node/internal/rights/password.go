@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/crypto/bcrypt"
@@ -48,6 +49,8 @@ type Password struct {
 	hashed bool
 	turn   chan struct{} // held by the login that runs bcrypt, or waits for a slot
 
+	veto atomic.Pointer[Veto]
+
 	mu       sync.Mutex
 	right    *digest // nil until bcrypt has accepted a password
 	wrong    map[digest]bool
@@ -68,9 +71,27 @@ func NewPassword(stored string) *Password {
 // Same reports whether p and other check against the same password or hash.
 func (p *Password) Same(other *Password) bool { return other != nil && p.stored == other.stored }
 
+// Veto reports whether to reject a password although it is correct on this node. It may block.
+type Veto func(ctx context.Context, password string) bool
+
+// SetVeto sets the veto, or with nil removes it. p may be nil.
+func (p *Password) SetVeto(veto Veto) {
+	if p != nil {
+		p.veto.Store(&veto)
+	}
+}
+
 // Check returns nil if a client has presented the correct password. Otherwise it returns
 // [ErrWrongPassword] or [ErrUnchecked]. It may wait for several runs of bcrypt.
 func (p *Password) Check(ctx context.Context, password string) error {
+	err := p.compare(ctx, password)
+	if veto := p.veto.Load(); err == nil && veto != nil && *veto != nil && (*veto)(ctx, password) {
+		return ErrWrongPassword
+	}
+	return err
+}
+
+func (p *Password) compare(ctx context.Context, password string) error {
 	key := []byte(password)
 	if p.hashed {
 		key = bcryptKey(password)

@@ -87,7 +87,7 @@ func TestDifferentUsersAreAProblem(t *testing.T) {
 	}))
 	forgotten := followers[0]
 	replace(t, files[leader.ID()], usersText(soundUser))
-	replace(t, files[followers[1].ID()], usersText(`{user: admin, password: other}`))
+	replace(t, files[followers[1].ID()], usersText(soundUser))
 	wait.Eventually(t, "the members show the difference", func() bool {
 		return slices.ContainsFunc(leader.Members(), func(m node.Member) bool {
 			return m.ID == forgotten.ID() && strings.Contains(m.Problem, "users or their rights differ")

@@ -80,6 +80,7 @@ var routeRows = map[string]bool{
 
 	// Only on the Raft port.
 	"GET /v1/identity": false,
+	"POST /v1/users":   false,
 	"POST /v1/meet":    false,
 	"GET /v1/health":   false,
 	"GET /v1/digest":   false,

@@ -199,7 +199,7 @@ func TestLoginsAgreeWithNATSServer(t *testing.T) {
 			config, ourSocket, theirSocket := clustertest.SingleInMemory(t), freeport.Address(t), freeport.Address(t)
 			config.NATSConfig = file(ourSocket)
 			n := clustertest.StartReady(t, config)
-			ours, theirs := clustertest.Inside(n).Broker.Server.(*server.Server), standalone(t, file(theirSocket))
+			ours, theirs := clustertest.Inside(n).Broker.Server().(*server.Server), standalone(t, file(theirSocket))
 			admitted := 0
 			for client, options := range clients {
 				options = slices.Concat(options, []natsgo.Option{natsgo.RootCAs(files.CA), natsgo.Timeout(wait.Timeout)})
@@ -267,7 +267,7 @@ func TestReloadDoesNotWaitForHandshakes(t *testing.T) {
 	config := clustertest.SingleInMemory(t)
 	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(`{user: "CN=node"}`)+block)
 	n := clustertest.StartReady(t, config)
-	address := clustertest.Inside(n).Broker.Server.Addr().String()
+	address := clustertest.Inside(n).Broker.Server().Addr().String()
 	dial := func() net.Conn {
 		conn, err := net.Dial("tcp", address)
 		if err != nil {

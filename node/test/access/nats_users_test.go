@@ -231,7 +231,7 @@ func TestSecureRoutes(t *testing.T) {
 		}
 		return len(near) > 0
 	})
-	wait.Eventually(t, "the route is refused", func() bool { return clustertest.Inside(nodes[2]).Broker.Server.NumRoutes() == 0 })
+	wait.Eventually(t, "the route is refused", func() bool { return clustertest.Inside(nodes[2]).Broker.Server().NumRoutes() == 0 })
 	if len(strange) > 0 {
 		t.Error("the message also reached a NATS server whose certificate is from another CA")
 	}

@@ -118,7 +118,7 @@ func wantStoppedAsOpen(t *testing.T, n *node.Node) {
 	if err := n.Err(); !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), wouldBeOpen) {
 		t.Errorf("Err = %v; want %q", err, wouldBeOpen)
 	}
-	clustertest.Inside(n).Broker.Server.WaitForShutdown()
+	clustertest.Inside(n).Broker.Server().WaitForShutdown()
 }
 
 func TestOpenNodeIsNoInitialMember(t *testing.T) {
@@ -171,7 +171,7 @@ func TestWaitingOpenNodeServesNobody(t *testing.T) {
 	c.ID, c.Raft, c.Routes, c.ClusterSecret = "n3", freeport.Address(t), freeport.Address(t), clustertest.Secret
 	c.AutoJoin, c.JoinRoutes = []string{freeport.Address(t)}, []string{clustertest.ConfigOf(leader).Routes}
 	waiting := clustertest.Start(t, c)
-	wait.Eventually(t, "it has a route", func() bool { return clustertest.Inside(waiting).Broker.Server.NumRoutes() > 0 })
+	wait.Eventually(t, "it has a route", func() bool { return clustertest.Inside(waiting).Broker.Server().NumRoutes() > 0 })
 	if admits(waiting) {
 		t.Error("a client without a login has reached the cluster's NATS servers")
 	}

@@ -55,7 +55,7 @@ func TestHealthChecksAreNotLogged(t *testing.T) {
 	config.NATSConfig = clustertest.NATSConfigFile(t, fmt.Sprintf("%s%s\nwebsocket { listen: %q, %s }", clustertest.OneUser, block, websocket, block))
 	config.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	n := clustertest.StartReady(t, config)
-	natsAddress := clustertest.Inside(n).Broker.Server.Addr().String()
+	natsAddress := clustertest.Inside(n).Broker.Server().Addr().String()
 	for _, address := range []string{natsAddress, websocket, strings.TrimPrefix(n.HTTPURL(), "https://")} {
 		for _, linger := range []int{-1, 0} { // 0 resets the connection, as HAProxy does
 			conn, err := net.Dial("tcp", address)

@@ -27,14 +27,14 @@ func TestNodeReconnectsToFullServer(t *testing.T) {
 		clients = append(clients, clustertest.Connect(t, n.NATSURL(), natsgo.RetryOnFailedConnect(true), natsgo.MaxReconnects(-1),
 			natsgo.ReconnectWait(10*time.Millisecond), natsgo.ReconnectJitter(0, 0)))
 	}
-	full := func() bool { return clustertest.Inside(n).Broker.Server.NumClients() == c.MaxClients+2 } // + 2 for the node's own connections
+	full := func() bool { return clustertest.Inside(n).Broker.Server().NumClients() == c.MaxClients+2 } // + 2 for the node's own connections
 	wait.Eventually(t, "the NATS server reaches its connection limit", full)
 	for name, own := range map[string]*natsgo.Conn{"service": clustertest.Inside(n).Broker.Service, "publisher": clustertest.Inside(n).Broker.Publisher} {
 		id, err := own.GetClientID()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := clustertest.Inside(n).Broker.Server.DisconnectClientByID(id); err != nil {
+		if err := clustertest.Inside(n).Broker.Server().DisconnectClientByID(id); err != nil {
 			t.Fatal(err)
 		}
 		wait.Eventually(t, "the "+name+" is connected again", func() bool {

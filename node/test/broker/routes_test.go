@@ -121,7 +121,7 @@ func TestLeaderReconnectsQuickly(t *testing.T) {
 			t.Fatal(err)
 		}
 		before := clustertest.Inside(n).Broker.Service.Stats().Reconnects
-		if err := clustertest.Inside(n).Broker.Server.DisconnectClientByID(id); err != nil {
+		if err := clustertest.Inside(n).Broker.Server().DisconnectClientByID(id); err != nil {
 			t.Fatal(err)
 		}
 		began := time.Now()

@@ -31,7 +31,7 @@ func TestNATSOff(t *testing.T) {
 	off(&single)
 	nodes := clustertest.StartCluster(t, 3, off, func(c *node.Config) { c.NATSConfig = users })
 	for _, n := range append(nodes, clustertest.StartReady(t, single)) {
-		if addr := clustertest.Inside(n).Broker.Server.Addr(); addr != nil || n.NATSURL() != "" {
+		if addr := clustertest.Inside(n).Broker.Server().Addr(); addr != nil || n.NATSURL() != "" {
 			t.Errorf("%s listens on %v, with the URL %q; want neither", n.ID(), addr, n.NATSURL())
 		}
 		client, err := n.Client()

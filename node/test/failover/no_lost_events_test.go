@@ -93,7 +93,7 @@ func TestBrokenRoutePublishesReset(t *testing.T) {
 
 func breakRoute(t *testing.T, r *routedCluster) error {
 	for _, n := range r.nodes {
-		if routes := clustertest.Inside(n).Broker.Server.NumRoutes(); routes != 2 {
+		if routes := clustertest.Inside(n).Broker.Server().NumRoutes(); routes != 2 {
 			t.Fatalf("the NATS server of %s has %d routes to its two peers; want one to each", n.ID(), routes)
 		}
 	}

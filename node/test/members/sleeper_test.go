@@ -96,7 +96,7 @@ func TestSleeperDialsNewMembers(t *testing.T) {
 		t.Errorf("put through the sleeper's NATS server: %v", err)
 	}
 	dials := func(from *node.Node, address string) bool {
-		z, err := clustertest.Inside(from).Broker.Server.Varz(nil)
+		z, err := clustertest.Inside(from).Broker.Server().Varz(nil)
 		return err == nil && slices.Contains(z.Cluster.URLs, address)
 	}
 	if !dials(sleeper, configs[2].Routes) && !dials(successor, configs[1].Routes) {

@@ -42,7 +42,7 @@ func awaitBeacons(t *testing.T, nodes []*node.Node, conn *natsgo.Conn, want ...s
 	wait.Eventually(t, fmt.Sprintf("the client subscribes to %q", want), func() bool {
 		id, _ := conn.GetClientID()
 		return slices.ContainsFunc(nodes, func(n *node.Node) bool {
-			s := clustertest.Inside(n).Broker.Server.(*server.Server)
+			s := clustertest.Inside(n).Broker.Server().(*server.Server)
 			z, err := s.Connz(&server.ConnzOptions{CID: id, Subscriptions: true})
 			if err != nil || s.ID() != conn.ConnectedServerId() || len(z.Conns) != 1 {
 				return false

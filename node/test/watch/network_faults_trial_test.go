@@ -154,7 +154,7 @@ func (r *trial) cutOff(n *node.Node) func() {
 	return func() {
 		r.t.Helper()
 		wait.Eventually(r.t, "the broker of "+n.ID()+" has given up a subscriber", func() bool {
-			z, err := clustertest.Inside(n).Broker.Server.(*server.Server).Connz(&server.ConnzOptions{CID: id})
+			z, err := clustertest.Inside(n).Broker.Server().(*server.Server).Connz(&server.ConnzOptions{CID: id})
 			return err != nil || z.NumConns == 0
 		})
 	}

@@ -78,7 +78,7 @@ func TestStuckWatchers(t *testing.T) {
 	if lost < stuckPuts/2 {
 		t.Errorf("the stuck watcher was notified of %d lost events; want nearly all of %d", lost, stuckPuts)
 	}
-	wait.Eventually(t, "the NATS server disconnects the stuck subscriber", func() bool { return clustertest.Inside(n).Broker.Server.NumSlowConsumers() > 0 })
+	wait.Eventually(t, "the NATS server disconnects the stuck subscriber", func() bool { return clustertest.Inside(n).Broker.Server().NumSlowConsumers() > 0 })
 }
 
 const (
@@ -127,7 +127,7 @@ func TestStuckSubscribersDelayNoOther(t *testing.T) {
 	if still := waitingFor(t, n); !slices.Equal(still, stuck) {
 		t.Errorf("connections %v are stuck after the healthy subscriber's events, want still %v", still, stuck)
 	}
-	v, err := clustertest.Inside(n).Broker.Server.Varz(nil)
+	v, err := clustertest.Inside(n).Broker.Server().Varz(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,7 +139,7 @@ func TestStuckSubscribersDelayNoOther(t *testing.T) {
 // waitingFor returns the IDs of the connections with a large backlog.
 func waitingFor(t *testing.T, n *node.Node) (stuck []uint64) {
 	t.Helper()
-	z, err := clustertest.Inside(n).Broker.Server.(*server.Server).Connz(&server.ConnzOptions{Sort: server.ByCid})
+	z, err := clustertest.Inside(n).Broker.Server().(*server.Server).Connz(&server.ConnzOptions{Sort: server.ByCid})
 	if err != nil {
 		t.Fatal(err)
 	}
