@@ -1,6 +1,7 @@
 """usage: python3 -m watchcast URL[,URL...] PATTERN [FILE.json]
 
-Prints the matching keys and values as JSON at each change, or keeps them in a file. To log in, set
+Prints the matching keys and values as JSON at each change, or keeps them in a file.
+A new file is private, and no match leaves the file unchanged. To log in, set
 WATCHCAST_HTTP_TOKEN_FILE, or WATCHCAST_HTTP_USER and WATCHCAST_HTTP_PASSWORD. SSL_CERT_FILE selects a custom CA.
 """
 
@@ -8,7 +9,10 @@ from __future__ import annotations
 
 import json
 import os
+import stat
 import sys
+import tempfile
+from contextlib import suppress
 
 from .client import Client
 from .encoding import encode, value_fields
@@ -18,6 +22,31 @@ from .errors import Error
 def printable(value: str) -> str | dict[str, str]:
     fields = value_fields(encode(value, typed=False))
     return fields.get("value", fields)
+
+
+def save(file: str, text: str) -> None:
+    """Replaces a file, so that readers never see a part of it. It keeps its mode and, if possible, its owner."""
+    directory, name = os.path.split(os.path.abspath(file))
+    descriptor, temporary = tempfile.mkstemp(".tmp", f".{name}.", directory)
+    try:
+        with open(descriptor, "w") as f:
+            f.write(text)
+            f.flush()
+            os.fsync(descriptor)
+            if hasattr(os, "fchown") and os.path.exists(file):
+                copy_access(os.stat(file), descriptor)
+        os.replace(temporary, file)
+    finally:
+        with suppress(OSError):
+            os.remove(temporary)
+
+
+def copy_access(previous: os.stat_result, descriptor: int) -> None:
+    with suppress(OSError):
+        os.fchown(descriptor, -1, previous.st_gid)
+        os.fchown(descriptor, previous.st_uid, -1)  # only root may
+    lost = 0 if os.fstat(descriptor).st_gid == previous.st_gid else stat.S_IRWXG  # another group must not gain access
+    os.fchmod(descriptor, previous.st_mode & 0o777 & ~lost)
 
 
 def main(urls: str, match: str, file: str | None = None) -> None:
@@ -31,13 +60,14 @@ def main(urls: str, match: str, file: str | None = None) -> None:
     user, password = os.environ.get("WATCHCAST_HTTP_USER"), os.environ.get("WATCHCAST_HTTP_PASSWORD", "")
     with Client(urls.split(","), token=token, user=user, password=password).mirror(match) as mirror:
         for _ in mirror.changes():
-            state = json.dumps({key: printable(value) for key, value in mirror.state().items()}, sort_keys=True)
+            state = {key: printable(value) for key, value in mirror.state().items()}
+            text = json.dumps(state, sort_keys=True)
             if file is None:
-                print(state, flush=True)
-                continue
-            with open(file + ".new", "w") as f:
-                f.write(state + "\n")
-            os.replace(f.name, file)  # readers never see a partial file
+                print(text, flush=True)
+            elif state:
+                save(file, text + "\n")
+            else:
+                print(f'watchcast: no keys match "{match}", so {file} stays unchanged', file=sys.stderr)
 
 
 if __name__ == "__main__":
