@@ -98,7 +98,7 @@ type conditions struct {
 	failures  int    // how often the application fails at first, even with good keys
 	probation string // of run
 	noCache   bool
-	identity  string   // a file
+	identity  string   // a file, or "keep"
 	flags     []string // of a command
 }
 
@@ -128,8 +128,9 @@ func (s service) launch(url string, c conditions) *application {
 	if c.password != "" {
 		client["user"], client["password"] = "app", c.password
 	}
+	mirror["identity"] = c.identity
 	if s.language == golang {
-		client["offline"], mirror["identity"] = "yes", c.identity
+		client["offline"] = "yes"
 	}
 	var match any = s.pattern
 	if s.layers != nil {

@@ -30,6 +30,7 @@ import (
 //	watch PATTERN [OPTIONS], event, revision, position, stale
 //	mirror PATTERN [OPTIONS], next, peek, wait REVISION [TIMEOUT], close  next waits for a change, and returns the state
 //	report PATTERN PREFIX NAME [OPTIONS]  a mirror that rejects "bad" and never returns from "hang"
+//	  the option identity of mirror and report is a file of age, or "keep" for the ciphertext
 //	fail N  makes it also reject the next N states that are good
 //	applied, accepted  the last state that it has accepted; all of them
 //	slow PATTERN OPTIONS  opens a mirror whose callback takes a while, and returns its state

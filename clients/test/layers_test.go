@@ -3,10 +3,8 @@
 package clients_test
 
 import (
-	"encoding/base64"
 	"encoding/json"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"os"
@@ -15,8 +13,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-
-	"filippo.io/age"
 
 	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
@@ -105,7 +101,7 @@ func (s service) rejects(a *application, at *site, key string) {
 	at.awaitVerdict(verdict)
 }
 
-// overrideAndDefault: the overrides start and end empty, which is no reason for a warning.
+// overrideAndDefault: the overrides start and end empty.
 func overrideAndDefault(t *testing.T, s service) {
 	at := s.newSite(values{"shared.a": "default", "shared.b": "1"})
 	a := s.open(at.url, conditions{noCache: true})
@@ -124,9 +120,6 @@ func overrideAndDefault(t *testing.T, s service) {
 	batch(t, at.Node, node.OpDelete("region.eu.a"), node.OpDelete("shop.a"))
 	expect("new default")
 	a.ranWith(states...)
-	if log := a.stderr.String(); strings.Contains(log, "no key") {
-		t.Errorf("an empty layer was logged:\n%s", log)
-	}
 }
 
 // oneReport: a change to an overridden key reaches the report and the file, but not the application.
@@ -300,34 +293,13 @@ func rightsToLayers(t *testing.T, s service) {
 	a.awaitMatch(noPermission)
 }
 
-// sealedLayers: a value is bound to its stored key, and is not opened while it is overridden. Python
-// and JavaScript only warn.
+// sealedLayers: a value is bound to its stored key, and is not opened while it is overridden.
 func sealedLayers(t *testing.T, s service) {
-	key, err := age.GenerateX25519Identity()
-	if err != nil {
-		t.Fatal(err)
-	}
-	seal := func(storedKey, value string) string {
-		r, err := age.EncryptReader(strings.NewReader(storedKey+"\n"+value), key.Recipient())
-		if err != nil {
-			t.Fatal(err)
-		}
-		file, err := io.ReadAll(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return "watchcast-sealed:" + base64.StdEncoding.EncodeToString(file)
-	}
-	if s.language.usesHTTP() {
-		a := s.open(s.newSite(values{"shop.b": seal("shop.b", "2")}).url, conditions{})
-		a.awaitLog("shop.b is sealed")
-		return
-	}
-	stored, identity := values{"shared.b": seal("b", "for the merged name")}, filepath.Join(t.TempDir(), "identity")
+	identity, seal := newIdentity(t)
+	stored := values{"shared.b": seal("b", "for the merged name")}
 	for name, value := range inLayers {
 		stored[name] = seal(name, value)
 	}
-	writeFile(t, identity, key.String())
 	at := s.newSite(stored)
 	a := s.open(at.url, conditions{identity: identity})
 	a.awaitCurrent(merged)

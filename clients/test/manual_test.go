@@ -36,6 +36,8 @@ func TestManualExamples(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
 		n, cache := nodetest.Start(t), t.TempDir()
 		put(t, n, "app.workers", "4")
+		identity, seal := newIdentity(t)
+		put(t, n, "shop.db.password", seal("canary.db.password shop.db.password", "correct-horse"))
 		source, err := filepath.Abs("../javascript/src/index.js")
 		if err != nil {
 			t.Fatal(err)
@@ -44,7 +46,7 @@ func TestManualExamples(t *testing.T) {
 		command, prelude := []string{"node", "--input-type=module", "--eval"}, `
 			globalThis.Client = (await import("watchcast")).Client;
 			Object.assign(globalThis, { client: new globalThis.Client(URL), url: URL + "/healthz", password: "" });
-			Object.assign(globalThis, { pool: { resize() {} }, runJob: async () => {} });
+			Object.assign(globalThis, { pool: { resize() {}, connect() {} }, runJob: async () => {} });
 			setInterval(writer => writer.put("app.n", ""), 50, globalThis.client);
 			EXAMPLE; console.log("done");`
 		if l == python {
@@ -53,7 +55,7 @@ func TestManualExamples(t *testing.T) {
 				import threading, time, types
 				from watchcast import Client, Put
 				client, password, items = Client(URL), "", ["item"]
-				pool = types.SimpleNamespace(resize=int)
+				pool = types.SimpleNamespace(resize=int, connect=str)
 				serve = run_job = lambda: None
 				def write(writer):
 				    while writer.put("app.n", ""):
@@ -65,7 +67,7 @@ func TestManualExamples(t *testing.T) {
 		for i, block := range blocks {
 			t.Run(fmt.Sprint(i), func(t *testing.T) {
 				code := strings.NewReplacer("URL", fmt.Sprintf("%q", n.HTTPURL()), "EXAMPLE", block).Replace(prelude)
-				code = strings.ReplaceAll(code, "/var/cache/shop", cache)
+				code = strings.NewReplacer("/var/cache/shop", cache, "/etc/shop/identity", identity).Replace(code)
 				p := start(t, nil, command, strings.ReplaceAll(code, `"watchcast"`, fmt.Sprintf("%q", source)))
 				p.line()
 				if strings.Contains(p.stderr.String(), "rejected") {

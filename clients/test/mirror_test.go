@@ -71,6 +71,70 @@ func TestMirror(t *testing.T) {
 	})
 }
 
+// TestMirrorFile: a new file is private, an existing one keeps its mode, and no match changes
+// neither.
+func TestMirrorFile(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n, dir := nodetest.Start(t), t.TempDir()
+		file := filepath.Join(dir, "app.json")
+		expect := func(value string, mode os.FileMode) {
+			t.Helper()
+			wait.Eventually(t, "the file holds "+value, func() bool {
+				text, _ := os.ReadFile(file)
+				return strings.Contains(string(text), value)
+			})
+			if info, err := os.Stat(file); err != nil || info.Mode() != mode {
+				t.Fatalf("the file is %v, %v; want the mode %v", info, err, mode)
+			}
+		}
+		put(t, n, "app.a", "first")
+		p := start(t, nil, l.mirror(), n.HTTPURL(), "app.>", file)
+		expect("first", 0o600)
+		for _, mode := range []os.FileMode{0o640, 0o400, 0o644} {
+			if err := os.Chmod(file, mode); err != nil {
+				t.Fatal(err)
+			}
+			put(t, n, "app.a", mode.String())
+			expect(mode.String(), mode)
+		}
+
+		before := readFile(t, file)
+		start(t, nil, l.mirror(), n.HTTPURL(), "apq.>", file).awaitLog("stays unchanged")
+		start(t, nil, l.mirror(), n.HTTPURL(), "apq.>", file+".other").awaitLog("stays unchanged")
+		batch(t, n, node.OpDelete("app.a"))
+		p.awaitLog("stays unchanged")
+		if files, _ := os.ReadDir(dir); len(files) != 1 || readFile(t, file) != before {
+			t.Errorf("the directory holds %v, and the file %q; want only the file with %q", files, readFile(t, file), before)
+		}
+		put(t, n, "app.b", "again")
+		expect("again", 0o644)
+	})
+}
+
+// TestReadsFollowAcceptedStates: even without a cache file, a rejected value reaches neither reads
+// nor changes.
+func TestReadsFollowAcceptedStates(t *testing.T) {
+	eachClient(t, func(t *testing.T, l language) {
+		n := nodetest.Start(t)
+		put(t, n, "app.a", "good")
+		d := startDriver(t, l, nil, n.HTTPURL())
+		d.do("report", "app.>", "status", "")
+		d.do("changed")
+		d.do("wait", write(t, n, "app.a", "bad").Revision)
+		d.do("wait", write(t, n, "app.b", "1").Revision)
+		if got := result[mirrored](d, "peek"); !maps.Equal(got.Values, values{"app.a": "good"}) || !strings.Contains(got.Stale, "rejected") {
+			t.Errorf("the mirror is %+v, want the accepted state, and stale", got)
+		}
+		d.do("wait", write(t, n, "app.a", "good").Revision)
+		if got := result[mirrored](d, "peek"); !maps.Equal(got.Values, values{"app.a": "good", "app.b": "1"}) || got.Stale != "" {
+			t.Errorf("the mirror is %+v, want the new state", got)
+		}
+		if got := result[[]string](d, "changed"); !slices.Equal(got, []string{"app.b"}) {
+			t.Errorf("the changed keys are %q, want only app.b", got)
+		}
+	})
+}
+
 // TestMirrorTakesWholeBatches: nobody sees a part of a batch, even if it arrives in many pieces.
 func TestMirrorTakesWholeBatches(t *testing.T) {
 	each(t, func(t *testing.T, l language) {

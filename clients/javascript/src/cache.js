@@ -2,6 +2,7 @@
 
 import { ProblemLog, sleep } from "./background.js";
 import { canonical, keyOf, storedOf, subjectForm, toBase64 } from "./encoding.js";
+import { arriving } from "./stream.js";
 
 /** @typedef {import("./layers.js").Layers} Layers */
 /** @typedef {import("./layers.js").Value} Value */
@@ -30,11 +31,8 @@ const clusterLength = 8; // HTTP shows only the start of a cluster's ID
 
 const { process, Buffer } = /** @type {any} */ (globalThis);
 
-/** What a mirror with a cache file shows, and whether it may still start from that file. */
+/** Whether a mirror may still start from its cache file, and whether it has. */
 export class Cache {
-  /** @type {Snapshot} what reads return */
-  shown = { values: new Map(), revision: 0, cluster: "" };
-  accepted = false; // the application has accepted that state
   /** @type {Snapshot | undefined} the file's state, until the application has accepted one */
   saved;
   /** @type {Snapshot | undefined} instead, if the file is for other servers, until a node has named its cluster */
@@ -113,7 +111,6 @@ export class Cache {
       this.#using = `using the cached ${keys}: `;
       this.file.save(this.saved);
     }
-    this.accepted = true;
     this.saved = undefined;
   }
 
@@ -122,7 +119,7 @@ export class Cache {
    * @param {string} problem what is wrong with its node or the newest state, if anything
    */
   explain(problem) {
-    return this.#using + (problem || (this.shown.digest && !this.#using ? "" : "values are still arriving"));
+    return this.#using ? this.#using + (problem || arriving) : problem;
   }
 }
 

@@ -79,6 +79,15 @@ export function toBytes(stored) {
 }
 
 /**
+ * @param {Stored | undefined} a
+ * @param {Stored | undefined} b
+ */
+export function same(a, b) {
+  if (!(a instanceof Uint8Array && b instanceof Uint8Array)) return a === b;
+  return a.length === b.length && a.every((byte, i) => byte === b[i]);
+}
+
+/**
  * Returns a string with a character for each byte, as btoa and headers require.
  * @param {Stored} stored
  */

@@ -78,6 +78,26 @@ export class Layers {
   }
 
   /**
+   * Reports whether the application sees a stored key.
+   * @param {Map<string, Value>} values
+   * @param {string} key
+   */
+  shows(values, key) {
+    const value = values.get(key);
+    return value !== undefined && this.find(values, this.nameOf(key, value))?.layer === value.layer;
+  }
+
+  /**
+   * Returns the patterns of a list that match no key.
+   * @param {Map<string, Value>} values
+   */
+  emptyLayers(values) {
+    if (!this.#merges) return [];
+    const used = new Set(Array.from(values.values(), ({ layer }) => layer));
+    return this.patterns.filter((_, layer) => !used.has(layer));
+  }
+
+  /**
    * Returns the values by name. The result may be the argument itself.
    * @param {Map<string, Value>} values
    */

@@ -2,32 +2,36 @@
 
 import { maxDelay, sleep, waitAtMost } from "./background.js";
 import { Cache } from "./cache.js";
-import { decode, keyOf, storedOf, subjectForm, toBytes } from "./encoding.js";
+import { decode, keyOf, same, storedOf, subjectForm, toBytes } from "./encoding.js";
 import { Unavailable, checkOptions } from "./errors.js";
 import { Layers } from "./layers.js";
 import { Nodes, clientOptions } from "./nodes.js";
 import { Digest, Reporter, checksum } from "./report.js";
+import { Opener, holdsSealed } from "./sealed.js";
 import { checkRevision } from "./store.js";
-import { Stream } from "./stream.js";
+import { Stream, arriving } from "./stream.js";
 
-/** @typedef {import("./encoding.js").Stored} Stored */
 /** @typedef {import("./cache.js").Snapshot} Snapshot */
 /** @typedef {import("./layers.js").Value} Value */
 /** @typedef {import("./layers.js").State} State */
+/** @typedef {import("./sealed.js").Rejection} Rejection */
 
 /**
  * @typedef {object} MirrorOptions
  * @property {boolean} [wait] if false, the mirror opens immediately, and is empty and stale until a node sends the keys
  * @property {AbortSignal | null} [signal] ends the wait for the keys
  * @property {(state: State) => unknown} [apply] receives the first state and then the newest after each change;
- *   it may be async, and throws to reject a state, which is then retried with growing pauses
+ *   it may be async, and throws to reject a state, which is then retried with growing pauses; the mirror shows the
+ *   last accepted state
  * @property {string} [report] a prefix under which the outcome is kept in a key, for watchcast rollout
  * @property {string} [name] of this process in the report; the host's name by default
- * @property {string} [cache] a file for the last state that apply has accepted, which is also what the mirror then shows; it
- *   starts from the file, and is stale, if no node responds within 3 s or apply rejects the first state
+ * @property {string} [cache] a file for the accepted state; the mirror starts from the file, and is stale, if no node responds
+ *   within 3 s or apply rejects the first state
+ * @property {import("./sealed.js").OpenSealed} [openSealed] receives a stored key and its sealed value, and returns the clear
+ *   text for apply and reads; a state is rejected if it throws, or if there is a sealed value and apply, but no openSealed
  */
 
-export const mirrorOptions = ["apply", "wait", "signal", "report", "name", "cache"];
+export const mirrorOptions = ["apply", "wait", "signal", "report", "name", "cache", "openSealed"];
 
 const firstRefresh = 200; // how long wait expects a change to the mirror's keys before it asks for the node's revision
 const firstRetry = 250, maxRetry = 30_000; // pauses before a rejected state is applied again
@@ -37,7 +41,6 @@ const minAttempts = 2; // with the cache file's keys, before older ones from a n
 const emptyLogInterval = 60_000; // between warnings that all keys are gone, which is routine for a list of jobs
 const saveTimeout = 2000; // how long opening and closing wait for the cache file to be written
 
-const sealedPrefix = "watchcast-sealed:";
 const slowApply = "apply is taking too long to keep up with the changes";
 const anotherCluster = "the node belongs to another cluster, which lacks many of the keys";
 
@@ -48,7 +51,7 @@ const anotherCluster = "the node belongs to another cluster, which lacks many of
  * another cluster, unless that lacks most of its own, because a node may have been started with the wrong data
  * directory. It then stays as it is, is stale, and keeps trying the nodes.
  *
- * With a cache file, reads show the last state that the application has accepted, while the values follow the cluster.
+ * With apply or a cache file, reads show the last state that the application has accepted, while the values follow the cluster.
  * The values start as the file's, so that a node's keys are compared with those as they are with any others.
  */
 export class Mirror {
@@ -63,10 +66,13 @@ export class Mirror {
   /** @type {Map<string, Value>} of all layers, by stored key */
   #values = new Map();
   #revision = 0; // of the values
+  /** @type {Snapshot | undefined} what reads return instead */
+  #shown;
+  #accepted = false; // the application has accepted that state
   #loaded = false; // a node has sent them
   #lastChange = 0; // the revision of the last put or delete, or 0
   #emptied = -Infinity; // when the loss of all keys was last logged
-  #warnedSealed = false;
+  #warnsOfSealed = false;
   #rejection = ""; // why the application has rejected the newest state
   #sum;
   /** @type {{digest: string, revision: number, expires: number} | undefined} the last state that was accepted or rejected */
@@ -84,6 +90,7 @@ export class Mirror {
   /** @type {Promise<void> | undefined} */
   #consuming;
   #cache;
+  #opener;
 
   /**
    * @private
@@ -92,8 +99,9 @@ export class Mirror {
    * @param {boolean} typed
    * @param {number} timeout
    * @param {Cache | undefined} cache
+   * @param {Opener} opener
    */
-  constructor(nodes, layers, typed, timeout, cache) {
+  constructor(nodes, layers, typed, timeout, cache, opener) {
     this.#nodes = nodes;
     this.#stream = new Stream(nodes, layers.patterns, cache?.saved && { maxSilence: nodePatience });
     this.#layers = layers;
@@ -101,6 +109,7 @@ export class Mirror {
     this.#typed = typed;
     this.#timeout = timeout;
     this.#cache = cache;
+    this.#opener = opener;
     this.#adopt(cache?.saved);
   }
 
@@ -112,11 +121,15 @@ export class Mirror {
    */
   static async open(urls, match = ">", options = {}) {
     checkOptions(options, [...mirrorOptions, ...clientOptions]);
-    const { timeout = 30_000, typed = false, wait = true, signal, apply, report, name, cache: path, ...others } = options;
+    const { timeout = 30_000, typed = false, wait = true, signal, report, name, cache: path, openSealed, ...rest } = options;
+    const { apply = openSealed && (() => {}), ...others } = rest;
     const nodes = urls instanceof Nodes ? urls : new Nodes(urls, others);
     const layers = new Layers(match), cache = path === undefined ? undefined : new Cache(path, layers, nodes.urls);
+    const opener = new Opener(layers, openSealed);
     if (cache) await cache.load();
-    const mirror = new Mirror(nodes, layers, typed, timeout ?? Infinity, cache);
+    const mirror = new Mirror(nodes, layers, typed, timeout ?? Infinity, cache, opener);
+    if (apply || cache) mirror.#shown = { values: new Map(), revision: 0, cluster: "" };
+    mirror.#warnsOfSealed = !apply;
     if (report !== undefined) mirror.#reporter = new Reporter(nodes, report, name, layers.patterns);
     if (cache && !wait) cache.outage = "not waiting for a node";
     if (apply || report || cache) mirror.#consuming = mirror.#consume(apply, wait ? mirror.#timeout : 0);
@@ -129,7 +142,7 @@ export class Mirror {
         throw new Unavailable(`${layers} is not complete after ${timeout} ms: ${mirror.stale}`);
       }
       if (mirror.#error) throw mirror.#error;
-      if (wait) await mirror.#until(() => cache?.accepted || mirror.#consumed(0), Infinity, signal);
+      if (wait) await mirror.#until(() => cache && mirror.#accepted || mirror.#consumed(0), Infinity, signal);
       if (wait && cache) await waitAtMost(saveTimeout, cache.file.flush());
     } catch (error) {
       mirror.close();
@@ -141,7 +154,8 @@ export class Mirror {
   /** Why the mirror may be out of date, or apply has rejected the newest state. It is "" otherwise. */
   get stale() {
     const isBehind = this.#applied && this.#applied.digest !== this.#digest && performance.now() > this.#applied.expires;
-    const problem = this.#stream.stale || this.#rejection || (isBehind ? slowApply : "");
+    const isArriving = this.#shown && !this.#shown.digest;
+    const problem = this.#stream.stale || this.#rejection || (isBehind ? slowApply : isArriving ? arriving : "");
     return this.#cache && !this.#stream.closed ? this.#cache.explain(problem) : problem;
   }
 
@@ -186,7 +200,8 @@ export class Mirror {
     const { timeout = this.#timeout, signal } = checkOptions(options, ["timeout", "signal"]);
     checkRevision(revision);
     const deadline = performance.now() + timeout;
-    const reached = () => this.revision >= revision && !(this.#cache ? this : this.#stream).stale && this.#consumed(revision);
+    const reached = () => this.#consumed(revision) &&
+      (this.#cache ? this.revision >= revision && !this.stale : this.#revision >= revision && !this.#stream.stale);
     for (let pause = firstRefresh; ; pause *= 2) {
       if (await this.#until(reached, Math.min(pause, deadline - performance.now()), signal)) return;
       if (this.#stream.closed || !(deadline - performance.now() > 1)) break;
@@ -254,7 +269,7 @@ export class Mirror {
   }
 
   get #visible() {
-    return this.#cache?.shown.values ?? this.#values;
+    return this.#shown?.values ?? this.#values;
   }
 
   /** @param {Map<string, Value>} values */
@@ -283,31 +298,39 @@ export class Mirror {
     this.#applied = { digest: "", revision: 0, expires: Infinity };
     const cache = this.#cache;
     let previous = cache && await this.#awaitCluster(cache, apply, timeout);
-    let rejection, retryAt = Infinity, pause = firstRetry;
+    /** @type {Rejection | undefined} */
+    let rejection;
+    let retryAt = Infinity, pause = firstRetry;
     for (;;) {
       await this.#until(() => this.#loaded && this.#applied?.digest !== this.#digest, retryAt - performance.now());
       if (this.#stream.closed) return;
       const digest = this.#digest, revision = this.#revision, expires = this.#expires;
       const values = new Map(apply || cache ? this.#values : []), change = this.#lastChange || revision;
       const state = { values, revision, cluster: this.#cluster, digest, confirmed: cache?.confirmed };
+      const opened = apply ? await this.#opener.open(values) : values, isSealed = Boolean(this.#opener.failure);
+      if (apply && this.#stream.closed) return;
       // A put of the same value, or to an overridden key, changes only the digest.
-      const isNew = !previous || this.#differences(previous, values).length > 0;
+      const isNew = !previous || this.#differences(previous, opened).length > 0;
       const addsKeys = values.size > (previous?.size ?? 0);
-      previous = values;
+      previous = opened;
       if (apply && (isNew || performance.now() >= retryAt)) {
         this.#reporter?.applying(addsKeys);
-        rejection = await this.#call(apply, values, change, isNew ? undefined : rejection);
+        const earlier = isNew ? undefined : rejection;
+        rejection = await this.#call(apply, opened);
+        this.#logOutcome(change, rejection, earlier);
         pause = isNew ? firstRetry : Math.min(2 * pause, maxRetry);
         retryAt = rejection === undefined ? Infinity : performance.now() + pause;
       }
-      this.#rejection = rejection === undefined ? "" : `revision ${change} was rejected: ${rejection}`;
+      this.#rejection = rejection === undefined ? "" : `revision ${change} was rejected: ${rejection.reason}`;
       if (cache) {
         if (rejection === undefined) cache.accept(state, "");
         if (this.#stream.closed) return;
         if (rejection !== undefined) await this.#fallBack(cache, apply, `revision ${change} was rejected`);
-        if (rejection === undefined || !cache.accepted) this.#show(cache, state);
       }
-      this.#reporter?.send(digest, rejection === undefined ? revision : change, rejection);
+      // Without any good state, a rejected one is better than none, but ciphertext is not.
+      if (this.#shown && (!rejection || !(this.#accepted || isSealed))) this.#show({ ...state, values: opened });
+      this.#accepted ||= !rejection;
+      this.#reporter?.send(digest, rejection === undefined ? revision : change, rejection?.reason);
       this.#applied = { digest, revision, expires };
       this.#wake();
       await sleep(0); // lets more changes arrive
@@ -327,7 +350,7 @@ export class Mirror {
       if (performance.now() < due) {
         await this.#until(responded, due - performance.now());
       } else if (await this.#fallBack(cache, apply, cache.outage)) {
-        return cache.shown.values;
+        return this.#visible;
       } else {
         retryAt = performance.now() + pause;
         pause = Math.min(2 * pause, maxRetry);
@@ -346,25 +369,26 @@ export class Mirror {
     const { saved } = cache;
     if (!saved) return false;
     this.#warnIfSealed(saved.values);
-    try {
-      if (apply) await apply(this.#decode(saved.values));
+    const opened = apply ? await this.#opener.open(saved.values) : saved.values;
+    const rejection = apply && await this.#call(apply, opened);
+    if (rejection) {
+      cache.reject(rejection.logged);
+    } else {
       cache.accept(saved, reason);
-      this.#show(cache, saved);
+      this.#accepted = true;
+      this.#show({ ...saved, values: opened });
       this.#stream.persistent = true;
-    } catch (/** @type {any} */ error) {
-      cache.reject(error?.message || error);
     }
     this.#wake();
-    return cache.accepted;
+    return !rejection;
   }
 
-  /**
-   * @param {Cache} cache
-   * @param {Snapshot} state
-   */
-  #show(cache, state) {
-    for (const key of this.#differences(this.#visible, state.values)) this.#unseen.forEach(keys => keys.add(key));
-    cache.shown = state;
+  /** @param {Snapshot} state */
+  #show(state) {
+    if (this.#unseen.size > 0) {
+      for (const key of this.#differences(this.#visible, state.values)) this.#unseen.forEach(keys => keys.add(key));
+    }
+    this.#shown = state;
     this.revision = state.digest === this.#digest ? this.#revision : state.revision;
   }
 
@@ -379,21 +403,34 @@ export class Mirror {
   }
 
   /**
-   * Passes a state to the application. Returns the reason if it rejects the state.
+   * Passes the state that was last opened to the application, unless some of it is still sealed.
    * @param {NonNullable<MirrorOptions["apply"]>} apply
    * @param {Map<string, Value>} values
-   * @param {number} revision
-   * @param {string | undefined} logged why it has rejected the same state before
+   * @returns {Promise<Rejection | undefined>}
    */
-  async #call(apply, values, revision, logged) {
-    const subject = `revision ${revision} of ${this.#layers}`;
+  async #call(apply, values) {
+    if (this.#opener.failure) return this.#opener.failure;
     try {
       await apply(this.#decode(values));
-      if (logged !== undefined) console.warn(`applied ${subject} after a retry`);
-    } catch (/** @type {any} */ error) {
-      const reason = String(error?.message || error);
-      if (reason !== logged) console.warn(`rejected ${subject}: ${reason}${error?.stack ? `\n${error.stack}` : ""}`);
-      return reason;
+    } catch (error) {
+      const accepted = this.#accepted ? this.#visible : new Map();
+      const keys = [...new Set([...accepted.keys(), ...values.keys()])];
+      return this.#opener.explain(error, keys.filter(key => !same(accepted.get(key)?.stored, values.get(key)?.stored)));
+    }
+  }
+
+  /**
+   * Logs what has changed since an earlier attempt with the same state.
+   * @param {number} revision
+   * @param {Rejection | undefined} rejection
+   * @param {Rejection | undefined} earlier
+   */
+  #logOutcome(revision, rejection, earlier) {
+    const subject = `revision ${revision} of ${this.#layers}`;
+    if (rejection && rejection.logged !== earlier?.logged) {
+      console.warn(`rejected ${subject}: ${rejection.logged}${rejection.stack ? `\n${rejection.stack}` : ""}`);
+    } else if (earlier && !rejection) {
+      console.warn(`applied ${subject} after a retry`);
     }
   }
 
@@ -401,7 +438,10 @@ export class Mirror {
     while (!this.#stream.closed && !this.#error) {
       const isFirst = !this.#loaded;
       await this.#stream.step(update => this.#apply(update)).catch(error => (this.#error = error));
-      if (isFirst && this.#loaded) await this.#warnIfPrefix();
+      if (isFirst && this.#loaded) {
+        for (const pattern of this.#layers.emptyLayers(this.#values)) console.warn(`no keys match the layer "${pattern}"`);
+        await this.#warnIfPrefix();
+      }
       this.#wake();
     }
   }
@@ -427,11 +467,11 @@ export class Mirror {
    */
   #warnIfSealed(values) {
     values.forEach((entry, key) => {
-      if (this.#warnedSealed || typeof entry?.stored !== "string" || !entry.stored.startsWith(sealedPrefix)) return;
-      this.#warnedSealed = true;
+      if (!this.#warnsOfSealed || !entry || !holdsSealed(entry.stored)) return;
+      this.#warnsOfSealed = false;
       console.warn(
-        `${subjectForm(key)} is sealed, and this client cannot open sealed values, so the mirror holds their ciphertext; ` +
-        "read them through watchcast run or watchcast sync with --identity",
+        `${subjectForm(key)} is sealed, so the mirror holds its ciphertext; pass openSealed, ` +
+        "or read it through watchcast run or watchcast sync with --identity",
       );
     });
   }
@@ -471,7 +511,7 @@ export class Mirror {
     const cache = this.#cache, layers = this.#layers;
     if (cache?.foreign) this.#adopt(cache.identify(update.cluster));
     const hadKeys = this.#values.size > 0, isLater = update.cluster === this.#cluster && update.revision >= this.#revision;
-    const isUseless = cache && !cache.accepted && cache.failures >= minAttempts;
+    const isUseless = cache && !this.#accepted && cache.failures >= minAttempts;
     if (update.stale && this.#revision && !isLater && !isUseless) {
       if (cache) cache.outage = "no node has the current keys";
       throw new Error(update.stale);
@@ -488,7 +528,7 @@ export class Mirror {
       this.#applied.expires = wasCurrent ? update.expires : Math.min(this.#applied.expires, update.expires);
     }
     this.#expires = update.expires;
-    const before = cache || this.#unseen.size === 0 ? [] : this.#affected(changes);
+    const before = this.#shown || this.#unseen.size === 0 ? [] : this.#affected(changes);
     changes.forEach((entry, key) => { // unlike for-of, this is fast before the code is optimized
       const old = this.#values.get(key);
       if (old) this.#sum.add(old, -1);
@@ -510,7 +550,7 @@ export class Mirror {
     this.#loaded = true;
     this.#revision = update.revision;
     this.#cluster = update.cluster;
-    if (!cache || cache.shown.digest === this.#digest) this.revision = update.revision;
+    if (!this.#shown || this.#shown.digest === this.#digest) this.revision = update.revision;
   }
 
   /** @param {import("./stream.js").Change[]} changes */
@@ -563,13 +603,4 @@ export class Mirror {
     if (!this.#loaded) this.#reporter?.send(this.#digest, state.revision, anotherCluster);
     throw new Error(anotherCluster);
   }
-}
-
-/**
- * @param {Stored | undefined} a
- * @param {Stored | undefined} b
- */
-function same(a, b) {
-  if (!(a instanceof Uint8Array && b instanceof Uint8Array)) return a === b;
-  return a.length === b.length && a.every((byte, i) => byte === b[i]);
 }

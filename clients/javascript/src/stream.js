@@ -16,6 +16,7 @@ const lateTimeout = 1000; // a timeout that is this late shows that the process 
 const longRead = 1000; // a read that takes this long has not found its data waiting
 const frozen = "this process was frozen, and is catching up";
 const noLayers = "the node is too old for several patterns; upgrade it to 0.20";
+export const arriving = "values are still arriving";
 export const late = "this process is too far behind the node";
 
 /**
@@ -137,7 +138,7 @@ export class Stream {
     this.#everyChange = everyChange;
     this.#maxSilence = maxSilence;
     this.#log = quiet ? undefined : new StreamLog(patterns.join(" "));
-    this.problem = initial ? "values are still arriving" : "no node has responded yet";
+    this.problem = initial ? arriving : "no node has responded yet";
   }
 
   get closed() {

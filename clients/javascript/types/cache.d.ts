@@ -1,7 +1,5 @@
 export class Cache {
     constructor(path: string, layers: Layers, urls: string[]);
-    shown: Snapshot;
-    accepted: boolean;
     saved: Snapshot | undefined;
     foreign: Snapshot | undefined;
     failures: number;

@@ -10,6 +10,7 @@ export function storedOf({ value, base64 }: {
     base64?: string;
 }): Stored | undefined;
 export function toBytes(stored: Stored): Uint8Array;
+export function same(a: Stored | undefined, b: Stored | undefined): boolean;
 export function toBinary(stored: Stored): string;
 export function toBase64(stored: Stored): string;
 export function decode(stored: Stored, typed: boolean): any;

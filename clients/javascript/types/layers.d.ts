@@ -6,6 +6,8 @@ export class Layers {
     find(values: Map<string, Value>, name: string): Value | undefined;
     storedKey(values: Map<string, Value>, name: string): string;
     nameOf(key: string, { layer }: Value): string;
+    shows(values: Map<string, Value>, key: string): boolean;
+    emptyLayers(values: Map<string, Value>): string[];
     merge(values: Map<string, Value>): Map<string, Value>;
     decode(values: Map<string, Value>, typed: boolean): State;
     #private;

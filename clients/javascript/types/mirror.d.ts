@@ -18,10 +18,10 @@ export class Mirror {
     close(): Promise<void>;
     #private;
 }
-export type Stored = import("./encoding.js").Stored;
 export type Snapshot = import("./cache.js").Snapshot;
 export type Value = import("./layers.js").Value;
 export type State = import("./layers.js").State;
+export type Rejection = import("./sealed.js").Rejection;
 export type MirrorOptions = {
     wait?: boolean | undefined;
     signal?: AbortSignal | null | undefined;
@@ -29,5 +29,6 @@ export type MirrorOptions = {
     report?: string | undefined;
     name?: string | undefined;
     cache?: string | undefined;
+    openSealed?: import("./sealed.js").OpenSealed | undefined;
 };
 import { Nodes } from "./nodes.js";

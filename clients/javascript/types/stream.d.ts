@@ -1,3 +1,4 @@
+export const arriving: "values are still arriving";
 export const late: "this process is too far behind the node";
 export class Stream {
     constructor(nodes: import("./nodes.js").Nodes, patterns: string[], { initial, position, everyChange, maxSilence, quiet }?: {

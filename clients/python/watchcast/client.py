@@ -16,6 +16,7 @@ from .encoding import encode
 from .lease import Hold, Lock, OnLost
 from .mirror import Apply, Consumer, Mirror
 from .nodes import Limits, Nodes
+from .sealed import OpenSealed
 from .store import Store
 from .watch import Feed, Watch
 
@@ -69,7 +70,7 @@ class Client(Store):
 
     def mirror(
         self, match: str | Sequence[str] = ">", *, wait: bool = True, apply: Apply | None = None,
-        report: str | None = None, name: str = "", cache: Path | None = None,
+        report: str | None = None, name: str = "", cache: Path | None = None, open_sealed: OpenSealed | None = None,
     ) -> Mirror:
         """Returns a live copy of the keys that match a pattern, once it is complete.
 
@@ -78,13 +79,17 @@ class Client(Store):
         With wait=False it returns immediately, and the mirror is empty and stale until a node has sent the keys.
 
         apply receives the first state and then the newest after each change, in another thread, and raises an
-        exception to reject one, which is then retried with growing pauses. With report, the outcome is kept in a key
-        under that prefix for watchcast rollout, which lists this process by name, or by its host's name.
+        exception to reject one, which is then retried with growing pauses. The mirror shows the last accepted state.
+        With report, the outcome is kept in a key under that prefix for watchcast rollout, which lists this process by
+        name, or by its host's name.
 
-        With cache, the mirror shows the last state that apply has accepted, and keeps it in that file. It starts from
-        the file, and is stale, if no node responds within 3 s or apply rejects the first state.
+        With cache, the mirror keeps the accepted state in that file. It starts from the file, and is stale, if no node
+        responds within 3 s or apply rejects the first state.
+
+        open_sealed receives a stored key and its sealed value, and returns the clear text for apply and reads. A state
+        is rejected if it raises an exception, or if there is a sealed value and apply, but no open_sealed.
         """
-        consumer = Consumer(apply, report, name, cache)
+        consumer = Consumer(apply, report, name, cache, open_sealed)
         mirror = Mirror(self._nodes, match, self._typed, self._limits.timeout, wait, consumer)
         mirror._open(wait)
         return mirror

@@ -71,6 +71,17 @@ class Layers:
                     return key
         return None
 
+    def shows(self, values: Mapping[str, Stored], key: str) -> bool:
+        """Reports whether the application sees a stored key."""
+        return self.find(values, self._name(key, values[key])) == key
+
+    def empty_layers(self, values: Mapping[str, Stored]) -> list[str]:
+        """Returns the patterns of a list that match no key."""
+        if not self._merges:
+            return []
+        used = {stored.layer for stored in values.values()}
+        return [pattern for layer, pattern in enumerate(self.patterns) if layer not in used]
+
     def merge(self, values: Mapping[str, Stored]) -> Mapping[str, Stored]:
         """Returns the values by name. The result may be the argument itself."""
         if not self._merges:

@@ -22,7 +22,8 @@ from .errors import Error, Unavailable
 from .layers import WILDCARDS, Layers, MergedState, Stored
 from .nodes import Limits, Nodes
 from .report import CLOSE_TIMEOUT, Digest, Reporter, check_prefix, checksum
-from .stream import Stream, Update
+from .sealed import Opener, OpenSealed, Rejection, holds_sealed
+from .stream import ARRIVING, Stream, Update
 
 RELOAD_TIMEOUT = 2.0  # how long the first reads after a fork wait for the current values
 FIRST_REFRESH = 0.2  # how long wait expects a change to the mirror's keys before it asks for the node's revision
@@ -32,7 +33,6 @@ NODE_PATIENCE = 1.0  # its share for a silent node, so that the others get a tur
 MIN_ATTEMPTS = 2  # with the cache file's keys, before older ones from a node without quorum get a turn
 EMPTY_LOG_INTERVAL = 60.0  # between warnings that all keys are gone, which is routine for a list of jobs
 
-SEALED_PREFIX = b"watchcast-sealed:"
 SLOW_APPLY = "apply is taking too long to keep up with the changes"
 ANOTHER_CLUSTER = "the node belongs to another cluster, which lacks many of the keys"
 
@@ -49,6 +49,7 @@ class Consumer:
     report: str | None
     name: str
     cache: Path | None
+    open_sealed: OpenSealed | None
 
 
 class BaseMirror(Mapping[str, Any]):
@@ -58,7 +59,7 @@ class BaseMirror(Mapping[str, Any]):
     of another cluster, unless that lacks most of its own, because a node may have been started with the wrong data
     directory. It then stays as it is, is stale, and keeps trying the nodes.
 
-    With a cache file, reads show the last state that the application has accepted, while the values follow the
+    With apply or a cache file, reads show the last state that the application has accepted, while the values follow the
     cluster. The values start as the file's, so that a node's keys are compared with those as they are with any others.
 
     The thread and its connection belong to one process. A forked child starts its own when it first uses the mirror,
@@ -72,10 +73,14 @@ class BaseMirror(Mapping[str, Any]):
         if consumer.report is not None:
             for pattern in layers.patterns:
                 check_prefix(consumer.report, pattern)
-        self._consumer = consumer
+        if consumer.open_sealed and not consumer.apply:
+            consumer = replace(consumer, apply=lambda _: None)
+        self._consumer, self._opener = consumer, Opener(layers, consumer.open_sealed)
         self._cache = None if consumer.cache is None else Cache(consumer.cache, layers, nodes.servers)
         self._nodes, self._layers, self._typed, self._timeout = nodes, layers, typed, timeout
         self._values: dict[str, Stored] = {}  # of all layers, by stored key
+        self._shown = Snapshot({}) if consumer.apply or self._cache else None  # what reads return instead
+        self._accepted = False  # the application has accepted that state
         self._sum = Digest(len(layers.patterns))  # valid only with a consumer
         self._uncommitted: dict[str, Stored | None] = {}  # lets a child finish the parent's last update
         self._revision = 0
@@ -102,6 +107,8 @@ class BaseMirror(Mapping[str, Any]):
         with self._guard():
             is_behind = self._consumer.apply and not self._is_applied() and time.monotonic() > self._applied_expires
             problem = self._stream.stale or self._rejection or (SLOW_APPLY if is_behind else "")
+            if not problem and self._shown and not self._shown.digest:
+                problem = ARRIVING
             return "closed" if self._closed else self._cache.explain(problem) if self._cache else problem
 
     def __getitem__(self, key: str) -> Any:
@@ -152,17 +159,18 @@ class BaseMirror(Mapping[str, Any]):
     __hash__ = object.__hash__
 
     def _visible(self) -> dict[str, Stored]:
-        return self._cache.shown.values if self._cache else self._values
+        return self._shown.values if self._shown else self._values
 
     def _visible_revision(self) -> int:
-        return self._cache.shown.revision if self._cache else self._revision
+        return self._shown.revision if self._shown else self._revision
 
     def _start(self, persistent: bool, patience: float) -> None:
         """Starts the mirror in this process. After patience at the latest, it falls back on the cache file."""
         self._changed, stop, patterns = threading.Condition(), Signal(), self._layers.patterns
         cache = None if self._closed else self._cache
         if cache:
-            cache.start("no node responds" if patience else "not waiting for a node")
+            accepted = self._shown if self._accepted else None
+            cache.start("no node responds" if patience else "not waiting for a node", accepted)
             self._adopt(cache.saved)
         self._consumer_thread, self._consumer_done = 0, Signal()
         self._stream = (
@@ -206,7 +214,7 @@ class BaseMirror(Mapping[str, Any]):
 
     def _has_reloaded(self) -> bool:
         if self._stream.position:
-            return self._closed or not self._cache or bool(self._applied)
+            return self._closed or not self._shown or bool(self._applied)
         return self._closed or self._stream.failures >= self._nodes.size and not self._awaits_file()
 
     def _awaits_file(self) -> bool:
@@ -221,6 +229,8 @@ class BaseMirror(Mapping[str, Any]):
                     if is_first and stream.position:
                         is_first = False
                         self._warn_if_prefix(stop)
+                        for pattern in self._layers.empty_layers(self._values):
+                            log.warning('no keys match the layer "%s"', pattern)
                 except Error as e:
                     with changed:  # the mirror may just have started from the cache file
                         self._error = None if stream.persistent else e
@@ -250,14 +260,14 @@ class BaseMirror(Mapping[str, Any]):
 
     def _warn_if_sealed(self, values: Mapping[str, Stored | None]) -> None:
         """Warns once per mirror, because the application may mistake the ciphertext for a password."""
-        if self._warned_sealed:
+        if self._warned_sealed or self._consumer.apply:
             return
         for key, stored in values.items():
-            if stored and stored.data.startswith(SEALED_PREFIX):
+            if stored and holds_sealed(stored.data):
                 self._warned_sealed = True
                 log.warning(
-                    "%s is sealed, and this client cannot open sealed values, so the mirror holds their ciphertext; "
-                    "read them through watchcast run or watchcast sync with --identity", subject_form(key),
+                    "%s is sealed, so the mirror holds its ciphertext; pass open_sealed, "
+                    "or read it through watchcast run or watchcast sync with --identity", subject_form(key),
                 )
                 return
 
@@ -271,7 +281,7 @@ class BaseMirror(Mapping[str, Any]):
             if cache and is_identified:
                 self._adopt(cache.saved)
             is_later = update.cluster == self._cluster and update.revision >= self._revision
-            is_useless = cache and not cache.accepted and cache.failures >= MIN_ATTEMPTS
+            is_useless = cache and not self._accepted and cache.failures >= MIN_ATTEMPTS
             if update.stale and self._revision and not (is_later or is_useless):
                 if cache:
                     cache.outage = "no node has the current keys"
@@ -280,7 +290,7 @@ class BaseMirror(Mapping[str, Any]):
                 missing = [key for key in self._values if key not in changes]
                 self._admit(update, len(missing))
                 changes |= dict.fromkeys(missing)
-            if self._unseen and not cache:
+            if self._unseen and not self._shown:
                 self._announce(self._values, changes)
             if self._is_applied() and not update.complete:
                 self._applied_expires = update.expires
@@ -298,8 +308,8 @@ class BaseMirror(Mapping[str, Any]):
             self._revision, self._cluster, self._loaded = update.revision, update.cluster, True
             if cache and update.complete and not update.stale:
                 cache.confirmed = time.time()
-            if cache and cache.shown.digest == self._digest():
-                cache.shown = replace(cache.shown, revision=update.revision, cluster=self._cluster)
+            if self._shown and self._shown.digest == self._digest():
+                self._shown = replace(self._shown, revision=update.revision, cluster=self._cluster)
         if had_keys and not self._values and time.monotonic() - self._emptied >= EMPTY_LOG_INTERVAL:
             self._emptied = time.monotonic()
             log.warning('no keys match "%s" any more', self._layers)
@@ -389,28 +399,32 @@ class BaseMirror(Mapping[str, Any]):
             return None
         self._warn_if_sealed(saved.values)
         apply, stop = self._consumer.apply, self._stop
-        error = self._call(apply, saved.values) if apply else None
+        opened = self._opener.open(saved.values) if apply else saved.values
+        rejection = self._call(apply, opened) if apply else None
         stop.check()
-        if error is not None:
-            cache.reject(_reason(error))
+        if rejection:
+            cache.reject(rejection.logged)
             self._wake()
             return None
         cache.announce(reason)
         with self._changed:
             cache.accept(saved, is_stored=False)
-            self._show(cache, saved)
+            self._accepted = True
+            self._show(replace(saved, values=opened))
             self._stream.persistent = True
             self._changed.notify_all()
-        return self._bytes(saved.values)
+        return self._bytes(opened)
 
-    def _show(self, cache: Cache, state: Snapshot) -> None:
-        old = cache.shown.values
-        self._announce(old, dict.fromkeys(old) | state.values)
-        cache.shown = replace(state, revision=self._revision) if state.digest == self._digest() else state
+    def _show(self, state: Snapshot) -> None:
+        if self._unseen:
+            old = self._visible()
+            self._announce(old, dict.fromkeys(old) | state.values)
+        self._shown = replace(state, revision=self._revision) if state.digest == self._digest() else state
 
     def _follow(self, previous: dict[str, bytes] | None, stop: Signal) -> None:
         """Passes the newest state to the application, and only then reports it, so a report is never ahead."""
-        apply, cache, rejection = self._consumer.apply, self._cache, None
+        apply, cache = self._consumer.apply, self._cache
+        rejection: Rejection | None = None
         retry_at, pause, reported_keys = math.inf, FIRST_RETRY, 0
         while True:
             self._await(lambda: self._stream.position and not self._is_applied(), retry_at, stop)
@@ -420,52 +434,64 @@ class BaseMirror(Mapping[str, Any]):
                 digest, revision, expires = self._digest(), self._revision, self._expires
                 stored, change = self._values.copy() if apply or cache else {}, self._last_change or revision
                 state = Snapshot(stored, revision, self._cluster, digest, cache.confirmed if cache else 0)
-            values = self._bytes(stored) if apply else {}
+            opened = self._opener.open(stored) if apply else stored
+            values = self._bytes(opened) if apply else {}
+            is_sealed = bool(self._opener.failure)
             is_new = values != previous  # a put of the same value, or to an overridden key, changes only the digest
             if apply and (is_new or time.monotonic() >= retry_at):
                 if self._reporter:
                     self._reporter.applying(adds_keys=len(stored) > reported_keys)
-                error, logged = self._call(apply, stored), None if is_new else rejection
-                previous, rejection = values, None if error is None else _reason(error)
-                if rejection is not None and rejection != logged:
-                    log.warning("rejected revision %d of %s: %s", change, self._layers, rejection, exc_info=error)
-                elif rejection is None and logged is not None:
-                    log.warning("applied revision %d of %s after a retry", change, self._layers)
+                earlier = None if is_new else rejection
+                previous, rejection = values, self._call(apply, opened)
+                self._log_outcome(change, rejection, earlier)
                 pause = FIRST_RETRY if is_new else min(2 * pause, MAX_RETRY)
                 retry_at = math.inf if rejection is None else time.monotonic() + pause
             if stop.inherited:
                 return
             if rejection is not None:
-                self._rejection = f"revision {change} was rejected: {rejection}"
+                self._rejection = f"revision {change} was rejected: {rejection.reason}"
                 if cache:
                     self._fall_back(cache, f"revision {change} was rejected")
             with self._changed:
                 if cache and rejection is None:
                     cache.accept(state, is_stored=True)
                 stop.check()
-                if cache and (rejection is None or not cache.accepted):
-                    self._show(cache, state)
+                # Without any good state, a rejected one is better than none, but ciphertext is not.
+                if self._shown and (rejection is None or not (self._accepted or is_sealed)):
+                    self._show(replace(state, values=opened))
                 if rejection is None:
-                    self._rejection = ""
+                    self._accepted, self._rejection = True, ""
             if self._reporter:
-                self._reporter.send(digest, revision if rejection is None else change, rejection)
+                self._reporter.send(digest, change if rejection else revision, rejection.reason if rejection else None)
                 reported_keys = len(stored)
             with self._changed:
                 self._applied, self._applied_revision, self._applied_expires = digest, revision, expires
                 self._changed.notify_all()
 
+    def _log_outcome(self, revision: int, rejection: Rejection | None, earlier: Rejection | None) -> None:
+        """Logs what has changed since an earlier attempt with the same state."""
+        if rejection and not (earlier and earlier.logged == rejection.logged):
+            subject = f"revision {revision} of {self._layers}"
+            log.warning("rejected %s: %s", subject, rejection.logged, exc_info=rejection.error)
+        elif earlier and not rejection:
+            log.warning("applied revision %d of %s after a retry", revision, self._layers)
+
     def _bytes(self, values: Mapping[str, Stored]) -> dict[str, bytes]:
         return {name: stored.data for name, stored in self._layers.merge(values).items()}
 
-    def _call(self, apply: Callable[[Any], object], values: Mapping[str, Stored]) -> BaseException | None:
-        """Passes a state to the application. Returns the error if it rejects the state."""
+    def _call(self, apply: Callable[[Any], object], values: Mapping[str, Stored]) -> Rejection | None:
+        """Passes the state that was last opened to the application, unless some of it is still sealed."""
+        if self._opener.failure:
+            return self._opener.failure
         try:
             if inspect.isawaitable(apply(self._layers.decode(values, self._typed))):
-                return TypeError("apply returned an awaitable, which only AsyncClient awaits")
+                raise TypeError("apply returned an awaitable, which only AsyncClient awaits")
         except KeyboardInterrupt:  # under gevent, Ctrl-C arrives in whichever greenlet is running
             raise
         except BaseException as e:
-            return e
+            accepted = self._visible() if self._accepted else {}
+            changed = [key for key, new in values.items() if key not in accepted or accepted[key].data != new.data]
+            return self._opener.explain(e, [*changed, *accepted.keys() - values.keys()])
         return None
 
     def _wake(self) -> None:
@@ -497,7 +523,7 @@ class BaseMirror(Mapping[str, Any]):
                 raise Unavailable(f"{self._layers} is not complete after {self._timeout} s: {self.stale}")
             if self._error:
                 raise self._error
-            self._await(lambda: self._cache and self._cache.accepted or self._consumed(0), signal=signal)
+            self._await(lambda: self._cache and self._accepted or self._consumed(0), signal=signal)
             if self._cache:
                 self._cache.file.flush()
         except BaseException:
@@ -506,8 +532,9 @@ class BaseMirror(Mapping[str, Any]):
 
     def _wait(self, revision: int, timeout: float | None, signal: Signal | None = None) -> None:
         def reached() -> bool:
-            is_current = not (self.stale if self._cache else self._stream.stale)
-            return self._visible_revision() >= revision and is_current and self._consumed(revision)
+            if self._cache:
+                return self._visible_revision() >= revision and not self.stale and self._consumed(revision)
+            return self._revision >= revision and not self._stream.stale and self._consumed(revision)
 
         deadline, pause = deadline_after(self._timeout if timeout is None else timeout), FIRST_REFRESH
         while not self._await(reached, min(deadline, time.monotonic() + pause), signal):
@@ -588,7 +615,3 @@ class Mirror(BaseMirror):
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-def _reason(error: BaseException) -> str:
-    return repr(error) if isinstance(error, (KeyError, SystemExit)) or not str(error) else str(error)

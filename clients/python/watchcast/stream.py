@@ -22,6 +22,7 @@ STABLE = 5.0  # how long a connection must last for the pauses to start over, an
 REFRESH_INTERVAL = 2.0  # a node reports its revision within a second of a reconnect
 LATE_TIMEOUT = 1.0  # a timeout that is this late shows that the process was not running
 LONG_READ = 1.0  # a read that takes this long has not found its data waiting
+ARRIVING = "values are still arriving"
 FROZEN = "this process was frozen, and is catching up"
 LATE = "this process is too far behind the node"
 NO_LAYERS = "the node is too old for several patterns; upgrade it to 0.20"
@@ -106,7 +107,7 @@ class Stream:
         self.position = position  # ID of the last update; without one the node starts from its current state
         self.persistent = False  # keep trying if a node rejects the watch; set by the first update
         self.failures = 0  # since the stream was last current
-        self.problem = "values are still arriving" if initial else "no node has responded yet"  # as of the last step
+        self.problem = ARRIVING if initial else "no node has responded yet"  # as of the last step
         self.expires = math.inf  # that of the last update
         self.replaying = False  # the node may still be sending changes that preceded the connection
         self._nodes, self._closed, self._initial, self._every_change = nodes, closed, initial, every_change

@@ -1,6 +1,7 @@
 // Executes one command for each line of JSON on standard input. See driver_test.go.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { Client } from "../../javascript/src/index.js";
@@ -10,6 +11,15 @@ const accepted = [];
 let failures = 0;
 const leases = new Map();
 const ms = seconds => (seconds === undefined ? undefined : 1000 * seconds);
+
+function openSealed(identity, key, value) {
+  if (identity === "keep") return value;
+  console.error("opening", key);
+  const content = execFileSync("age", ["-d", "-i", identity], { input: Buffer.from(value.split(":")[1], "base64") });
+  const end = content.indexOf("\n");
+  if (!content.toString("utf8", 0, end).split(" ").includes(key)) throw new Error("it was sealed for another key");
+  return content.subarray(end + 1);
+}
 
 const commands = {
   connect(urls, { timeout, ...options }) {
@@ -47,7 +57,8 @@ const commands = {
   revision: () => watch.revision,
   position: () => watch.position,
   stale: () => watch.stale,
-  async mirror(match, options) {
+  async mirror(match, { identity, ...options } = {}) {
+    if (identity) options.openSealed = async (key, value) => openSealed(identity, key, value);
     mirror = await client.mirror(match, options);
     changes = mirror.changes();
   },

@@ -6,13 +6,15 @@ The argument is the name of the client's class, Client or AsyncClient.
 from __future__ import annotations
 
 import asyncio
+import functools
 import inspect
 import json
 import signal
+import subprocess
 import sys
 import threading
 import time
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from contextlib import suppress
 from typing import Any
 
@@ -27,6 +29,17 @@ async def done(result: Any) -> Any:
 
 async def following(iterator: Any) -> Any:
     return await iterator.__anext__() if hasattr(iterator, "__anext__") else next(iterator)
+
+
+def open_sealed(identity: str, key: str, value: str) -> str | bytes:
+    if identity == "keep":
+        return value
+    print("opening", key, file=sys.stderr, flush=True)
+    content = subprocess.check_output(["age", "-d", "-i", identity], input=b64decode(value.partition(":")[2]))
+    keys, _, text = content.partition(b"\n")
+    if key not in keys.decode().split(" "):
+        raise ValueError("it was sealed for another key")
+    return text
 
 
 class Driver:
@@ -112,6 +125,8 @@ class Driver:
         return self.events.stale
 
     async def mirror(self, match: str | list[str], options: dict[str, Any] = {}) -> None:
+        if identity := options.pop("identity", ""):
+            options["open_sealed"] = functools.partial(open_sealed, identity)
         self.copy = await done(self.client.mirror(match, **options))
         self.changes = self.copy.changes()
 
