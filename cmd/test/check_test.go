@@ -57,11 +57,11 @@ func TestCheck(t *testing.T) {
 		{"nothing", nil, []string{"--data", missing, "--id", "n1"}, nil},
 		{"its own directory", nil, []string{"--data", of, "--id", "n1"}, nil},
 		{"everywhere", []string{"WATCHCAST_MAX_PAYLOAD=many", "WATCHCAST_NODE_ID=n1"},
-			[]string{"--natz", "x", "--max-clients", "few", "--config", config, "--data", of, "--id", "n 2", "--nats", "192.0.2.7:4222", "--log-level=loud", "--http", "localhost", "--insecure"},
+			[]string{"--natz", "x", "--max-clients", "few", "--config", config, "--data", of, "--id", "n 2", "--nats", "192.0.2.7:4222", "--log-level=loud", "--http", "localhost:", "--insecure"},
 			[]string{
 				`unknown flag --natz`, `--max-clients: .*few`, `--max-payload: .*many`, `--ring-events: .*many`, `--log-level must be`,
 				`contains "natz", which is not a flag; did you mean "nats"`, `contains "idd", which is not a flag; did you mean "id"`,
-				`unknown environment variable WATCHCAST_NODE_ID; rename it to WATCHCAST_ID`, `--id is "n 2"`, `--http is "localhost"`, `--kv-root`,
+				`unknown environment variable WATCHCAST_NODE_ID; rename it to WATCHCAST_ID`, `--id is "n 2"`, `--http is "localhost:"`, `--kv-root`,
 				`192\.0\.2\.7:4222 for NATS: this host does not have that address`, `this directory belongs to node "n1", not "n 2"`,
 			}},
 		{"a cluster without a secret", nil, []string{"--dev", "--id", "n1", "--peers", "n1=127.0.0.1,n2=127.0.0.2"}, []string{`--cluster-secret \(or WATCHCAST_CLUSTER_SECRET\) is 0 bytes; `}},
