@@ -69,7 +69,7 @@ func TestServiceRestartsOnlyAfterCrash(t *testing.T) {
 		return string(found[1])
 	}
 	ends := setting("RestartPreventExitStatus")
-	for _, args := range [][]string{{"--natz=x"}, {"--dev", "--nats=nowhere"}} {
+	for _, args := range [][]string{{"--natz=x"}, {"--dev", "--nats=no:where"}} {
 		if code := clitest.StartProcess(t, []string{setting("Environment")}, args...).Wait(); strconv.Itoa(code) != ends || code == 2 {
 			t.Errorf("%s: exit code %d, want the unit's %s", args, code, ends)
 		}
