@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -51,13 +52,14 @@ type File struct {
 	done    chan struct{}
 
 	// Used only by run.
-	known    fs.FileInfo // the file as this process last read or wrote it; nil if it has not
-	revision uint64      // of the state that this process last loaded or saved
-	swept    bool
-	trusted  atomicfile.Trusted
-	target   string   // what path referred to at the start or the last write
-	listed   []string // the addresses in the file when it was last read
-	cluster  string   // to which those belong
+	known     fs.FileInfo // the file as this process last read or wrote it; nil if it has not
+	inspected fs.FileInfo // the file as lostForms last read it
+	revision  uint64      // of the state that this process last loaded or saved
+	swept     bool
+	trusted   atomicfile.Trusted
+	target    string   // what path referred to at the start or the last write
+	listed    []string // the addresses in the file when it was last read
+	cluster   string   // to which those belong
 }
 
 // Open returns the file at path, and the state that it holds for scope. The state is nil if the
@@ -130,8 +132,19 @@ func (f *File) read() (*Snapshot, fs.FileInfo, error) {
 	case info.Size() > maxBytes:
 		return nil, nil, errTooLarge
 	}
-	data, err := os.ReadFile(f.path)
+	file, err := os.Open(f.path)
 	if err != nil {
+		return nil, nil, err
+	}
+	defer file.Close()
+	if info, err = file.Stat(); err != nil { // it may have been replaced since
+		return nil, nil, err
+	}
+	if err := checkTrusted(f.path, info); err != nil {
+		return nil, nil, err
+	}
+	data := make([]byte, min(info.Size(), maxBytes))
+	if _, err := io.ReadFull(file, data); err != nil {
 		return nil, nil, err
 	}
 	s, err := decode(f.scope, data)
@@ -168,7 +181,7 @@ func (f *File) Close() {
 }
 
 // run writes the pending state until closing is closed, and the last one again if the file is
-// deleted. It warns once per series of failures.
+// deleted or loses its forms. It warns once per series of failures.
 func (f *File) run(closing <-chan struct{}, last *Snapshot) {
 	defer close(f.done)
 	changed, pause, failing := f.changed, repairPause, false
@@ -182,7 +195,7 @@ func (f *File) run(closing <-chan struct{}, last *Snapshot) {
 		changed, pause = f.changed, repairPause
 		if s := f.pending.Swap(nil); s != nil {
 			last = s
-		} else if last == nil || !failing && !f.missing() {
+		} else if last == nil || !failing && !f.missing() && !f.lostForms(last) {
 			continue
 		}
 		err := f.write(last)
@@ -201,6 +214,23 @@ func (f *File) missing() bool {
 	_, err := os.Stat(f.path)
 	target, _ := atomicfile.Resolve(f.path, f.trusted)
 	return (errors.Is(err, fs.ErrNotExist) || target != f.target) && !f.disputed.Load()
+}
+
+// lostForms reports whether a process of 0.20, which knows no forms, has replaced the file with one
+// that lacks those of s.
+func (f *File) lostForms(s *Snapshot) bool {
+	now, err := os.Stat(f.path)
+	if err != nil || isSameVersion(f.known, now) || isSameVersion(f.inspected, now) || !s.hasForms() {
+		return false
+	}
+	f.inspected = now
+	other, _, err := f.read()
+	return err == nil && other.formless && other.Newest() <= s.Newest() && clusterid.Same(other.Cluster, s.Cluster)
+}
+
+// isSameVersion reports whether a file is unchanged since before, which may be nil.
+func isSameVersion(before, now fs.FileInfo) bool {
+	return before != nil && os.SameFile(before, now) && before.ModTime().Equal(now.ModTime())
 }
 
 func (f *File) write(s *Snapshot) error {
@@ -224,6 +254,8 @@ func (f *File) write(s *Snapshot) error {
 		old = f.known
 	case !old.Mode().IsRegular():
 		return errNotRegular
+	case checkTrusted(f.path, old) != nil:
+		old = nil // its owner could read the secrets
 	case f.overtaken(s, old):
 		f.revision = s.Newest()
 		return nil
@@ -257,7 +289,7 @@ func (f *File) write(s *Snapshot) error {
 // overtaken reports whether another process has saved a later state than s. If this process has
 // itself seen the revision fall, the cluster has lost its later states, and s wins.
 func (f *File) overtaken(s *Snapshot, now fs.FileInfo) bool {
-	if f.known != nil && os.SameFile(f.known, now) && f.known.ModTime().Equal(now.ModTime()) {
+	if isSameVersion(f.known, now) {
 		return false
 	}
 	other, _, err := f.read()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/jsonerr"
 	"github.com/watchcast/watchcast/internal/textfile"
 )
@@ -25,7 +26,8 @@ type document struct {
 	Servers  []string   `json:"servers,omitempty"` // see addresses
 	Revision *uint64    `json:"revision"`
 	Saved    *time.Time `json:"saved"`
-	Keys     []entry    `json:"keys"` // sorted within each layer
+	Forms    bool       `json:"forms,omitempty"` // the keys have their forms; 0.20 drops both when it writes
+	Keys     []entry    `json:"keys"`            // sorted within each layer
 }
 
 // entry is a key as the HTTP API lists it.
@@ -34,16 +36,17 @@ type entry struct {
 	Value    *string `json:"value,omitempty"`
 	Base64   []byte  `json:"base64,omitempty"` // instead of a value that is not UTF-8
 	Revision uint64  `json:"revision"`
+	form.Form
 }
 
 func encode(scope Scope, s *Snapshot, servers []string, now time.Time) ([]byte, error) {
 	pattern, stored := fanout.PlainBlanks(scope.String()), Stored(s.State)
 	d := document{
 		Format: format, Pattern: pattern, Cluster: clusterid.At(0, s.Cluster).Cluster, Servers: servers, Revision: new(stored.Revision()),
-		Saved: new(now.UTC().Truncate(time.Second)), Keys: make([]entry, 0, stored.Len()),
+		Saved: new(now.UTC().Truncate(time.Second)), Forms: !s.formless, Keys: make([]entry, 0, stored.Len()),
 	}
 	for e := range stored.All() {
-		key := entry{Key: fanout.SubjectForm(e.Key), Revision: e.Revision}
+		key := entry{Key: fanout.SubjectForm(e.Key), Revision: e.Revision, Form: e.Form}
 		if utf8.Valid(e.Value) {
 			key.Value = new(string(e.Value))
 		} else {
@@ -91,7 +94,7 @@ func decode(scope Scope, data []byte) (*Snapshot, error) {
 		if (e.Value == nil) == (e.Base64 == nil) {
 			return nil, fmt.Errorf("it is corrupt: its key %.100q needs either value or base64", e.Key)
 		}
-		puts[i] = &fanout.Event{Op: fanout.Put, Key: key, Value: e.Base64, Revision: e.Revision}
+		puts[i] = &fanout.Event{Op: fanout.Put, Key: key, Value: e.Base64, Revision: e.Revision, Form: e.Form}
 		if e.Value != nil {
 			puts[i].Value = []byte(*e.Value)
 		}
@@ -100,5 +103,5 @@ func decode(scope Scope, data []byte) (*Snapshot, error) {
 	if Stored(s).Len() != len(puts) {
 		return nil, errors.New("it is corrupt: it lists a key twice")
 	}
-	return &Snapshot{State: s, Cluster: d.Cluster, Saved: *d.Saved, servers: d.Servers}, nil
+	return &Snapshot{State: s, Cluster: d.Cluster, Saved: *d.Saved, servers: d.Servers, formless: !d.Forms}, nil
 }

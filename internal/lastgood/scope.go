@@ -2,6 +2,7 @@ package lastgood
 
 import (
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -51,3 +52,18 @@ func (s Scope) State(revision uint64, puts []*fanout.Event) *fanout.State {
 // Stored returns the keys of s as they are stored, including those that a later layer overrides.
 // Its revision is that of the layer that is furthest ahead, so it is the one to display and save.
 func Stored(s *fanout.State) *fanout.State { return hooks.Unmerged(s) }
+
+// EmptyLayerNotices returns a line for each layer of s that has no keys, which reveals a misspelled
+// one. That is no error, because overrides come and go.
+func EmptyLayerNotices(s *fanout.State) (notices []string) {
+layers:
+	for pattern, events := range hooks.ByPattern(s, "") {
+		for range events {
+			continue layers
+		}
+		if pattern != "" {
+			notices = append(notices, fmt.Sprintf("no key matches the layer %q; check its spelling if it should have keys", pattern))
+		}
+	}
+	return notices
+}

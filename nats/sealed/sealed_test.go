@@ -19,6 +19,7 @@ import (
 	"github.com/watchcast/watchcast/integrations/koanfprovider"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/sealed"
+	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 const password = "correct-horse"
@@ -176,6 +177,61 @@ func TestSettingsNeedOnlyTheValuesOfTheirFields(t *testing.T) {
 	if err := s.WaitApplied(ctx, must(bus.Put("app.any", nil))); err != nil || s.Get() != (config{password, "t"}) {
 		t.Errorf("after the file has gained a key, the settings are %v, and the error is %v", s.Get(), err)
 	}
+}
+
+// TestApplyNeverGetsCiphertextUnasked also checks that the cache file keeps the last good password.
+func TestApplyNeverGetsCiphertextUnasked(t *testing.T) {
+	key, _, _ := newIdentity(t)
+	bus, ctx := newBus(t), t.Context()
+	must(bus.Put("app.password", []byte("old-horse")))
+	var got string
+	apply := func(s *fanout.State) error {
+		got = string(s.Entry("app.password").Value)
+		return nil
+	}
+	o := options(nil)
+	o.Cache = filepath.Join(t.TempDir(), "cache")
+	m := must(nats.OpenMirror(ctx, bus, "app.>", apply, o))
+	value := seal(key, "app.password\n"+password)
+	err := m.WaitApplied(ctx, must(bus.Put("app.password", value)))
+	m.Close()
+	if file := must(os.ReadFile(o.Cache)); !strings.Contains(fmt.Sprint(err), `"app.password" is sealed`) || got != "old-horse" || !bytes.Contains(file, []byte(got)) {
+		t.Errorf("apply got %q, the error is %v, and the cache file is %s", got, err, file)
+	}
+	must(nats.OpenMirror(ctx, bus, "app.>", nil, options(nil))).Close()
+	must(nats.OpenMirror(ctx, bus, "app.>", apply, options(nats.KeepSealed))).Close()
+	if got != string(value) {
+		t.Errorf("with KeepSealed, apply got %q", got)
+	}
+}
+
+func TestConcealedReportNamesTheKey(t *testing.T) {
+	key, id, _ := newIdentity(t)
+	client, ctx := must(nodetest.Start(t).Client()), t.Context()
+	defer client.Close()
+	must(client.Put(ctx, "app.password", seal(key, "app.password\n"+password)))
+	type config struct {
+		Password string
+		Port     int
+	}
+	o := options(id)
+	o.Report.Prefix = "status"
+	s := must(nats.OpenSettings(ctx, client, "app", config{}, nil, o))
+	defer s.Close()
+	reports := must(client.Mirror(ctx, "status.>"))
+	defer reports.Close()
+	must(client.Put(ctx, "app.port", []byte("eighty")))
+	for changes := range reports.Changes(ctx) {
+		for _, e := range changes {
+			if report := string(e.Value); strings.Contains(report, "failing") {
+				if !strings.Contains(report, "changed keys: app.port (") || strings.Contains(report, "integer") {
+					t.Errorf("the report is %s", report)
+				}
+				return
+			}
+		}
+	}
+	t.Error("the rejection was not reported")
 }
 
 func TestErrorsAndCacheFileOmitOpenedValues(t *testing.T) {

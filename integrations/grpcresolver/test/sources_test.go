@@ -23,6 +23,21 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
+func TestSealedValueDoesNotStopUpdates(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, func(c *node.Config) { c.NATS = node.Off })
+	client, err := n.Client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(client.Close)
+	if _, err := client.Put(t.Context(), "shop.password", []byte("watchcast-sealed:AAAA")); err != nil {
+		t.Fatal(err)
+	}
+	a, c := register(t, client), dial(t, n, shop, grpcresolver.Options{})
+	c.awaitBackends(a)
+}
+
 func TestEmbeddedNode(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) { c.NATS = node.Off })
