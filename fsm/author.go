@@ -1,9 +1,9 @@
 package fsm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"unique"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/internal/keyhistory"
 )
 
-// ErrBadAuthor rejects an author whose name is too long or is not printable text.
+// ErrBadAuthor rejects an author whose name or message is too long or is not printable text.
 var ErrBadAuthor = errors.New("fsm: bad author")
 
 // Author identifies who made a change. Its Name is at most 128 bytes of printable UTF-8, and is
@@ -19,13 +19,14 @@ var ErrBadAuthor = errors.New("fsm: bad author")
 type Author = keyhistory.Author
 
 func checkAuthor(a Author) error {
-	if err := authorname.Check(a.Name); err != nil {
+	if err := cmp.Or(authorname.Check(a.Name), authorname.CheckMessage(a.Message)); err != nil {
 		return fmt.Errorf("%w: %v", ErrBadAuthor, err)
 	}
 	return nil
 }
 
-// appendAuthor encodes an author as the fields first and first+1, each omitted if it is zero.
+// appendAuthor encodes an author as the fields first and first+1, each omitted if it is zero. It
+// leaves out the message.
 func appendAuthor(dst []byte, first protowire.Number, a Author) []byte {
 	if a.Name == "" {
 		return dst
@@ -42,21 +43,4 @@ func checkAuthorFields(a Author, seen fieldSet, first protowire.Number) error {
 		return fmt.Errorf("its author is %d bytes; the limit is %d", len(a.Name), authorname.MaxBytes)
 	}
 	return nil
-}
-
-// authorRef is an interned [Author], so that all entries by one author share one copy.
-type authorRef unique.Handle[Author]
-
-func internAuthor(a Author) authorRef {
-	if a.Name == "" {
-		return authorRef{}
-	}
-	return authorRef(unique.Make(a))
-}
-
-func (r authorRef) value() Author {
-	if r == (authorRef{}) {
-		return Author{}
-	}
-	return unique.Handle[Author](r).Value()
 }

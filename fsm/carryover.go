@@ -117,7 +117,7 @@ func (e *Entry) renumbered(renumber func(uint64) uint64) *Entry {
 	moved := *e
 	moved.Revision = renumber(e.Revision)
 	if o := e.origin; o != nil {
-		moved.origin = &moment{renumber(o.revision), o.time, o.author}
+		moved.origin = &moment{renumber(o.revision), o.time, o.labels}
 	}
 	return &moved
 }

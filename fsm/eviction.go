@@ -122,6 +122,15 @@ func (h *history) link(v *version) {
 	h.bytes += size
 }
 
+// linkAfter makes v subject to eviction right after older, a version of the same key and revision.
+func (h *history) linkAfter(older, v *version) {
+	size := v.entry.size()
+	h.queues.insertAfter(h.queues.byPrefix[h.queueOf(v.entry.Key)], older, v)
+	h.recent.grow(h.recent.indexOf(v.added), size)
+	h.bytes += size
+	h.index(v.entry, nil)
+}
+
 // unlink is the reverse of link, for any version.
 func (h *history) unlink(v *version) {
 	size := v.entry.size()

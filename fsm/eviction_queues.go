@@ -28,8 +28,7 @@ type queues struct {
 func (s *queues) push(prefix string, v *version) {
 	q := s.byPrefix[prefix]
 	if q != nil {
-		v.older, q.newest.newer, q.newest = q.newest, v, v
-		s.resize(q, q.bytes+v.entry.size())
+		s.insertAfter(q, q.newest, v)
 		return
 	}
 	if s.byPrefix == nil {
@@ -39,6 +38,17 @@ func (s *queues) push(prefix string, v *version) {
 	q = &queue{prefix: strings.Clone(prefix), oldest: v, newest: v, bytes: v.entry.size()}
 	s.byPrefix[q.prefix] = q
 	s.enter(q)
+}
+
+// insertAfter adds v to q, which holds older.
+func (s *queues) insertAfter(q *queue, older, v *version) {
+	v.older, v.newer, older.newer = older, older.newer, v
+	if v.newer != nil {
+		v.newer.older = v
+	} else {
+		q.newest = v
+	}
+	s.resize(q, q.bytes+v.entry.size())
 }
 
 // remove takes v out of the queue of prefix.

@@ -37,9 +37,7 @@ func (r *recent) add(revision uint64, bytes int64) {
 
 // remove is the reverse of add, for any version.
 func (r *recent) remove(revision uint64, bytes int64) {
-	i, _ := slices.BinarySearchFunc(r.revisions, revision, func(s revisionSize, revision uint64) int {
-		return cmp.Compare(s.revision, revision)
-	})
+	i := r.indexOf(revision)
 	r.grow(i, -bytes)
 	if r.revisions[i].bytes > 0 {
 		return
@@ -49,6 +47,14 @@ func (r *recent) remove(revision uint64, bytes int64) {
 		kept := slices.DeleteFunc(r.revisions, func(s revisionSize) bool { return s.bytes == 0 })
 		*r = recent{revisions: kept, start: len(kept)}
 	}
+}
+
+// indexOf returns the place of a revision that has a version.
+func (r *recent) indexOf(revision uint64) int {
+	i, _ := slices.BinarySearchFunc(r.revisions, revision, func(s revisionSize, revision uint64) int {
+		return cmp.Compare(s.revision, revision)
+	})
+	return i
 }
 
 func (r *recent) grow(i int, bytes int64) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/authorname"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/writewindow"
 )
 
@@ -47,6 +48,8 @@ type snapshotReader struct {
 	history       historyCopy
 	lastVersioned string // key of the last version
 	versionCount  uint64
+
+	messages []string // see [snapshotWriter.appendMessage]
 }
 
 func newSnapshotReader(in io.Reader, keep limits) *snapshotReader {
@@ -73,6 +76,9 @@ func (r *snapshotReader) readAll() (*store, error) {
 
 // recordOverhead is the maximum size of a record without its keys, values and ids.
 const recordOverhead = 64
+
+// maxLabelBytes is the maximum size of an author, a message and a form.
+const maxLabelBytes = recordOverhead + authorname.MaxBytes + authorname.MaxMessageBytes
 
 func (r *snapshotReader) read() error {
 	if err := r.magic(); err != nil {
@@ -175,9 +181,9 @@ func (r *snapshotReader) limit(kind protowire.Number) uint64 {
 	case recordHeader:
 		return 3*recordOverhead + maxClusterIDBytes
 	case recordEntry:
-		return 2*(recordOverhead+authorname.MaxBytes) + fanout.MaxKeyBytes + uint64(r.store.cluster.MaxValueBytes)
+		return 2*(recordOverhead+maxLabelBytes) + fanout.MaxKeyBytes + uint64(r.store.cluster.MaxValueBytes)
 	case recordVersion: // it may come from the backup of a cluster with a higher limit for values
-		return recordOverhead + fanout.MaxKeyBytes + authorname.MaxBytes + MaxValueLimit
+		return recordOverhead + fanout.MaxKeyBytes + maxLabelBytes + MaxValueLimit
 	case recordTombstone, recordFloor, recordRetired:
 		return recordOverhead + fanout.MaxKeyBytes
 	case recordRequest:
@@ -295,9 +301,18 @@ type entryRecord struct {
 	time       time.Time
 	expires    time.Duration
 	author     Author
+	form       form.Form
 }
 
-func (e *entryRecord) readField(f *fields) {
+// labelFields returns the optional fields that entries and versions have from [FormFormat] on.
+func (r *snapshotReader) labelFields() fieldSet {
+	if r.store.format < FormFormat {
+		return 0
+	}
+	return setOf(entryForm, entryMessage, entryMessage+1)
+}
+
+func (r *snapshotReader) readEntryField(e *entryRecord, f *fields) {
 	switch f.num {
 	case entryKey:
 		e.key = f.bytes()
@@ -313,6 +328,10 @@ func (e *entryRecord) readField(f *fields) {
 		e.author.Name = string(f.bytes())
 	case entryVerified:
 		e.author.Verified = f.flag()
+	case entryForm:
+		e.form = f.form()
+	case entryMessage, entryMessage + 1:
+		e.author.Message = r.message(f, entryMessage)
 	default:
 		f.unknown()
 	}
@@ -330,7 +349,10 @@ func (r *snapshotReader) entryOf(record *entryRecord, f *fields) (*Entry, error)
 	if record.author.Name != "" && r.store.format < HistoryFormat {
 		return nil, errors.New("its format has no authors")
 	}
-	e.author = internAuthor(record.author)
+	if record.form.Over(form.Form{}, nil) != record.form {
+		return nil, fmt.Errorf("key %q has a form that only a write can have", e.Key)
+	}
+	e.labels = newLabels(record.author, record.form)
 	if !r.keysOnly {
 		e.Value = make([]byte, len(record.value))
 		copy(e.Value, record.value)
@@ -354,13 +376,18 @@ func (r *snapshotReader) entry(f *fields) error {
 			author.Name = string(f.bytes())
 		case originVerified:
 			author.Verified = f.flag()
+		case originMessage, originMessage + 1:
+			author.Message = r.message(f, originMessage)
 		default:
-			record.readField(f)
+			r.readEntryField(&record, f)
 		}
 	}
-	optional := setOf(entryTime, entryExpires, entryAuthor, entryVerified)
+	optional := setOf(entryTime, entryExpires, entryAuthor, entryVerified) | r.labelFields()
 	if origin.revision != 0 && record.expires == 0 && r.store.format >= prefixHistoryFormat {
 		optional |= setOf(originRevision, originTime, originAuthor, originVerified)
+		if r.store.format >= FormFormat {
+			optional |= setOf(originMessage, originMessage+1)
+		}
 	}
 	if err := f.finish(setOf(entryKey, entryValue, entryRevision), optional); err != nil {
 		return err
@@ -373,7 +400,7 @@ func (r *snapshotReader) entry(f *fields) error {
 		return err
 	}
 	if origin.revision != 0 {
-		e.origin = &moment{origin.revision, origin.time, internAuthor(author)}
+		e.origin = &moment{origin.revision, origin.time, newLabels(author, record.form)}
 	}
 	switch limit := r.store.cluster.MaxValueBytes; {
 	case origin.revision >= e.Revision:

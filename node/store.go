@@ -87,7 +87,7 @@ func readState[T any](s store, get func() (T, error)) (v T, err error) {
 func (s store) Get(key string) (protocol.Entry, error) {
 	return readState(s, func() (protocol.Entry, error) {
 		e, err := s.node.machine.Get(key)
-		return protocol.Entry{Value: e.Value, Revision: e.Revision, TTL: s.ttl(e)}, err
+		return protocol.Entry{Value: e.Value, Revision: e.Revision, TTL: s.ttl(e), Form: e.Form()}, err
 	})
 }
 
@@ -193,7 +193,7 @@ func (s store) History(key string) ([]fsm.Version, error) {
 func (s store) GetAt(key string, revision uint64) (protocol.Entry, error) {
 	return readState(s, func() (protocol.Entry, error) {
 		e, err := s.node.machine.GetAt(key, revision)
-		return protocol.Entry{Value: e.Value, Revision: e.Revision}, err
+		return protocol.Entry{Value: e.Value, Revision: e.Revision, Form: e.Form()}, err
 	})
 }
 

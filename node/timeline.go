@@ -52,18 +52,19 @@ func (s store) Timeline(q service.TimelineRequest, turn func(work func()) error)
 // timelineSize returns what a version counts toward [service.TimelineBytes].
 func timelineSize(v fsm.KeyVersion) int {
 	const otherFields = 24
-	return len(v.Key) + min(len(v.Value), protocol.PreviewBytes) + len(v.Author.Name) + otherFields
+	return len(v.Key) + min(len(v.Value), protocol.PreviewBytes) + len(v.Author.Name) + len(v.Author.Message) + len(v.Type.String()) + len(v.Spelling.String()) + otherFields
 }
 
 func timelineRevision(versions []fsm.KeyVersion) protocol.TimelineRevision {
 	first := versions[0]
-	r := protocol.TimelineRevision{Revision: first.Revision, Time: first.Time, Author: first.Author.Name, Verified: first.Author.Verified}
+	r := protocol.TimelineRevision{Revision: first.Revision, Time: first.Time, Author: first.Author.Name, Verified: first.Author.Verified, Message: first.Author.Message}
 	for _, v := range versions {
 		r.Changes = append(r.Changes, protocol.TimelineChange{
 			Key:     fanout.SubjectForm(v.Key),
 			Op:      v.Kind,
 			Size:    len(v.Value),
 			Preview: protocol.Preview(v.Value),
+			Form:    v.Form,
 		})
 	}
 	return r

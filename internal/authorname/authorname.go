@@ -1,7 +1,8 @@
-// Package authorname defines which strings may name the author of a write.
+// Package authorname defines which strings may name the author of a write, and be its message.
 package authorname
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"unicode"
@@ -19,6 +20,22 @@ func Check(name string) error {
 		return fmt.Errorf("the author is %d bytes; use at most %d", len(name), MaxBytes)
 	case !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }):
 		return fmt.Errorf("the author %+q is not printable UTF-8; remove control characters", name)
+	}
+	return nil
+}
+
+// MaxMessageBytes is the maximum length of a message.
+const MaxMessageBytes = 256
+
+// CheckMessage returns an error unless message is one line of UTF-8 of at most MaxMessageBytes. Unlike
+// a name, it may hold the invisible characters that emoji and some scripts need.
+func CheckMessage(message string) error {
+	isControl := func(r rune) bool { return unicode.In(r, unicode.Cc, unicode.Bidi_Control, unicode.Zl, unicode.Zp) }
+	switch {
+	case len(message) > MaxMessageBytes:
+		return fmt.Errorf("the message is %d bytes; shorten it to %d", len(message), MaxMessageBytes)
+	case !utf8.ValidString(message) || strings.ContainsFunc(message, isControl):
+		return errors.New("the message is not one line of UTF-8; remove control characters")
 	}
 	return nil
 }

@@ -4,8 +4,10 @@
 package form
 
 import (
+	"encoding/json"
 	"fmt"
 	"math"
+	"unicode/utf8"
 )
 
 // Form is the type of a value and the spelling of its key. In what is stored or read, a zero field
@@ -93,6 +95,16 @@ func (f Form) Replacing(current Form) Form {
 		f.Spelling = NoSpelling
 	}
 	return f
+}
+
+// IsRedundant reports whether f only sets a type with which a typed reader gets the same value as
+// without one. A cluster that cannot store forms yet can then take the put without it.
+func (f Form) IsRedundant(value []byte) bool {
+	if f.Type == 0 || f.Spelling != 0 {
+		return false
+	}
+	isJSON := json.Valid(value) && utf8.Valid(value)
+	return f.Type == None || f.Type == JSON && isJSON || f.Type == String && !isJSON
 }
 
 const typeBits = 3

@@ -28,6 +28,7 @@ const (
 	Delete Kind = "delete" // deleted the key
 	Purge  Kind = "purge"  // deleted the key and all its earlier versions
 	TTL    Kind = "ttl"    // gave the key a TTL; neither its values nor its expiry are recorded from then on
+	Purged Kind = "purged" // set a value, which was purged along with all earlier versions
 )
 
 // String returns the name of the kind, such as "put".

@@ -2,6 +2,7 @@ package protocol
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/jsonerr"
 	"github.com/watchcast/watchcast/internal/sizes"
 	"github.com/watchcast/watchcast/internal/textfile"
@@ -20,16 +22,17 @@ import (
 
 // wireOperation is an element of the JSON array in which a batch is sent.
 type wireOperation struct {
-	Op      string  `json:"op"`                 // see [Operation.Name]
-	Key     string  `json:"key,omitempty"`      // in its subject form
-	Value   *string `json:"value,omitempty"`    // the value of a put, if it is text
-	Base64  []byte  `json:"base64,omitempty"`   // the value of a put, if it is not text
-	IfRev   *uint64 `json:"if_rev,omitempty"`   // like the header Kv-If-Rev
-	TTL     *string `json:"ttl,omitempty"`      // of a put, like the header Kv-TTL
-	KeepTTL bool    `json:"keep_ttl,omitempty"` // of a put, like the header Kv-Keep-TTL
-	Purge   bool    `json:"purge,omitempty"`    // of a delete, like the header Kv-Purge
-	Match   *string `json:"match,omitempty"`    // of an unchanged, instead of Key
-	Since   *uint64 `json:"since,omitempty"`    // of an unchanged, instead of IfRev
+	Op        string  `json:"op"`                 // see [Operation.Name]
+	Key       string  `json:"key,omitempty"`      // in its subject form
+	Value     *string `json:"value,omitempty"`    // the value of a put, if it is text
+	Base64    []byte  `json:"base64,omitempty"`   // the value of a put, if it is not text
+	IfRev     *uint64 `json:"if_rev,omitempty"`   // like the header Kv-If-Rev
+	TTL       *string `json:"ttl,omitempty"`      // of a put, like the header Kv-TTL
+	KeepTTL   bool    `json:"keep_ttl,omitempty"` // of a put, like the header Kv-Keep-TTL
+	form.Form         // of a put, like the headers Kv-Type and Kv-Spelling
+	Purge     bool    `json:"purge,omitempty"` // of a delete, like the header Kv-Purge
+	Match     *string `json:"match,omitempty"` // of an unchanged, instead of Key
+	Since     *uint64 `json:"since,omitempty"` // of an unchanged, instead of IfRev
 }
 
 const batchExample = `[{"op":"put","key":"a","value":"1"},{"op":"delete","key":"b","if_rev":7}]`
@@ -63,6 +66,9 @@ func EncodeBatch(operations []Operation) ([]byte, error) {
 
 // checkTarget returns an [*Error] if the operation's key or prefix cannot be encoded.
 func (o Operation) checkTarget() error {
+	if o.Kind > OpUnchanged {
+		return &Error{CodeBadRequest, fmt.Sprintf("a batch cannot have an operation of kind %d; use the constants", o.Kind)}
+	}
 	if o.Kind != OpUnchanged {
 		if err := fanout.CheckKey(o.Key); err != nil {
 			return KeyError(err)
@@ -77,7 +83,7 @@ func (o Operation) checkTarget() error {
 
 // wire returns the operation as it is sent. [wireOperation.decode] is the inverse.
 func (o Operation) wire() wireOperation {
-	w := wireOperation{Op: o.Name(), KeepTTL: o.KeepTTL, Purge: o.Purge}
+	w := wireOperation{Op: o.Name(), KeepTTL: o.KeepTTL, Purge: o.Purge, Form: o.Form}
 	if o.Kind == OpUnchanged {
 		w.Match, w.Since = new(o.Match()), o.IfRevision
 	} else {
@@ -199,7 +205,7 @@ func (w wireOperation) decode() (Operation, error) {
 		return Operation{}, &Error{CodeBadRequest, "only a delete can purge; remove the field purge"}
 	}
 	o := f.kind
-	o.Value, o.KeepTTL, o.Purge = w.Base64, w.KeepTTL, w.Purge
+	o.Value, o.KeepTTL, o.Purge, o.Form = w.Base64, w.KeepTTL, w.Purge, w.Form
 	var err error
 	if o.Key, o.IfRevision, err = w.target(f); err != nil {
 		return Operation{}, err
@@ -214,7 +220,7 @@ func (w wireOperation) decode() (Operation, error) {
 		}
 		o.TTL = ttl
 	}
-	return o, o.CheckKeepTTL()
+	return o, cmp.Or(o.CheckKeepTTL(), o.CheckForm())
 }
 
 // target returns the key or prefix of an operation of the shape f, and the revision of its condition.
@@ -236,7 +242,7 @@ func (w wireOperation) target(f *shape) (key string, revision *uint64, err error
 }
 
 // fields are the JSON field names of a [wireOperation].
-var fields = []string{"op", "key", "value", "base64", "if_rev", "ttl", "keep_ttl", "purge", "match", "since"}
+var fields = []string{"op", "key", "value", "base64", "if_rev", "ttl", "keep_ttl", "type", "spelling", "purge", "match", "since"}
 
 // checkFields rejects a batch in which an operation has a duplicate field, or a field name in the
 // wrong case. encoding/json accepts both and uses the last value, which could silently drop a

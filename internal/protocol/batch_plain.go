@@ -43,12 +43,22 @@ func (r *plainReader) operation() (o Operation, ok bool) {
 		o.Value = bytes.Clone(value)
 	}
 	if r.skip(`,"if_rev":`) {
-		digits := r.rest[:max(0, bytes.IndexByte(r.rest, '}'))]
+		digits := r.rest[:max(0, bytes.IndexAny(r.rest, ",}"))]
 		revision, err := parseDecimal(digits)
 		if err != nil {
 			return o, false
 		}
 		o.IfRevision, r.rest = &revision, r.rest[len(digits):]
+	}
+	if !o.Delete && r.skip(`,"type":"`) {
+		if name, ok := r.text(); !ok || o.Type.UnmarshalText(name) != nil {
+			return o, false
+		}
+	}
+	if !o.Delete && r.skip(`,"spelling":"`) {
+		if name, ok := r.text(); !ok || o.Spelling.UnmarshalText(name) != nil {
+			return o, false
+		}
 	}
 	return o, r.skip("}")
 }

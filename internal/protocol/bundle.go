@@ -64,7 +64,8 @@ func (s Subjects) AllBundles() string { return "_" + s.watchRoot() + "_bundles.>
 //
 // An event is a byte with its Op, its Revision, PrevRevision, Time in nanoseconds since 1970 or 0
 // if there is none, Batch and BatchSize, and then Key and Value, each after its length. All numbers
-// are varints, as in package [binary], and only the time is signed.
+// are varints, as in package [binary], and only the time is signed. The event's form belongs in
+// [HeaderForms].
 func AppendEvent(b []byte, e *fanout.Event) []byte {
 	b = append(b, byte(e.Op))
 	b = binary.AppendUvarint(b, e.Revision)
@@ -101,7 +102,7 @@ func Detach(e *fanout.Event, m *nats.Msg) {
 // BorrowBundle is like [DecodeBundle], but all values share the memory of m.Data.
 func BorrowBundle(m *nats.Msg) iter.Seq2[*fanout.Event, error] {
 	return func(yield func(*fanout.Event, error) bool) {
-		r := reader{rest: m.Data}
+		r := newReader(m.Data, m.Header.Get(HeaderForms))
 		for n := 1; len(r.rest) > 0; n++ {
 			e := r.event()
 			if r.err != nil {
@@ -122,6 +123,7 @@ func (r *reader) event() *fanout.Event {
 	e.Time = r.time()
 	e.Batch, e.BatchSize = uint32(r.number(math.MaxUint32)), uint32(r.number(math.MaxUint32))
 	e.Key, e.Value = r.keyAndValue(e.Op)
+	e.Form = r.form()
 	switch {
 	case r.err != nil:
 	case e.PrevRevision >= e.Revision:

@@ -39,6 +39,7 @@ type Chunk struct {
 	Last     bool     // whether this is the last chunk: [HeaderLast]
 	Cluster  string   // ID of the cluster, or empty: [HeaderCluster]
 	Encoding Encoding // of the payload: [HeaderEncoding]
+	Forms    string   // of the entries: [HeaderForms]
 }
 
 // Header returns c as NATS headers.
@@ -55,6 +56,9 @@ func (c Chunk) Header() nats.Header {
 	}
 	if c.Encoding != Text {
 		h[HeaderEncoding] = []string{string(c.Encoding)}
+	}
+	if c.Forms != "" {
+		h[HeaderForms] = []string{c.Forms}
 	}
 	return h
 }
@@ -81,7 +85,7 @@ func DecodeChunk(m *nats.Msg) (c Chunk, err error) {
 	default:
 		return Chunk{}, badChunk(m, HeaderEncoding)
 	}
-	c.Cluster = m.Header.Get(HeaderCluster)
+	c.Cluster, c.Forms = m.Header.Get(HeaderCluster), m.Header.Get(HeaderForms)
 	return c, nil
 }
 
@@ -110,13 +114,10 @@ const (
 
 // Decode yields the entries of a chunk. At a malformed entry it yields an error and stops. Unless
 // the encoding is [Text], the values share memory, so retaining one pins the whole chunk.
-func (e Encoding) Decode(data []byte) iter.Seq2[Change, error] {
-	if e == Text {
-		return DecodeChanges(data)
-	}
+func (c Chunk) Decode(data []byte) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
-		r := reader{rest: data}
-		if e == Snappy {
+		r := newReader(data, c.Forms)
+		if c.Encoding == Snappy {
 			var err error
 			if r.rest, err = decompress(data); err != nil {
 				yield(Change{}, fmt.Errorf("nats: cannot decompress the chunk: %w", err))
@@ -124,18 +125,20 @@ func (e Encoding) Decode(data []byte) iter.Seq2[Change, error] {
 			}
 		}
 		for n := 1; len(r.rest) > 0; n++ {
-			var c Change
-			if e == Events {
-				event := r.event()
-				c = Change{Op: event.Op, Key: event.Key, Value: event.Value, Revision: event.Revision, Time: event.Time}
-			} else {
-				c = r.change()
+			var entry Change
+			switch c.Encoding {
+			case Text:
+				entry = r.textChange()
+			case Events:
+				entry = ChangeOf(*r.event())
+			default:
+				entry = r.change()
 			}
 			if r.err != nil {
 				yield(Change{}, fmt.Errorf("nats: entry %d of the chunk: %w", n, r.err))
 				return
 			}
-			if !yield(c, nil) {
+			if !yield(entry, nil) {
 				return
 			}
 		}
@@ -201,22 +204,14 @@ func (c Change) appendLine(dst []byte) []byte {
 	return append(dst, fanout.SubjectForm(c.Key)...)
 }
 
-// DecodeChanges yields the entries of a chunk. At a malformed entry it yields an error and stops.
-// Values are copied, so retaining one does not pin the whole chunk.
-func DecodeChanges(data []byte) iter.Seq2[Change, error] {
-	return func(yield func(Change, error) bool) {
-		for n, rest := 1, data; len(rest) > 0; n++ {
-			var c Change
-			var err error
-			if c, rest, err = parseChange(rest); err != nil {
-				yield(Change{}, fmt.Errorf("nats: entry %d of the chunk: %w", n, err))
-				return
-			}
-			if !yield(c, nil) {
-				return
-			}
-		}
+// textChange reads an entry in the encoding [Text]. It copies the value.
+func (r *reader) textChange() (c Change) {
+	f := r.form()
+	if r.err == nil {
+		c, r.rest, r.err = parseChange(r.rest)
 	}
+	c.Form = f
+	return c
 }
 
 // maxLine is an upper bound for the first line of an entry: the longest key with every byte
@@ -310,6 +305,7 @@ func (r *reader) change() (c Change) {
 	c.Time = r.time()
 	c.TTL = time.Duration(r.number(math.MaxInt64))
 	c.Key, c.Value = r.keyAndValue(c.Op)
+	c.Form = r.form()
 	switch {
 	case r.err != nil:
 	case c.Revision == 0:

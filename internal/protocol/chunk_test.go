@@ -57,7 +57,7 @@ func TestChangesRoundTrip(t *testing.T) {
 			data = AppendChange(data, c)
 		}
 		n := 0
-		for got, err := range DecodeChanges(data) {
+		for got, err := range (Chunk{}).Decode(data) {
 			if err != nil || n == len(want) {
 				t.Fatalf("entry %d of %d: %+v, %v", n, len(want), got, err)
 			}
@@ -91,7 +91,7 @@ func TestChangeOnTheWire(t *testing.T) {
 // TestValuesAreCopies checks that a decoded value does not share memory with the chunk.
 func TestValuesAreCopies(t *testing.T) {
 	data := AppendChange(nil, Change{Op: fanout.Put, Key: "k", Value: []byte("v"), Revision: 1})
-	for c := range DecodeChanges(data) {
+	for c := range (Chunk{}).Decode(data) {
 		clear(data)
 		if string(c.Value) != "v" || cap(c.Value) != 1 {
 			t.Errorf("the value is %q with capacity %d, want v with capacity 1", c.Value, cap(c.Value))
@@ -129,9 +129,9 @@ func TestBadChunks(t *testing.T) {
 		{"put 1 - - 1 \nv\n", "it is empty"},
 	} {
 		entries, last := 0, error(nil)
-		for _, err := range DecodeChanges([]byte(good + c.data)) {
+		for _, err := range (Chunk{}).Decode([]byte(good + c.data)) {
 			if last != nil {
-				t.Fatalf("%q: DecodeChanges continued after the error %v", c.data, last)
+				t.Fatalf("%q: Decode continued after the error %v", c.data, last)
 			}
 			last = err
 			if err == nil {
@@ -151,7 +151,7 @@ func FuzzParseChanges(f *testing.F) {
 	f.Add([]byte("put 1 - - 18446744073709551615 k\nv\n"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var back []byte
-		for c, err := range DecodeChanges(data) {
+		for c, err := range (Chunk{}).Decode(data) {
 			if err != nil {
 				return
 			}
@@ -164,7 +164,7 @@ func FuzzParseChanges(f *testing.F) {
 }
 
 func TestChunkHeaders(t *testing.T) {
-	for _, want := range []Chunk{{0, 1, true, "", Text}, {7, 1, false, "c", Binary}, {math.MaxUint64, math.MaxUint64, true, "", Snappy}} {
+	for _, want := range []Chunk{{0, 1, true, "", Text, ""}, {7, 1, false, "c", Binary, "CQ"}, {math.MaxUint64, math.MaxUint64, true, "", Snappy, ""}} {
 		if got, err := DecodeChunk(&nats.Msg{Header: want.Header()}); err != nil || got != want {
 			t.Errorf("%+v was decoded as %+v, %v", want, got, err)
 		}
@@ -192,7 +192,7 @@ func TestLongestEntryFits(t *testing.T) {
 	}
 	m := &nats.Msg{
 		Subject: "x",
-		Header:  Chunk{math.MaxUint64, math.MaxUint64, true, strings.Repeat("c", 36), Binary}.Header(),
+		Header:  Chunk{math.MaxUint64, math.MaxUint64, true, strings.Repeat("c", 36), Binary, "/////38"}.Header(),
 		Data:    AppendChange(nil, c),
 	}
 	if n := m.Size() - len(m.Subject) - len(c.Value); n > headroom {
@@ -204,7 +204,7 @@ func TestLongestEntryFits(t *testing.T) {
 }
 
 func decodeChunk(e Encoding, data []byte) (changes []Change, err error) {
-	for c, err := range e.Decode(data) {
+	for c, err := range (Chunk{Encoding: e}).Decode(data) {
 		if err != nil {
 			return changes, err
 		}

@@ -78,6 +78,7 @@ func EventMessage(subject string, e *fanout.Event) *nats.Msg {
 		},
 		Data: e.Value,
 	}
+	SetForm(m.Header, HeaderType, HeaderSpelling, e.Form)
 	if e.BatchSize > 1 {
 		m.Header[HeaderBatch] = []string{fmt.Sprintf("%d/%d", e.Batch, e.BatchSize)}
 	}
@@ -110,6 +111,9 @@ func (s Subjects) DecodeEvent(m *nats.Msg) (*fanout.Event, error) {
 		if e.Batch, e.BatchSize, ok = parseBatch(batch); !ok {
 			return nil, badHeader(m, HeaderBatch)
 		}
+	}
+	if e.Form, err = FormOf(m); err != nil {
+		return nil, err
 	}
 	if op == fanout.Put {
 		e.Value = detach(m.Data, len(m.Data))

@@ -9,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/authorname"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/jsonline"
 	"github.com/watchcast/watchcast/internal/keyhistory"
 )
@@ -62,9 +63,11 @@ type wireVersion struct {
 	Time     time.Time       `json:"time,omitzero"`
 	Author   string          `json:"author,omitempty"`
 	Verified bool            `json:"verified,omitempty"`
+	Message  string          `json:"message,omitempty"`
 	Size     int             `json:"size"`
 	Value    *string         `json:"value,omitempty"`
 	Base64   []byte          `json:"base64,omitempty"` // the value, if it is not valid UTF-8
+	form.Form
 }
 
 // EncodeHistory returns the JSON reply to a history request, over NATS and HTTP. It includes values
@@ -73,7 +76,8 @@ type wireVersion struct {
 func EncodeHistory(key string, versions []keyhistory.Version, inline int) ([]byte, error) {
 	wire := wireHistory{Key: fanout.SubjectForm(key), Versions: make([]wireVersion, len(versions))}
 	for i, v := range versions {
-		w := wireVersion{Op: v.Kind, Revision: v.Revision, Time: v.Time, Author: v.Author.Name, Verified: v.Author.Verified, Size: len(v.Value)}
+		w := wireVersion{Op: v.Kind, Revision: v.Revision, Time: v.Time, Author: v.Author.Name, Verified: v.Author.Verified,
+			Message: v.Author.Message, Size: len(v.Value), Form: v.Form}
 		if v.Kind == keyhistory.Put && w.Size <= inline {
 			inline -= w.Size
 			if utf8.Valid(v.Value) {
@@ -100,7 +104,8 @@ func DecodeHistory(data []byte) ([]keyhistory.Version, error) {
 	}
 	versions := make([]keyhistory.Version, len(wire.Versions))
 	for i, w := range wire.Versions {
-		versions[i] = keyhistory.Version{Kind: w.Op, Value: w.Base64, Revision: w.Revision, Time: w.Time, Author: keyhistory.Author{Name: w.Author, Verified: w.Verified}}
+		author := keyhistory.Author{Name: w.Author, Verified: w.Verified, Message: w.Message}
+		versions[i] = keyhistory.Version{Kind: w.Op, Value: w.Base64, Revision: w.Revision, Time: w.Time, Author: author, Form: w.Form}
 		if w.Value != nil {
 			versions[i].Value = append([]byte{}, *w.Value...)
 		}

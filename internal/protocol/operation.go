@@ -25,6 +25,9 @@ const (
 	// Operation.Key has been created, changed or deleted after Operation.IfRevision. Operation.Key
 	// ends with a dot, or is empty for all keys.
 	OpUnchanged
+	// OpPurgeHistory drops the older versions of an existing key, which keeps its value. It is sent as
+	// a delete with [PurgeHistory], and is not for batches.
+	OpPurgeHistory
 )
 
 // Operation is a write of one key, alone or as part of a batch.
@@ -45,9 +48,9 @@ type Operation struct {
 
 // shapes lists all operations, and so defines what requests and batches accept.
 var shapes = []shape{
-	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL, HeaderKeepTTL}, must, may, may, "a put takes one value; set either value or base64"},
-	{"delete", Operation{Delete: true}, []string{HeaderIfRev, HeaderRequestID, HeaderPurge}, never, never, may, "a delete takes no value or ttl; omit them"},
-	{"renew", Operation{Kind: OpRenew}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL}, never, must, may, "a renew takes a ttl and no value"},
+	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL, HeaderKeepTTL, HeaderSetType, HeaderSetSpelling, HeaderMessage}, must, may, may, "a put takes one value; set either value or base64"},
+	{"delete", Operation{Delete: true}, []string{HeaderIfRev, HeaderRequestID, HeaderPurge, HeaderMessage}, never, never, may, "a delete takes no value or ttl; omit them"},
+	{"renew", Operation{Kind: OpRenew}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL, HeaderMessage}, never, must, may, "a renew takes a ttl and no value"},
 	{"check", Operation{Kind: OpCheck}, nil, never, never, must, "a check takes if_rev, and no value or ttl; use revision 0 for a key that must not exist"},
 	{"unchanged", Operation{Kind: OpUnchanged}, nil, never, never, never, "an unchanged takes match and since, and no other field"},
 }
@@ -84,7 +87,12 @@ func (o Operation) shape() shape {
 
 // Name returns the name of the operation in subjects and batches: put, delete, renew, check or
 // unchanged.
-func (o Operation) Name() string { return o.shape().name }
+func (o Operation) Name() string {
+	if o.Kind == OpPurgeHistory {
+		return "delete"
+	}
+	return o.shape().name
+}
 
 // HasValue reports whether the operation has a value.
 func (o Operation) HasValue() bool { return o.shape().value == must }

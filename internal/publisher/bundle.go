@@ -27,7 +27,8 @@ const headerOverhead = 80
 type bundle struct {
 	subject  string // empty if nobody subscribes to it
 	data     []byte
-	matching []byte         // value of [protocol.HeaderMatching], with a leading space
+	matching []byte // value of [protocol.HeaderMatching], with a leading space
+	forms    protocol.Forms
 	events   protocol.Range // revisions of the events
 	after    uint64         // link of the first event
 }
@@ -53,7 +54,7 @@ func (s *session) bundle(e *fanout.Event, form string) (subscribed bool, err err
 			continue
 		}
 		subscribed = true
-		if len(b.data)+len(b.matching)+len(e.Key)+len(e.Value)+eventOverhead+headerOverhead > maxBundle {
+		if len(b.data)+len(b.matching)+b.forms.SizeWith(e.Form)+len(e.Key)+len(e.Value)+eventOverhead+headerOverhead > maxBundle {
 			if err := s.publishBundle(b); err != nil {
 				return true, err
 			}
@@ -67,6 +68,7 @@ func (s *session) bundle(e *fanout.Event, form string) (subscribed bool, err err
 			}
 		}
 		b.data, b.events.To = protocol.AppendEvent(b.data, e), e.Revision
+		b.forms.Add(e.Form)
 		if len(b.data) >= maxBundle {
 			if err := s.publishBundle(b); err != nil {
 				return true, err
@@ -95,8 +97,15 @@ func (s *session) publishBundle(b *bundle) error {
 	// The link takes the place of the reply subject, because a header would nearly double what each
 	// subscriber allocates.
 	m := nats.Msg{Subject: b.subject, Reply: strconv.FormatUint(b.after, 10), Data: b.data}
+	forms := b.forms.Take()
+	if len(b.matching) > 0 || forms != "" {
+		m.Header = nats.Header{}
+	}
 	if len(b.matching) > 0 {
-		m.Header = nats.Header{protocol.HeaderMatching: {string(b.matching[1:])}}
+		m.Header.Set(protocol.HeaderMatching, string(b.matching[1:]))
+	}
+	if forms != "" {
+		m.Header.Set(protocol.HeaderForms, forms)
 	}
 	err := s.p.o.Conn.PublishMsg(&m)
 	b.data, b.matching = b.data[:0], b.matching[:0]

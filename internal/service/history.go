@@ -90,7 +90,7 @@ func pastStates(store Store, filter fanout.Filter, since, at uint64) (Listing, e
 		}
 		switch e, err := store.GetAt(c.Key, at); {
 		case err == nil:
-			return protocol.Change{Op: fanout.Put, Key: c.Key, Value: e.Value, Revision: e.Revision}, true
+			return protocol.Change{Op: fanout.Put, Key: c.Key, Value: e.Value, Revision: e.Revision, Form: e.Form}, true
 		case errors.Is(err, &protocol.Error{Code: protocol.CodeNotFound}):
 			return protocol.Change{Op: fanout.Delete, Key: c.Key, Revision: c.Revision}, true
 		}

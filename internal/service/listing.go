@@ -387,7 +387,7 @@ func (reply *listing) room(size int) bool {
 
 func (reply *listing) send(c chunk) error {
 	n, data := reply.sent.Load()+1, c.data
-	fields := protocol.Chunk{Revision: reply.state.Revision, Number: n, Last: !c.more, Encoding: c.encoding}
+	fields := protocol.Chunk{Revision: reply.state.Revision, Number: n, Last: !c.more, Encoding: c.encoding, Forms: c.forms}
 	m := &nats.Msg{
 		Subject: reply.caller.reply,
 		Header:  reply.owner.header(reply.caller, fields),
@@ -419,6 +419,7 @@ func (reply *listing) send(c chunk) error {
 type chunk struct {
 	data         []byte
 	encoding     protocol.Encoding
+	forms        string // the value of [protocol.HeaderForms]
 	lastKey      string
 	lastRevision uint64
 	largeValue   int  // size of the value that follows this chunk, if it exceeds a chunk; otherwise 0
@@ -437,7 +438,8 @@ type chunkFormat struct {
 	noValues bool
 }
 
-// chunkOverhead is an upper bound for the size of a chunk's headers.
+// chunkOverhead is an upper bound for the size of a chunk's headers, apart from the forms of
+// several entries.
 const chunkOverhead = 512
 
 // chunkLimit returns the size of chunks for a NATS server that accepts messages of maxPayload
@@ -465,6 +467,7 @@ type chunker struct {
 
 	out   chunk           // the one that is being filled, without its data
 	buf   []byte          // its data
+	forms protocol.Forms  // of its entries
 	entry protocol.Change // the next one to encode; without a key if it has not been read yet
 }
 
@@ -512,10 +515,11 @@ func (c *chunker) encode() chunk {
 			return c.finish(true)
 		}
 		c.buf = appendEntry(c.buf, c.entry)
-		if n > 0 && len(c.buf) > c.limit {
+		if n > 0 && len(c.buf)+c.forms.SizeWith(c.entry.Form) > c.limit {
 			c.buf = c.buf[:n]
 			return c.finish(true)
 		}
+		c.forms.Add(c.entry.Form)
 		c.out.lastKey, c.out.lastRevision, c.out.hasTTL = c.entry.Key, c.entry.Revision, c.out.hasTTL || c.entry.TTL > 0
 		c.entry.Key = ""
 	}
@@ -524,7 +528,7 @@ func (c *chunker) encode() chunk {
 // finish returns the chunk that was being filled, and starts the next.
 func (c *chunker) finish(more bool) chunk {
 	out := c.out
-	out.data, out.encoding, out.more = c.buf, c.encoding, more
+	out.data, out.encoding, out.forms, out.more = c.buf, c.encoding, c.forms.Take(), more
 	c.out, c.buf = chunk{}, reusable(c.buf)
 	return out
 }

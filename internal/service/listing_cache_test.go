@@ -80,7 +80,7 @@ func (s *cachedStore) open(patterns string) (read func(n int)) {
 				next = source.encode()
 			}
 			s.sent += len(next.data)
-			for c, err := range next.encoding.Decode(next.data) {
+			for c, err := range (protocol.Chunk{Encoding: next.encoding}).Decode(next.data) {
 				if err != nil || len(want) == 0 || c.Key != want[0].Key || c.Revision != want[0].Revision || !bytes.Equal(c.Value, want[0].Value) {
 					s.t.Fatalf("%s at revision %d is not the next entry of the state; error: %v", c.Key, c.Revision, err)
 				}

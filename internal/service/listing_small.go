@@ -62,6 +62,6 @@ func (l *listings) replyIfSmall(ctx context.Context, q *listingRequest) bool {
 	if only.paused || only.more {
 		return false
 	}
-	header := l.header(q.caller, protocol.Chunk{Revision: state.Revision, Number: 1, Last: true, Encoding: q.encoding})
+	header := l.header(q.caller, protocol.Chunk{Revision: state.Revision, Number: 1, Last: true, Encoding: q.encoding, Forms: only.forms})
 	return l.responder.send(q.caller, header, only.data) == nil // otherwise serve explains the failure
 }

@@ -15,6 +15,7 @@ func replayChunks(store Store, q *listingRequest, through uint64, limit int) ite
 		if q.encoding == protocol.Binary {
 			out.encoding, add = protocol.Events, protocol.AppendEvent
 		}
+		var forms protocol.Forms
 		var stopped error
 		send := func(c chunk) error {
 			if !yield(&c) {
@@ -30,19 +31,21 @@ func replayChunks(store Store, q *listingRequest, through uint64, limit int) ite
 			} else {
 				longer = add(out.data, e)
 			}
-			if len(out.data) > 0 && (longer == nil || len(longer) > limit) {
+			if len(out.data) > 0 && (longer == nil || len(longer)+forms.SizeWith(e.Form) > limit) {
 				full := out
+				full.forms = forms.Take()
 				out.data, out.largeValue = reusable(out.data), 0
 				if err := send(full); err != nil {
 					return err
 				}
 				longer = add(out.data, e)
 			}
+			forms.Add(e.Form)
 			out.data, out.lastKey, out.lastRevision = longer, e.Key, e.Revision
 			return nil
 		})
 		if stopped == nil {
-			out.more, out.err = false, err
+			out.more, out.forms, out.err = false, forms.Take(), err
 			yield(&out)
 		}
 	}

@@ -96,9 +96,16 @@ func valuesOf(req *nats.Msg, header string) (values []string) {
 	return values
 }
 
-// authorOf returns the author that a request claims.
-func authorOf(req *nats.Msg) (keyhistory.Author, error) {
-	return protocol.ParseAuthor(valuesOf(req, protocol.HeaderAuthor))
+// author returns the author that a request claims, with its message. The store checks the message.
+func (h headers) author(req *nats.Msg) (keyhistory.Author, error) {
+	author, err := protocol.ParseAuthor(valuesOf(req, protocol.HeaderAuthor))
+	if err == nil {
+		err = h.read(protocol.HeaderMessage, "message", func(value string) bool {
+			author.Message = value
+			return true
+		})
+	}
+	return author, err
 }
 
 // minimum is the state that a stale read needs, from the header Kv-Min-Rev.
@@ -131,7 +138,16 @@ func (r *responder) parseWrite(req *nats.Msg, o *protocol.Operation, known []str
 	if o.IfRevision, err = h.revision(protocol.HeaderIfRev, "0 for a key that must not exist"); err != nil {
 		return "", err
 	}
-	if o.Purge, err = h.flag(protocol.HeaderPurge); err != nil {
+	if slices.Equal(h[protocol.HeaderPurge], []string{protocol.PurgeHistory}) {
+		o.Kind, o.Delete = protocol.OpPurgeHistory, false
+	} else if o.Purge, err = h.flag(protocol.HeaderPurge); err != nil {
+		return "", err
+	}
+	err = cmp.Or(
+		h.read(protocol.HeaderSetType, "of string, json or none", func(value string) bool { return o.Type.UnmarshalText([]byte(value)) == nil }),
+		h.read(protocol.HeaderSetSpelling, "spelling that you have read, or omit it", func(value string) bool { return o.Spelling.UnmarshalText([]byte(value)) == nil }),
+	)
+	if err != nil {
 		return "", err
 	}
 	err = h.read(protocol.HeaderTTL, protocol.TTLForm, func(value string) (ok bool) {
@@ -147,7 +163,7 @@ func (r *responder) parseWrite(req *nats.Msg, o *protocol.Operation, known []str
 	if err := o.CheckKeepTTL(); err != nil {
 		return "", err
 	}
-	if o.Author, err = authorOf(req); err != nil {
+	if o.Author, err = h.author(req); err != nil {
 		return "", err
 	}
 	if o.HasValue() {
@@ -157,14 +173,14 @@ func (r *responder) parseWrite(req *nats.Msg, o *protocol.Operation, known []str
 }
 
 func (r *responder) parseBatch(req *nats.Msg) (operations []protocol.Operation, requestID string, err error) {
-	h, err := headersOf(req, protocol.HeaderRequestID)
+	h, err := headersOf(req, protocol.HeaderRequestID, protocol.HeaderMessage)
 	if err != nil {
 		return nil, "", err
 	}
 	if requestID, err = h.requestID(); err != nil {
 		return nil, "", err
 	}
-	author, err := authorOf(req)
+	author, err := h.author(req)
 	if err != nil {
 		return nil, "", err
 	}

@@ -217,6 +217,7 @@ func (r *responder) answer(c caller, e protocol.Entry) {
 	if e.TTL > 0 {
 		header[protocol.HeaderTTL] = []string{shownTTL(e.TTL).String()}
 	}
+	protocol.SetForm(header, protocol.HeaderType, protocol.HeaderSpelling, e.Form)
 	if errors.Is(r.sendWithClock(c, header, e.Value), nats.ErrMaxPayload) {
 		r.fail(c, &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the value is %d bytes, more than this NATS server accepts", len(e.Value))})
 	}

@@ -43,7 +43,7 @@ func (f *getFlags) fromBackup(ctx context.Context, name, key string, read ReadBa
 			return connect.ExitCode(name, err, stderr)
 		}
 		for e := range keys {
-			return connect.ExitCode(name, f.print(stdout, key, nats.Entry{Value: e.Value, Revision: e.Revision, TTL: e.TTL}), stderr)
+			return connect.ExitCode(name, f.print(stdout, key, nats.Entry{Value: e.Value, Revision: e.Revision, TTL: e.TTL, Form: e.Form}), stderr)
 		}
 		fmt.Fprintf(stderr, "%s: there is no key %q in %s\n", name, f.Key, *f.Backup)
 		return cli.NotFound

@@ -8,6 +8,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/jsonline"
 )
 
@@ -45,6 +46,7 @@ type object struct {
 	Time         time.Time `json:"time,omitzero"`      // missing for a deletion that was only noticed later
 	Batch        string    `json:"batch,omitempty"`    // i/n for change i of n in a batch
 	Position     string    `json:"position,omitempty"` // for --from
+	form.Form
 }
 
 // jsonPrinter returns a function that prints an event as one line of JSON.
@@ -58,6 +60,7 @@ func jsonPrinter(w io.Writer) func(e *fanout.Event, position string) error {
 			PrevRevision: e.PrevRevision,
 			Time:         e.Time,
 			Position:     position,
+			Form:         e.Form,
 		}
 		if e.Op == fanout.Put {
 			if text := string(e.Value); utf8.ValidString(text) {

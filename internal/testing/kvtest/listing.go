@@ -135,7 +135,7 @@ func (t *ListReader) Next() (m *nats.Msg, c protocol.Chunk, failure *protocol.Er
 		t.k.T.Fatalf("message %d is chunk %+v with reply subject %q; chunk 1 was at revision %d", t.Chunks, c, m.Reply, t.Revision)
 	}
 	t.Revision, t.last = c.Revision, m
-	for change, err := range c.Encoding.Decode(m.Data) {
+	for change, err := range c.Decode(m.Data) {
 		if err != nil {
 			t.k.T.Fatal(err)
 		}

@@ -27,7 +27,7 @@ const unappliedHeader = "Watchcast-Unapplied"
 // relayedHeaders are the headers that a follower copies from the leader's response.
 var relayedHeaders = []string{
 	"Accept-Ranges", "Content-Length", "Content-Range", "Content-Type", "Etag",
-	ttlHeader, RevisionHeader, protocol.HeaderClock, protocol.HeaderForgotten,
+	ttlHeader, RevisionHeader, protocol.HeaderClock, protocol.HeaderForgotten, protocol.HeaderType, protocol.HeaderSpelling,
 }
 
 // The outcomes of a write that the leader may have applied. With [errors.Is], each matches any

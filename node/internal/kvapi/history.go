@@ -21,14 +21,19 @@ import (
 // in requests from clients.
 const verifiedHeader = "Watch-Author-Verified"
 
-// authorOf returns the author of a write: the authenticated user if there is one, and otherwise the
-// client's claim.
-func (h *Handler) authorOf(r *http.Request) (keyhistory.Author, error) {
+// authorOf returns the author of a write, with its message: the authenticated user if there is one,
+// and otherwise the client's claim.
+func (h *Handler) authorOf(r *http.Request) (author keyhistory.Author, err error) {
 	if user := rights.Of(r.Context()); user != nil && user.Name != "" {
-		return keyhistory.Author{Name: authorname.Clean(user.Name), Verified: true}, nil
+		author = keyhistory.Author{Name: authorname.Clean(user.Name), Verified: true}
+	} else {
+		author, err = protocol.ParseAuthor(r.Header.Values(protocol.HeaderAuthor))
+		author.Verified = h.forward == nil && author.Name != "" && r.Header.Get(verifiedHeader) == "true"
 	}
-	author, err := protocol.ParseAuthor(r.Header.Values(protocol.HeaderAuthor))
-	author.Verified = h.forward == nil && author.Name != "" && r.Header.Get(verifiedHeader) == "true"
+	if r.Header.Get(protocol.HeaderMessage) != "" {
+		err = badRequestf("the header %s applies only to requests over NATS; use ?message=TEXT", protocol.HeaderMessage)
+	}
+	author.Message = r.URL.Query().Get("message")
 	return author, err
 }
 

@@ -97,6 +97,8 @@ func TestKeepTTLAndUnchangedOverHTTP(t *testing.T) {
 	}{
 		{"PUT /v1/kv/k?ttl=1h", "", 200},
 		{"PUT /v1/kv/k?keep_ttl", "", 200},
+		{"PUT /v1/kv/expired?keep_ttl", "", 404},
+		{"POST /v1/batch", batch(`"op":"put","key":"expired","value":"","keep_ttl":true`), 404},
 		{"PUT /v1/kv/k?keep_ttl&ttl=1s", "", 400},
 		{"DELETE /v1/kv/k?keep_ttl", "", 400},
 		{"POST /v1/batch", batch(`"op":"unchanged","match":"app.>","since":%d`, revision), 200},

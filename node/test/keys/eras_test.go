@@ -92,7 +92,7 @@ func TestKeepTTLAndUnchangedInProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	before, _ := n.Get(ctx, "app.lease")
-	ops := []node.Op{node.OpUnchanged("app.", listed), node.OpPut("app.lease", nil, node.KeepTTL()), node.OpPut("app.new", nil, node.KeepTTL())}
+	ops := []node.Op{node.OpUnchanged("app.", listed), node.OpPut("app.lease", nil, node.KeepTTL()), node.OpPut("app.new", nil, node.KeepTTL(), node.IfRevision(0))}
 	if _, err := n.Batch(ctx, ops); err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func TestKeepTTLAndUnchangedInProcess(t *testing.T) {
 			t.Errorf("%s expires at %v (%v), want %v", key, e.Expires, err, want)
 		}
 	}
-	if _, err := n.Batch(ctx, ops); !errors.Is(err, fsm.ErrConflict) {
+	if _, err := n.Batch(ctx, ops[:2]); !errors.Is(err, fsm.ErrConflict) {
 		t.Errorf("after a permanent key was created, the batch returned %v, want ErrConflict", err)
 	}
 }

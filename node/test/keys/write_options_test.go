@@ -1,6 +1,8 @@
 package keys_test
 
 import (
+	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -40,6 +42,9 @@ func TestGoClientKeepsTTL(t *testing.T) {
 			return c.Import(ctx, func(yield func(nats.Operation, error) bool) { yield(keep, nil) }, nil)
 		},
 	} {
+		if _, err := put(); !errors.Is(err, nats.ErrNotFound) || !strings.Contains(err.Error(), "to create the key") {
+			t.Errorf("%s of a missing key returned %v, want ErrNotFound with advice", name, err)
+		}
 		for _, ttl := range []time.Duration{time.Hour, 0} {
 			_, err := c.Put(ctx, "k", []byte("old"), nats.TTL(ttl))
 			if _, kept := put(); err != nil || kept != nil {
@@ -48,6 +53,9 @@ func TestGoClientKeepsTTL(t *testing.T) {
 			if e, err := c.Get(ctx, "k"); err != nil || len(e.Value) > 0 || e.TTL > ttl || e.TTL < ttl/2 {
 				t.Errorf("after %s, the key is %+v, %v; want it empty, with a TTL of about %v", name, e, err, ttl)
 			}
+		}
+		if _, err := c.Delete(ctx, "k"); err != nil {
+			t.Fatal(err)
 		}
 	}
 	_, err := c.Put(ctx, "k", nil, nats.KeepTTL(), nats.TTL(time.Hour))

@@ -19,6 +19,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
@@ -62,8 +63,11 @@ func TestFormatFollowsTheMembers(t *testing.T) {
 		}
 	}
 	wantFormat("at the start", previous)
-	_, err := leader.Put(ctx, "k", nil, node.KeepTTL())
+	_, err := leader.Put(ctx, "k", []byte("8080"), node.WithType(nats.TypeString))
 	errstest.OneLine(t, err, fsm.ErrOldFormat, "once all members are upgraded")
+	if _, err := leader.Put(ctx, "k", []byte("db1"), node.WithType(nats.TypeString)); err != nil {
+		t.Errorf("a type that changes nothing for a reader was rejected: %v", err)
+	}
 
 	older, _ := clustertest.BackupOf(t, leader)
 	newer, _ := clustertest.BackupOf(t, clustertest.StartReady(t, clustertest.SingleInMemory(t)))

@@ -1,0 +1,95 @@
+package fsm
+
+import (
+	"fmt"
+	"unique"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/watchcast/watchcast/internal/authorname"
+	"github.com/watchcast/watchcast/internal/form"
+)
+
+// labels are the author and the form of an [Entry]. Many entries have the same ones, so they are
+// interned, and take one pointer in all. The zero value is anonymous and has no form.
+type labels unique.Handle[labelValues]
+
+type labelValues struct {
+	author Author
+	form   form.Form
+}
+
+func newLabels(a Author, f form.Form) labels {
+	if a.Name == "" {
+		a.Verified = false
+	}
+	if v := (labelValues{a, f}); v != (labelValues{}) {
+		return labels(unique.Make(v))
+	}
+	return labels{}
+}
+
+func (l labels) values() labelValues {
+	if l == (labels{}) {
+		return labelValues{}
+	}
+	return unique.Handle[labelValues](l).Value()
+}
+
+func (l labels) author() Author { return l.values().author }
+
+func (l labels) form() form.Form { return l.values().form }
+
+func (l labels) withForm(f form.Form) labels {
+	if l.form() == f {
+		return l
+	}
+	return newLabels(l.author(), f)
+}
+
+// form reads a field that holds a packed form.
+func (f *fields) form() form.Form {
+	unpacked, err := form.Unpack(f.notZero())
+	if f.err == nil {
+		f.err = err
+	}
+	return unpacked
+}
+
+// message reads a field that holds the text of a message.
+func (f *fields) message() string {
+	text := f.bytes()
+	if f.err == nil && (len(text) == 0 || len(text) > authorname.MaxMessageBytes) {
+		f.err = fmt.Errorf("its message is %d bytes; it must be 1 to %d", len(text), authorname.MaxMessageBytes)
+	}
+	return string(text)
+}
+
+// appendMessage appends a message to a record of a snapshot. Thousands of keys can share one, so only
+// its first use has the text, in the field first. Later ones have its number, from 1, in the next.
+func (w *snapshotWriter) appendMessage(dst []byte, first protowire.Number, message string) []byte {
+	if message == "" {
+		return dst
+	}
+	if number, ok := w.messages[message]; ok {
+		return appendUint(dst, first+1, number)
+	}
+	w.messages[message] = uint64(len(w.messages) + 1)
+	return appendBytes(dst, first, message)
+}
+
+// message is the inverse of [snapshotWriter.appendMessage], for either of its fields.
+func (r *snapshotReader) message(f *fields, first protowire.Number) string {
+	if f.num == first {
+		r.messages = append(r.messages, f.message())
+		return r.messages[len(r.messages)-1]
+	}
+	number := f.notZero()
+	if f.err == nil && (number > uint64(len(r.messages)) || f.seen.has(first)) {
+		f.err = fmt.Errorf("message %d is unknown, or not the only one", number)
+	}
+	if f.err != nil {
+		return ""
+	}
+	return r.messages[number-1]
+}
