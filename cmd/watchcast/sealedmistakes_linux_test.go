@@ -149,3 +149,30 @@ func TestPutRejectsWhatSealingWouldHide(t *testing.T) {
 	clitest.Put(t, v.node, "app.pin", `"482913"`)
 	v.expect(v.run(cli.Usage, "put", "app.pin", "771204", "--seal", v.public), "from a quoted string to a number", "771204")
 }
+
+// TestRejectionWithAnIdentityNamesTheKey: a report withholds the cause, but names are not secret.
+func TestRejectionWithAnIdentityNamesTheKey(t *testing.T) {
+	t.Parallel()
+	v := newVault(t)
+	v.seal("shop.password", secret)
+	clitest.Put(t, v.node, "shop.port", "null")
+	template := clitest.TempFile(t, "template", `{{ key "password" }}{{ range keys "*" }}{{ int .Value }}{{ end }}`)
+	for prefix, args := range map[string][]string{
+		"check":    {"sync", v.dir + "/shop.env", "--check", "false"},
+		"format":   {"sync", v.dir + "/shop.toml", "--typed"},
+		"template": {"sync", v.dir + "/shop.conf", "--template", template},
+		"program":  {"run", "--", "false"},
+	} {
+		c := v.start(args[0], append([]string{"--identity", v.identity, "--report", prefix, "shop.>"}, args[1:]...)...)
+		var verdict string
+		c.Await("the rejection is reported", func() bool {
+			rollout := v.start("rollout", prefix)
+			rollout.Wait()
+			verdict = rollout.Stdout.String()
+			return strings.Contains(verdict, "failing")
+		})
+		v.expect(verdict, "shop.port", secret)
+		c.Cancel()
+		c.Wait()
+	}
+}

@@ -3,6 +3,7 @@
 package atomicfile
 
 import (
+	"errors"
 	"io/fs"
 	"os"
 )
@@ -13,3 +14,6 @@ func OwnerOf(fs.FileInfo) *Owner { return nil }
 func copyAccess(file *os.File, _ string, old fs.FileInfo) error { return file.Chmod(old.Mode().Perm()) }
 
 func lock(*os.File) bool { return false }
+
+// TryLock is not supported on this system.
+func TryLock(*os.File) error { return errors.ErrUnsupported }

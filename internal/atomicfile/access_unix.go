@@ -66,3 +66,12 @@ func lock(dir *os.File) bool {
 		}
 	}
 }
+
+// TryLock locks a file until it is closed. It returns [ErrLocked] if another process has locked it.
+func TryLock(file *os.File) error {
+	err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return ErrLocked
+	}
+	return err
+}

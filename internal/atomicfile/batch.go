@@ -79,7 +79,23 @@ func stageAll(ctx context.Context, dir string, files []File, temp func(path stri
 	if err == nil {
 		defer self.Close()
 	}
-	together, workers := err == nil && canSyncTogether(self, len(files)), min(parallelWrites, len(files))
+	if err == nil && canSyncTogether(self, len(files)) {
+		if err := stageEach(ctx, dir, files, temp, pending, true); err != nil || syncFileSystem(self) == nil {
+			return err
+		}
+		// The error may belong to any file in the file system. Only an fsync tells, and only through the
+		// descriptor that wrote the data, so the files are written again.
+		for _, p := range pending {
+			p.Discard()
+		}
+		clear(pending)
+	}
+	return stageEach(ctx, dir, files, temp, pending, false)
+}
+
+// stageEach writes the temporary files, and syncs each unless the caller will sync them together.
+func stageEach(ctx context.Context, dir string, files []File, temp func(path string) string, pending []*Pending, together bool) error {
+	workers := min(parallelWrites, len(files))
 	if together {
 		workers = 2 // more would only wait for the directory's lock
 	}
@@ -96,10 +112,7 @@ func stageAll(ctx context.Context, dir string, files []File, temp func(path stri
 		})
 	}
 	wg.Wait()
-	if err := cmp.Or(errs...); err != nil || !together {
-		return err
-	}
-	return pathError("write in", dir, syncFileSystem(self))
+	return cmp.Or(errs...)
 }
 
 // stage writes and closes the temporary file for f, and syncs it unless the caller will.

@@ -31,6 +31,9 @@ type Dir struct {
 	locked bool     // false if the file system cannot lock directories
 }
 
+// ErrLocked is returned by [TryLock].
+var ErrLocked = errors.New("another process has locked the file")
+
 // Lock opens a directory and waits for its lock.
 func Lock(path string) (*Dir, error) {
 	root, err := os.OpenRoot(path)

@@ -58,8 +58,8 @@ func hasFewerUnwritten(limit int64) bool {
 	return limit > 0
 }
 
-// syncFileSystem writes everything in the file system of dir to its disk. It reports the write
-// errors since dir was opened.
+// syncFileSystem writes everything in the file system of dir to its disk. It also reports the
+// write errors of other programs.
 var syncFileSystem = func(dir *os.File) error {
 	if err := unix.Syncfs(int(dir.Fd())); err != nil {
 		return err

@@ -62,3 +62,19 @@ func TestManyFilesAreSyncedBeforeAnyRename(t *testing.T) {
 		}
 	}
 }
+
+// A sync of the file system also reports a bad sector under another program's file.
+func TestOnlyOwnWriteErrorsCount(t *testing.T) {
+	defer func(info string, all func(*os.File) error) { memoryInfo, syncFileSystem = info, all }(memoryInfo, syncFileSystem)
+	memoryInfo, syncFileSystem = filepath.Join(t.TempDir(), "meminfo"), func(*os.File) error { return syscall.EIO }
+	must(t, os.WriteFile(memoryInfo, []byte("\nDirty: 0 kB\nWriteback: 0 kB\n"), 0o600))
+	var files []File
+	for i := range minShared {
+		files = append(files, File{Name: fmt.Sprint(i, ".conf"), Data: []byte("new"), Mode: 0o600})
+	}
+	dir := t.TempDir()
+	must(t, Replace(t.Context(), dir, files, nil, RandomTemp))
+	if left, _ := os.ReadDir(dir); len(left) != minShared || content(filepath.Join(dir, "0.conf")) != "new" {
+		t.Errorf("the directory has %d files, want %d", len(left), minShared)
+	}
+}

@@ -38,6 +38,8 @@
 //     repaired while the keys are stale.
 //   - In a directory, only listed files are replaced or deleted. A single file that may be
 //     hand-written is saved first (originals.go).
+//   - Of two running processes with one target, only one repairs it, and a single file takes no
+//     other content from the second (claim.go).
 //
 // # Goroutines
 //

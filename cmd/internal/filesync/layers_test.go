@@ -57,3 +57,14 @@ func TestLayersInTemplatesAndErrors(t *testing.T) {
 		}
 	}
 }
+
+func TestEmptyLayerIsNamed(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "shared.a", "1")
+	clitest.Put(t, n, "shop.a", "2")
+	code, output := syncOnce(t, n, "shared.>", "shpo.>", "shop.>", t.TempDir())
+	if code != cli.OK || !strings.Contains(output, `no key matches the layer "shpo.>"`) || strings.Count(output, "the layer") != 1 {
+		t.Errorf("exit code %d: %s", code, output)
+	}
+}

@@ -2,6 +2,9 @@ package filesync
 
 import (
 	"context"
+	"errors"
+	"io/fs"
+	"os"
 	"reflect"
 	"slices"
 	"time"
@@ -18,11 +21,13 @@ const repairWindow = 10 * time.Minute
 // A repair guesses that the change was a mistake. But an operator edits a file on purpose when the
 // store is down, so nothing is repaired while the keys are stale. And a program, the check or the
 // command may rewrite a file each time it is written, so a repair that did not last is not
-// repeated. A wrong guess therefore costs one run of the command.
+// repeated. A wrong guess therefore costs one run of the command. A missing file is restored every
+// time, but then without the check and the command, which may be what removes it.
 type repairer struct {
 	stale  func() bool
 	warn   func(format string, args ...any)
-	always bool // there is no command or check that a repair could run in a loop
+	always bool   // there is no command or check that a repair could run in a loop
+	claim  *claim // nil with --once
 
 	access map[string]access // by file name, so that it still applies after a link has moved
 
@@ -52,7 +57,7 @@ func newRepairer(stale func() bool, warn func(format string, args ...any)) *repa
 // selectRepairs returns the drifted files that may be repaired now, and warns about the others
 // once.
 func (r *repairer) selectRepairs(drifted []string) (paths []string) {
-	drifted = slices.DeleteFunc(drifted, func(path string) bool { return r.left[path] })
+	drifted = slices.DeleteFunc(drifted, func(path string) bool { return r.isLeft(path) })
 	if r.stale() {
 		if len(drifted) > 0 && !r.warnedStale {
 			r.warnedStale = true
@@ -63,7 +68,7 @@ func (r *repairer) selectRepairs(drifted []string) (paths []string) {
 	r.warnedStale = false
 	var again []string
 	for _, path := range drifted {
-		if at, ok := r.repaired[path]; ok && !r.always && time.Since(at) < repairWindow {
+		if r.isRepeated(path) && !isMissing(path) {
 			r.left[path], again = true, append(again, path)
 		} else {
 			paths = append(paths, path)
@@ -75,8 +80,21 @@ func (r *repairer) selectRepairs(drifted []string) (paths []string) {
 	return paths
 }
 
+// isRepeated reports whether another repair of a file could run the check or the command in a loop.
+func (r *repairer) isRepeated(path string) bool {
+	at, ok := r.repaired[path]
+	return ok && !r.always && time.Since(at) < repairWindow
+}
+
+func (r *repairer) isLeft(path string) bool { return r.left[path] && !isMissing(path) }
+
+func isMissing(path string) bool {
+	_, err := os.Lstat(path)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
 // ignores reports whether drift of a file is known not to cause a repair.
-func (r *repairer) ignores(path string) bool { return r.left[path] || r.stale() }
+func (r *repairer) ignores(path string) bool { return r.isLeft(path) || r.stale() }
 
 // apply makes an update together with those repairs that are permitted. It returns the number of
 // files that it has written.
@@ -86,18 +104,24 @@ func (r *repairer) apply(ctx context.Context, dir *atomicfile.Dir, c *checker, u
 		drifted = append(drifted, dir.Path(f.Name))
 	}
 	drifted = r.selectRepairs(drifted)
+	if len(drifted) > 0 {
+		if rival := r.claim.take(dir, u.file); rival != nil {
+			return 0, rival
+		}
+	}
 	if len(drifted) > 0 && !r.retrying {
 		r.warn("restoring %s, which something else has changed or deleted", firstOf(drifted))
 	}
 	r.retrying = len(drifted) > 0
-	permitted := make(map[string]bool)
+	permitted, repeated := make(map[string]bool), len(u.write)+len(u.gone) == 0
 	for _, path := range drifted {
-		permitted[path] = true
+		permitted[path], repeated = true, repeated && r.isRepeated(path)
 	}
-	runsAnyway := (len(u.write)+len(u.gone) > 0 || r.commandFailed) && !r.stale()
+	if repeated { // the content has passed the check, and the command has seen it
+		c, u.marks = nil, false
+	}
 	for _, f := range repairs {
-		// A command that runs anyway should find all its files.
-		if permitted[dir.Path(f.Name)] || runsAnyway && !dir.Exists(f.Name) {
+		if permitted[dir.Path(f.Name)] {
 			u.write = append(u.write, f)
 		}
 	}

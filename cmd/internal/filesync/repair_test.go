@@ -94,20 +94,47 @@ func TestSyncRepairsDrift(t *testing.T) {
 // TestSyncRepairsOnlyOnce: a file that is rewritten after each reload causes one extra reload, and
 // still follows its key.
 func TestSyncRepairsOnlyOnce(t *testing.T) {
-	for name, command := range map[string]string{"edited": `printf edited >> "$1"`, "moved": `mv "$1" "$1.moved"`} {
-		t.Run(name, func(t *testing.T) {
-			eachTarget(t, func(t *testing.T, r *repairTest) {
-				r.start(t, `cp "$1" "$0.seen"; `+command)
-				for i, want := range []string{"first", "second"} {
-					clitest.Put(t, r.node, "app.a", want)
-					r.Await("sync leaves the file alone", func() bool { return strings.Count(r.Stderr.String(), "alone until") > i })
-					if seen := clitest.ReadFile(filepath.Join(r.dir, "runs.seen")); r.runs() != 2+i || !strings.Contains(seen, want) {
-						t.Fatalf("the command ran %d times, and last saw %q; want %d times and %q", r.runs(), seen, 2+i, want)
-					}
-				}
-			})
-		})
-	}
+	eachTarget(t, func(t *testing.T, r *repairTest) {
+		r.start(t, `cp "$1" "$0.seen"; printf edited >> "$1"`)
+		for i, want := range []string{"first", "second"} {
+			clitest.Put(t, r.node, "app.a", want)
+			r.Await("sync leaves the file alone", func() bool { return strings.Count(r.Stderr.String(), "alone until") > i })
+			if seen := clitest.ReadFile(filepath.Join(r.dir, "runs.seen")); r.runs() != 2+i || !strings.Contains(seen, want) {
+				t.Fatalf("the command ran %d times, and last saw %q; want %d times and %q", r.runs(), seen, 2+i, want)
+			}
+		}
+	})
+}
+
+// TestMissingFileIsAlwaysRestored: that includes a file that the command removes, which must not run
+// it in a loop, and one whose edit was left alone.
+func TestMissingFileIsAlwaysRestored(t *testing.T) {
+	eachTarget(t, func(t *testing.T, r *repairTest) {
+		restored := func() bool { return strings.Contains(clitest.ReadFile(r.file), "first") }
+		r.start(t, `rm "$1"`)
+		r.awaitRuns(2)
+		r.Await("the file is restored after the second run", restored)
+		r.edit(t)
+		r.AwaitStderr("alone until")
+		must(t, os.Remove(r.file))
+		r.Await("the edited file is restored after its deletion", restored)
+		if r.runs() != 2 {
+			t.Errorf("the command ran %d times, want 2", r.runs())
+		}
+	})
+}
+
+func TestMissingFileIsRestoredWhileTheKeysAreRejected(t *testing.T) {
+	t.Parallel()
+	n, file := clitest.StartNode(t), filepath.Join(t.TempDir(), "app.env")
+	clitest.Put(t, n, "app.a", "good")
+	s := startSync(t, n.NATSURL(), "app.>", file, "--check", "! grep -q bad {}")
+	s.AwaitStderr("written")
+	clitest.Put(t, n, "app.a", "bad")
+	s.AwaitStderr("rejected")
+	must(t, os.Remove(file))
+	s.Await("the last good keys are back", func() bool { return strings.Contains(clitest.ReadFile(file), "A=good") })
+	s.Stop()
 }
 
 func TestSyncWithoutCommandAlwaysRepairs(t *testing.T) {
@@ -138,17 +165,18 @@ func TestRetriedCommandFindsItsFile(t *testing.T) {
 func TestRepairIsPermittedAgainAfterTenMinutes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRepairer(func() bool { return false }, t.Logf)
-		r.repaired["early"], r.repaired["late"] = time.Now(), time.Now()
+		early, late := clitest.TempFile(t, "early", ""), clitest.TempFile(t, "late", "")
+		r.repaired[early], r.repaired[late] = time.Now(), time.Now()
 		time.Sleep(10*time.Minute - time.Second)
-		r.selectRepairs([]string{"early"})
+		r.selectRepairs([]string{early})
 		time.Sleep(time.Second)
-		if got := r.selectRepairs([]string{"early", "late"}); !slices.Equal(got, []string{"late"}) {
+		if got := r.selectRepairs([]string{early, late}); !slices.Equal(got, []string{late}) {
 			t.Errorf("files that may be repaired = %q, want only the one that changed after ten minutes", got)
 		}
 	})
 }
 
-// A change of another key keeps an edited file that is left alone, but restores a deleted one.
+// A change of another key keeps an edited file that is left alone.
 func TestSyncLeavesFilesAloneOneByOne(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
@@ -156,7 +184,7 @@ func TestSyncLeavesFilesAloneOneByOne(t *testing.T) {
 		clitest.Put(t, n, key, "1")
 	}
 	s := startSync(t, n.NATSURL(), "app.>", dir, "--", "sh", "-c", `cd "$0"; grep -q 2 c || { printf edited > a; rm -f b; }`, dir)
-	s.AwaitStderr("and 1 more alone until")
+	s.AwaitStderr("a alone until")
 	clitest.Put(t, n, "app.c", "2")
 	s.Await("only the edit is kept", func() bool { return files(t, dir) == "a=edited b=1 c=2 " })
 	s.Stop()
@@ -246,22 +274,15 @@ func TestRestoredDirectoryKeepsItsAccess(t *testing.T) {
 
 // TestWrongFileIsFailing: sync does not repair a file twice, and reports that until it is right.
 func TestWrongFileIsFailing(t *testing.T) {
-	for name, damage := range map[string]func(*repairTest, *testing.T){
-		"edited":  (*repairTest).edit,
-		"deleted": func(r *repairTest, t *testing.T) { must(t, os.Remove(r.file)) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			eachTarget(t, func(t *testing.T, r *repairTest) {
-				r.args = append(r.args, "--report", "status")
-				r.start(t, "true")
-				good := clitest.ReadFile(r.file)
-				damage(r, t)
-				r.awaitRuns(2)
-				damage(r, t)
-				r.awaitReport(t, "again after it was restored")
-				must(t, atomicfile.WriteFile(r.file, []byte(good), 0o600))
-				r.awaitReport(t, "1 of 1")
-			})
-		})
-	}
+	eachTarget(t, func(t *testing.T, r *repairTest) {
+		r.args = append(r.args, "--report", "status")
+		r.start(t, "true")
+		good := clitest.ReadFile(r.file)
+		r.edit(t)
+		r.awaitRuns(2)
+		r.edit(t)
+		r.awaitReport(t, "again after it was restored")
+		must(t, atomicfile.WriteFile(r.file, []byte(good), 0o600))
+		r.awaitReport(t, "1 of 1")
+	})
 }

@@ -22,6 +22,7 @@ const (
 	dueMark      = "due"      // files have changed, and the command has not succeeded since
 	undoFile     = "undo"     // the last good files, while unchecked ones are in place
 	rejectedMark = "rejected" // the digest of the last update that failed the check
+	writerLock   = "writer"   // locked by the running sync that writes the target; see claim
 	savedCopy    = "saved"    // of a single file: its content before sync first replaced it
 )
 

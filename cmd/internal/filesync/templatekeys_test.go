@@ -3,6 +3,7 @@ package filesync
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -82,5 +83,29 @@ func TestNestedKeysAreLinear(t *testing.T) {
 	}
 	if few, many := allocations(50), allocations(400); many > 2*8*few {
 		t.Errorf("rendering took %v allocations for 50 services, and %v for 400", few, many)
+	}
+}
+
+// Templates from Consul and etcd separate names with slashes, which import has turned into dots.
+func TestTemplateNamesWithSlashes(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	for key, value := range map[string]string{"db.host": "db1", "a/b": "slash", "a.b": "dot"} {
+		clitest.Put(t, n, "app."+key, value)
+	}
+	for action, want := range map[string]string{
+		`key "db/host" "default"`:                 "db1",
+		`key "/db/host"`:                          "db1",
+		`key "a/b"`:                               "slash",
+		`key "db/port" "default"`:                 "default",
+		`range keys "db/*" }}<{{ .Name }}>{{ end`: "<host>",
+		`key "app/db/host" "default"`:             `write "db.host" instead of "app/db/host"`,
+		`range keys "/app/db/*" }}{{ end`:         `write "db.*" instead of`,
+	} {
+		file := filepath.Join(t.TempDir(), "out")
+		_, output := syncOnce(t, n, "app.>", file, "--template", clitest.TempFile(t, "t", "{{ "+action+" }}"))
+		if got := clitest.ReadFile(file); got != want && !(strings.HasPrefix(want, "write") && strings.Contains(output, want)) {
+			t.Errorf("%s renders %q, want %s; %s", action, got, want, output)
+		}
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/lastgood"
-	"github.com/watchcast/watchcast/internal/private"
 )
 
 // Keys are a state of the keys that match a pattern, or of layers.
@@ -50,7 +49,7 @@ func Short(scope lastgood.Scope, key string) string {
 
 // Entries returns the keys in s for a [keyfile.Codec].
 func Entries(scope lastgood.Scope, s *fanout.State) []keyfile.Entry {
-	all, hooks := make([]keyfile.Entry, 0, s.Len()), fanout.Internal(private.Key{})
+	all := make([]keyfile.Entry, 0, s.Len())
 	for e := range s.All() {
 		all = append(all, keyfile.Entry{Key: Short(scope, e.Key), Value: e.Value, Form: e.Form, Layer: hooks.Layer(e), Stored: s.StoredKey(e.Key)})
 	}

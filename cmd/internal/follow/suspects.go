@@ -9,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/sealing"
 )
 
 // Suspects lists up to shown stored keys that differ from the last good state, newest first. Without
@@ -20,7 +21,7 @@ func Suspects(good, rejected *fanout.State, shown int) string {
 	}
 	var changed []*fanout.Event
 	for e := range rejected.All() {
-		if old, ok := good.Get(e.Key); !ok || !bytes.Equal(old, e.Value) {
+		if old := good.Entry(e.Key); old == nil || old.Form != e.Form || !bytes.Equal(old.Value, e.Value) {
 			changed = append(changed, e)
 		}
 	}
@@ -45,11 +46,12 @@ func Suspects(good, rejected *fanout.State, shown int) string {
 	return label + strings.Join(names, ", ")
 }
 
-// Blame adds the likely cause to the error of a program or a check that has failed with layers. Such
-// a program sees only merged names, so it cannot say which layer to correct.
-func Blame(scope lastgood.Scope, good, rejected *fanout.State, err error) error {
-	if !scope.Layered {
+// Blame adds the likely cause to an error that cannot name it. With layers, a program or a check
+// sees only merged names, so it cannot say which layer to correct. With sealed values, a report
+// omits what it has said.
+func (k *Source) Blame(good, rejected *fanout.State, err error) error {
+	if !k.Scope.Layered && !k.opened {
 		return err
 	}
-	return fmt.Errorf("%s; %w", Suspects(good, rejected, 1), err) // first, because a report cuts a long reason
+	return fmt.Errorf("%s; %s", Suspects(good, rejected, 1), sealing.Reason(err)) // first, because a report cuts a long reason
 }

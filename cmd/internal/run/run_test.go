@@ -2,6 +2,7 @@ package run
 
 import (
 	"bytes"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/child"
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/rollout"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 )
@@ -171,5 +173,40 @@ func TestRunTyped(t *testing.T) {
 		if code := c.Wait(); code != cli.OK || c.Stdout.String() != want {
 			t.Errorf("%s: exit code %d, printed %q; want %q", flags, code, c.Stdout, want)
 		}
+	}
+}
+
+// TestLockDoesNotRestartRun: the program also stays current for rollout, and the cache file gets no
+// lock.
+func TestLockDoesNotRestartRun(t *testing.T) {
+	t.Parallel()
+	n, cache := clitest.StartNode(t), filepath.Join(t.TempDir(), "keys")
+	clitest.Put(t, n, "shop.db.lock.timeout", "5")
+	lock := func(name string) *clitest.Command {
+		c := clitest.StartReading(t, Lock, nil, n.NATSURL(), name, "--ttl", "1h", "--", "sh", "-c", "echo held; exec sleep 600")
+		c.Await("the lock is held", func() bool { return c.Stdout.String() != "" })
+		return c
+	}
+	first := lock("shop.jobs")
+	c := clitest.StartReading(t, Run, nil, n.NATSURL(), "shop.>", "--report", "status", "--cache", cache, "--",
+		"sh", "-c", "env | grep -E '^(DB|JOBS|MAIL)_LOCK_'; exec sleep 600")
+	awaitCurrent := func() {
+		c.Await("rollout succeeds", func() bool {
+			return rollout.Rollout(t.Context(), []string{"-s", n.NATSURL(), "status", "--expect", "1"}, io.Discard, io.Discard) == cli.OK
+		})
+	}
+	awaitCurrent()
+	second := lock("shop.mail")
+	awaitCurrent()
+	first.Cancel()
+	first.Wait()
+	awaitCurrent()
+	c.Await("the keys are saved", func() bool { return clitest.ReadFile(cache) != "" })
+	for _, c := range []*clitest.Command{c, second} {
+		c.Cancel()
+		c.Wait()
+	}
+	if got, saved := c.Stdout.String(), clitest.ReadFile(cache); got != "DB_LOCK_TIMEOUT=5\n" || strings.Count(saved, ".lock.") != 1 {
+		t.Errorf("the program printed %q, and the cache file has %s", got, saved)
 	}
 }

@@ -1,0 +1,120 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/private"
+	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/nats"
+)
+
+var hooks = fanout.Internal(private.Key{})
+
+// maxLookups is how many keys are listed one by one. For more, one list of each pattern is cheaper.
+const maxLookups = 16
+
+// lockFilter removes the keys of locks from successive states. Only its TTL distinguishes such a key
+// from a setting such as db.lock.timeout, and events carry none, so the filter lists each version of
+// a key with such a name once.
+type lockFilter struct {
+	scope   lastgood.Scope
+	seen    *fanout.State
+	unknown map[string]*fanout.Event // named like a lock and not listed yet, by stored key
+	locks   map[string]*fanout.Event // by stored key
+}
+
+func newLockFilter(scope lastgood.Scope) *lockFilter {
+	return &lockFilter{scope: scope, unknown: make(map[string]*fanout.Event), locks: make(map[string]*fanout.Event)}
+}
+
+// apply returns keys without those of locks. After an error, they may still include some.
+func (f *lockFilter) apply(ctx context.Context, session *connect.Session, keys *Keys) (_ *Keys, err error) {
+	if keys.Saved.IsZero() { // run saves no locks in its cache file
+		f.advance(keys.State)
+		err = f.lookUp(ctx, session, keys.Confirmed)
+	}
+	filtered := *keys
+	filtered.WithLocks = keys.State
+	if len(f.locks) > 0 {
+		filtered.State = hooks.Without(keys.State, slices.Collect(maps.Values(f.locks)))
+	}
+	return &filtered, err
+}
+
+// advance finds the keys of s that have changed and are named like a lock.
+func (f *lockFilter) advance(s *fanout.State) {
+	const anyTTL = time.Second
+	for old, e := range hooks.Diff(f.seen, s) {
+		if old != nil {
+			key := f.seen.StoredKey(old.Key)
+			delete(f.unknown, key)
+			delete(f.locks, key)
+		}
+		if e == nil {
+			continue
+		}
+		if key := s.StoredKey(e.Key); keyfile.IsUnwantedLock(f.scope.Patterns[hooks.Layer(e)], key, anyTTL) {
+			f.unknown[key] = e
+		}
+	}
+	f.seen = s
+}
+
+// lookUp decides which of the unknown keys are locks. One that is already gone counts as a released
+// lock, and its deletion is about to arrive anyway.
+func (f *lockFilter) lookUp(ctx context.Context, session *connect.Session, fromLeader bool) error {
+	var patterns []string
+	for key := range f.unknown {
+		patterns = append(patterns, fanout.SubjectForm(key))
+	}
+	if len(patterns) > maxLookups {
+		patterns = f.scope.Patterns
+	}
+	internal := nats.Internal(private.Key{})
+	options := []nats.ReadOption{internal.WithoutValues()}
+	if !fromLeader {
+		options = append(options, nats.StaleRead(0), internal.WithTTLs())
+	}
+	for _, pattern := range patterns {
+		list, err := session.List(ctx, pattern, options...)
+		if err != nil {
+			return err
+		}
+		for c, err := range list.All() {
+			if err != nil {
+				return err
+			}
+			if c.TTL == 0 {
+				delete(f.unknown, c.Key)
+			}
+		}
+	}
+	maps.Copy(f.locks, f.unknown)
+	clear(f.unknown)
+	return nil
+}
+
+// withoutLocks returns the latest keys without those of locks. It waits out an outage, like the
+// change itself if that had come a moment later. Unless it can, it keeps the keys in doubt, because
+// a missing setting does more harm than an extra one.
+func (k *Source) withoutLocks(ctx context.Context, latest func() *Keys) *Keys {
+	for {
+		keys, err := k.locks.apply(ctx, k.session.Load(), latest())
+		if errors.Is(err, nats.ErrUnavailable) && timing.Sleep(ctx, lastgood.RetryPause) {
+			continue
+		}
+		if err != nil && ctx.Err() == nil {
+			k.reporter.WarnOnce(fmt.Sprintf("cannot tell the keys of locks from settings, so they are included: %v", err))
+		}
+		return keys
+	}
+}
