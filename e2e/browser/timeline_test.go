@@ -55,10 +55,10 @@ func TestUndoABadImport(t *testing.T) {
 	awaitText(t, ctx, "#timeline article", "and 190 more")
 	visit(t, ctx, "#keys/shop.")
 	do(t, ctx, click(`nav a[href="#history"]`))
-	awaitText(t, ctx, "#timeline article", "putshop.a"+markup+"deleteshop.b")
+	awaitText(t, ctx, "#timeline article", "putshop.a-good\n+"+markup+"\ndeleteshop.b-good\n")
 	awaitText(t, ctx, "#timeline article", "and 193 more")
 	awaitText(t, ctx, "#timeline article", "may include an import that ended just before")
-	do(t, ctx, click("#timeline article:first-child button"))
+	do(t, ctx, click("#timeline article:first-child .revert"))
 	awaitText(t, ctx, "#plan-diff", "restore shop.a\n-"+markup+"\n+good\nrestore shop.b\n+good\ndelete shop.new.0\n-bad\n")
 	awaitText(t, ctx, "#plan-note", "not restored: shop.secret")
 	wantStored(t, n, "shop.a", markup)
@@ -79,6 +79,42 @@ func TestUndoABadImport(t *testing.T) {
 	}
 }
 
+// TestUndoOneRevision: later revisions stay, even if another key has lost versions since.
+func TestUndoOneRevision(t *testing.T) {
+	n, ctx := open(t)
+	for _, key := range []string{"shop.a", "shop.b", "shop.busy"} {
+		putBy(t, n, key, "good", "ann")
+	}
+	importInParts(t, n, []nats.Operation{{Key: "shop.a", Value: []byte("bad")}, {Key: "shop.b", Delete: true}, {Key: "shop.c", Value: []byte("bad")}})
+	bad := n.Revision()
+	for i := range 11 {
+		putBy(t, n, "shop.busy", fmt.Sprint(i), "job")
+	}
+	undo := func() {
+		t.Helper()
+		do(t, ctx, click("#timeline-filter button"))
+		await(t, ctx, "it offers the undo", `(card => card && !card.querySelector(".undo").click())(
+			[...document.querySelectorAll("#timeline article")].find(a => a.querySelector("b").textContent === `+quote(fmt.Sprint("Revision ", bad))+`))`)
+	}
+	putBy(t, n, "shop.c", "hotfix", "cem")
+	visit(t, ctx, "#history/shop.>")
+	undo()
+	awaitText(t, ctx, "#plan-note", "because of a later change to shop.c.")
+	if !ask[bool](t, ctx, `document.querySelector("#plan-apply").disabled`) {
+		t.Error("a partial undo is offered")
+	}
+	do(t, ctx, click("#plan-close"))
+
+	putBy(t, n, "shop.c", "bad", "cem")
+	undo()
+	awaitText(t, ctx, "#plan-diff", "restore shop.a\n-bad\n+good\nrestore shop.b\n+good\ndelete shop.c\n-bad\n")
+	do(t, ctx, click("#plan-apply"))
+	awaitText(t, ctx, "#timeline-note", fmt.Sprintf("Undid revision %d for 3 keys", bad))
+	for key, want := range map[string]string{"shop.a": "good", "shop.b": "good", "shop.busy": "10"} {
+		wantStored(t, n, key, want)
+	}
+}
+
 func TestPrefixRevertSkipsKeysWithATTL(t *testing.T) {
 	n, ctx := open(t)
 	putBy(t, n, "shop.a", "good", "ann")
@@ -89,7 +125,7 @@ func TestPrefixRevertSkipsKeysWithATTL(t *testing.T) {
 	})
 	visit(t, ctx, "#history/shop.>")
 	awaitText(t, ctx, "#timeline article", "bad")
-	do(t, ctx, click("#timeline article:first-child button"))
+	do(t, ctx, click("#timeline article:first-child .revert"))
 	awaitText(t, ctx, "#plan-note", "Skipped because of a TTL: shop.held. Cannot revert shop.notice, ")
 	do(t, ctx, click("#plan-apply"))
 	awaitText(t, ctx, "#timeline-note", "Reverted 1 key")
@@ -113,7 +149,7 @@ func TestPrefixRevertChangesNothingItHasNotShown(t *testing.T) {
 	putBy(t, n, "shop.a", "bad", "bob")
 	visit(t, ctx, "#history/shop.>")
 	awaitText(t, ctx, "#timeline article", "bob")
-	do(t, ctx, click("#timeline article:first-child button"))
+	do(t, ctx, click("#timeline article:first-child .revert"))
 	awaitText(t, ctx, "#plan-diff", "delete shop.a")
 	putBy(t, n, "shop.a", "hotfix", "cem")
 	do(t, ctx, click("#plan-apply"))
@@ -123,7 +159,7 @@ func TestPrefixRevertChangesNothingItHasNotShown(t *testing.T) {
 	for i := range 10 {
 		putBy(t, n, "shop.busy", fmt.Sprint(i), "job")
 	}
-	do(t, ctx, click("#timeline article:first-child button"))
+	do(t, ctx, click("#timeline article:first-child .revert"))
 	awaitText(t, ctx, "#plan-note", "no longer holds that state of shop.busy")
 	if !ask[bool](t, ctx, `document.querySelector("#plan-apply").disabled`) {
 		t.Error("a partial revert is offered")
@@ -142,7 +178,7 @@ func TestHistoryShowsChangesAndGaps(t *testing.T) {
 	awaitText(t, ctx, "#timeline .value", lastChange)
 	awaitText(t, ctx, "#timeline article:nth-child(10)", "the previous version is gone")
 	awaitText(t, ctx, "#timeline .gap:nth-child(11)", "Changes to shop.conf before revision")
-	if got := ask[int](t, ctx, `document.querySelectorAll("#timeline button").length`); got != 9 {
+	if got := ask[int](t, ctx, `document.querySelectorAll("#timeline .revert:enabled").length`); got != 9 {
 		t.Errorf("%d reverts are offered, want 9", got)
 	}
 	visit(t, ctx, "#keys/shop.conf")

@@ -75,6 +75,30 @@ func TestTree(t *testing.T) {
 	await(t, ctx, "an empty branch goes", rows+` === "1app1|2color|1top"`)
 }
 
+// TestBranchEmptiesTheEditor: by a click or a URL, but not without asking about unsaved changes.
+func TestBranchEmptiesTheEditor(t *testing.T) {
+	n, ctx := openEmpty(t)
+	putBy(t, n, "app.color", "red", "ann")
+	putBy(t, n, "db.host", "h", "ann")
+	const branch = `#tree a[title="db.>"]`
+	isEmpty := func() {
+		t.Helper()
+		await(t, ctx, "only the branch is selected", `location.hash === "#keys/db." && document.querySelector("#tree [aria-selected=true]")?.title === "db.>" &&
+			!document.querySelector("#key").value && !document.querySelector("#value").value && document.querySelector("#delete").hidden`)
+	}
+	opens(t, ctx, "app.color", "red")
+	visit(t, ctx, "#keys/db.")
+	isEmpty()
+	opens(t, ctx, "app.color", "red")
+	fill(t, ctx, "#value", "blue")
+	do(t, ctx, click(branch))
+	sure(t, ctx, "app.color", false)
+	opens(t, ctx, "app.color", "blue")
+	do(t, ctx, click(branch))
+	sure(t, ctx, "app.color", true)
+	isEmpty()
+}
+
 // TestTreeSearch: a search shows the keys whose name contains the text.
 func TestTreeSearch(t *testing.T) {
 	n, ctx := openEmpty(t)

@@ -9,10 +9,11 @@ import { current, edited, fill, lock, reset, settle } from "./editor.js";
 import { address, path, place, plain, subjectForm } from "./names.js";
 import { allRights, rightsFor } from "./rights.js";
 import { refresh } from "./tree.js";
+import { formOf, replacing } from "./types.js";
 import { chooseVersion } from "./versions.js";
 import { write } from "./write.js";
 
-const none = { key: "", revision: 0, bytes: new Uint8Array(), ttl: 0 };
+const none = { key: "", revision: 0, bytes: new Uint8Array(), ttl: 0, ...formOf({}) };
 let entry = none; // what was read or written last; at revision 0 the key does not exist
 let theirs = null; // a conflicting write, until the user resolves the conflict
 let typed = { form: "", text: "" }; // the key that was opened, and its text in the page
@@ -74,8 +75,11 @@ const get = key => here(load(key));
 async function load(key) {
   const line = await (await ask("v1/kv?match=" + encodeURIComponent(key))).text();
   if (!line) return { ...none, key };
-  const { value, base64, revision, time, ttl = "" } = JSON.parse(line);
-  return { key, revision, bytes: fromJSON({ value, base64 }), time, ttl: milliseconds(ttl), ttlText: ttl.replace(/\.\d+s$/, "s"), seen: performance.now() };
+  const stored = JSON.parse(line), { revision, time, ttl = "" } = stored;
+  return {
+    key, revision, bytes: fromJSON(stored), ...formOf(stored), time,
+    ttl: milliseconds(ttl), ttlText: ttl.replace(/\.\d+s$/, "s"), seen: performance.now(),
+  };
 }
 
 // show displays an entry. It keeps the value's form, unless the key is a different one.
@@ -84,12 +88,13 @@ function show(e, keepForm = e.key === entry.key) {
   theirs = null;
   setKey(entry.key);
   $("ttl").value = entry.ttlText;
+  $("type").value = entry.type;
   fill(entry.bytes, keepForm);
   compare();
   tell();
 }
 
-const changed = () => edited() || $("ttl").value !== (entry.ttlText ?? "");
+const changed = () => edited() || $("ttl").value !== (entry.ttlText ?? "") || $("type").value !== entry.type;
 
 export const mayLeave = async () => !changed() ||
   sure("Discard your changes?", plain(entry.key) || "The new key is not saved.", "Discard");
@@ -111,14 +116,19 @@ export async function read(key) {
   }
 }
 
-// create opens an empty key, with the start of its name filled in.
-export function create(begin = "") {
+// close empties the editor.
+export function close() {
   opened = {};
   may = allRights;
   show(none);
+  say("");
+}
+
+// create opens an empty key, with the start of its name filled in.
+export function create(begin = "") {
+  close();
   $("key").value = begin;
   $("key").focus();
-  say("");
 }
 
 // ---- Metadata and buttons.
@@ -147,7 +157,7 @@ export function tell() {
   $("hint").hidden = facts.length > 0;
   const writable = entry.key && chosen() === entry.key ? may.put : mayCreate; // another name would create a copy
   $("put").hidden = !writable;
-  $("ttl").readOnly = !writable;
+  $("ttl").readOnly = $("type").disabled = !writable;
   lock(!writable);
   $("delete").hidden = !exists || !may.delete;
   $("history").hidden = !entry.key || chosen() !== entry.key || !path(entry.key); // a deleted key has versions too
@@ -176,7 +186,7 @@ function compare() {
   if (!theirs) return;
   const exists = theirs.revision > 0;
   $("theirs-title").textContent = exists ? "Someone else changed this key" : "Someone else deleted this key, or it expired";
-  $("theirs-facts").textContent = exists ? `at revision ${theirs.revision}, ${ago(theirs.time)}` : "";
+  $("theirs-facts").textContent = exists ? `at revision ${theirs.revision}, ${ago(theirs.time)}${theirs.type && ", with the type " + theirs.type}` : "";
   $("theirs-value").hidden = !exists;
   const form = forms.json.fits(theirs.bytes) ? forms.json : forms.text.fits(theirs.bytes) ? forms.text : forms.hex;
   if (exists) $("theirs-value").replaceChildren(...lines(unlessSealed(form.show(theirs.bytes)), $("value").value));
@@ -242,21 +252,31 @@ async function checkNotSealed(key) {
 const mayReplaceSealed = (key, bytes) => sure("Replace this sealed value?", plain(key) +
   (forms.sealed.fits(bytes) ? "" : " will hold clear text, which stays in logs and backups. To keep it sealed, use watchcast put --seal."), "Replace");
 
+// chosenType returns the type in the page. Like any edit, it lets a key keep the type json with a value that is not JSON.
+function chosenType(bytes) {
+  const type = $("type").value;
+  if (type === "json" && entry.type !== "json" && bytes.length && !forms.sealed.fits(bytes)) {
+    try { JSON.parse(textOf(bytes) ?? ""); } catch { throw new Error("The value is not JSON. Correct it, or choose the type string."); }
+  }
+  return type;
+}
+
 async function put() {
   const key = chosen();
   if (!key) { say("Enter a key name.", "bad"); $("key").focus(); return; }
   const known = key === entry.key;
-  const { revision: at, bytes: old } = known ? theirs ?? entry : none;
+  const seen = known ? theirs ?? entry : none, { revision: at, bytes: old } = seen;
   try {
-    const bytes = current(), text = $("value").value;
+    const bytes = current(), text = $("value").value, type = chosenType(bytes);
+    const fields = { ...toJSON(bytes), ...replacing({ ...seen, type }, seen) };
     if (forms.sealed.fits(old) && !same(old, bytes) && !await here(mayReplaceSealed(key, bytes))) return;
-    const operation = Promise.all([ttl(), at || checkNotSealed(key)]).then(([ttl]) => ({ op: "put", key, if_rev: at, ttl, ...toJSON(bytes) }));
+    const operation = Promise.all([ttl(), at || checkNotSealed(key)]).then(([ttl]) => ({ op: "put", key, if_rev: at, ttl, ...fields }));
     const revision = await change(operation, at && $("ttl").value === entry.ttlText ? keepingTTL : undefined);
     if (!known) may = await here(rightsFor(key));
     const e = await get(key);
-    if (e.revision === revision && $("value").value === text) show(e, true);
+    if (e.revision === revision && $("value").value === text && $("type").value === type) show(e, true);
     else { // the user has typed more, or someone else has written
-      entry = { ...e, revision, bytes };
+      entry = { ...e, revision, bytes, type };
       theirs = e.revision === revision ? null : e;
       setKey(key);
       $("ttl").value = entry.ttlText ?? "";
@@ -293,7 +313,7 @@ async function revert() {
   const version = await here(chooseVersion(seen, may.put));
   if (!version || !await mayLeave()) return;
   try {
-    await change({ op: "put", key, if_rev: seen.revision, ...toJSON(version.bytes) });
+    await change({ op: "put", key, if_rev: seen.revision, ...toJSON(version.bytes), ...replacing(version, seen) });
     show(await get(key), false);
     say(`Reverted to revision ${version.revision}.`);
   } catch (e) {
@@ -319,7 +339,13 @@ $("put").onclick = async () => {
 $("delete").onclick = remove;
 $("history").onclick = revert;
 $("show-watchers").onclick = () => showWatchers(entry.key);
-$("reset").onclick = () => { reset(); $("ttl").value = entry.ttlText ?? ""; say(""); tell(); };
+$("reset").onclick = () => {
+  reset();
+  $("ttl").value = entry.ttlText ?? "";
+  $("type").value = entry.type;
+  say("");
+  tell();
+};
 $("key").oninput = tell;
 addEventListener("beforeunload", e => { if (changed()) e.preventDefault(); });
 rightsFor(">").then(anywhere => {

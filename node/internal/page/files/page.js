@@ -3,20 +3,21 @@
 import { $ } from "./ask.js";
 import { watch } from "./changes.js";
 import { look, lookForSlow } from "./cluster.js";
-import { connected, create, follow, isOpen, mayLeave, read, tell } from "./entry.js";
+import { close, connected, create, follow, isOpen, mayLeave, read, tell } from "./entry.js";
 import { address, parents, place, plain } from "./names.js";
 import { showRollout } from "./rollout.js";
 import { showTimeline } from "./timeline.js";
-import { refresh, reveal } from "./tree.js";
+import { refresh, reveal, select } from "./tree.js";
 
 async function route(event) {
   const { view, what } = place();
-  if (view === "keys" && what && !what.endsWith(".") && !isOpen(what)) {
+  if (view === "keys" && what && !isOpen(what)) {
     if (!await mayLeave()) {
       if (event?.oldURL) history.replaceState(null, "", event.oldURL);
       return;
     }
-    read(what);
+    if (what.endsWith(".")) close();
+    else read(what);
   }
   const known = ["keys", "changes", "history", "rollout", "cluster"].includes(view) ? view : "keys";
   document.body.dataset.view = known;
@@ -48,6 +49,14 @@ function newKey() {
   });
 }
 
+// A click on a branch does not go through route, which would open the branch again if the click has closed it.
+$("tree").addEventListener("branch", async ({ detail: match }) => {
+  if (!await mayLeave()) return;
+  close();
+  const { what } = place();
+  history[what && !what.endsWith(".") ? "pushState" : "replaceState"](null, "", address("keys", match.slice(0, -1)));
+  select(match);
+});
 $("new").onclick = newKey;
 $("back").onclick = e => {
   e.preventDefault();

@@ -2,7 +2,7 @@
 // with a million keys.
 
 import { $, ask, count, icon, json, make, pause, unlessSealed } from "./ask.js";
-import { address, addressOf, parents, place, plain } from "./names.js";
+import { addressOf, parents, plain } from "./names.js";
 
 const step = 200; // entries of a branch that are added at a time
 const most = 1000; // entries in a response
@@ -138,6 +138,12 @@ async function unfoldAll(match) {
   await Promise.all(branches.get(match).entries.filter(e => e.match).map(e => unfoldAll(e.match)));
 }
 
+// select marks a key or branch.
+export function select(form) {
+  selected = form;
+  draw();
+}
+
 // reveal opens the branches above a key or branch, and selects it.
 export async function reveal(form) {
   selected = form;
@@ -177,11 +183,7 @@ function shown(match) {
 
 async function toggle(match) {
   if (open.has(match)) open.delete(match);
-  else {
-    try { await unfold(match); } catch (e) { say(e); return; }
-    const { view, what } = place();
-    if (view === "keys" && (!what || what.endsWith("."))) history.replaceState(null, "", address("keys", match.slice(0, -1)));
-  }
+  else try { await unfold(match); } catch (e) { say(e); return; }
   draw();
 }
 
@@ -262,4 +264,5 @@ $("tree").onclick = e => {
   if (!link.entry.match) return; // the link opens the key
   e.preventDefault();
   toggle(link.entry.match);
+  $("tree").dispatchEvent(new CustomEvent("branch", { detail: link.entry.match }));
 };

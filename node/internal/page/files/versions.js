@@ -4,14 +4,15 @@ import { $, ask, count, json, make, size } from "./ask.js";
 import { fromJSON, same, textOf, toJSON, unseals } from "./bytes.js";
 import { diff, diffLine, needsSummary, summary, withoutSummary } from "./diff.js";
 import { path, plain } from "./names.js";
+import { formChanges, formOf, sameForm } from "./types.js";
 
 const maxLines = 2000; // of a diff
 const shownCharacters = 160; // of a value in the list
-const changes = { delete: "deleted", purge: "purged", ttl: "given a TTL" };
+const changes = { delete: "deleted", purge: "purged", purged: "purged, with all older versions", ttl: "given a TTL" };
 
 let session = null; // the open dialog: { entry, done, selected, target }
 
-// chooseVersion shows the history of an entry's key. It returns the version to revert to, as { revision, bytes }, or null.
+// chooseVersion shows the history of an entry's key. It returns the version to revert to, with its bytes and form, or null.
 export function chooseVersion(entry, writable) {
   $("revert").hidden = !writable;
   session?.done(null);
@@ -52,14 +53,22 @@ function rowOf(mine, version) {
     make("td", { class: "time" }, new Date(version.time).toLocaleString("en-GB")),
     make("td", { class: "author" }, version.author ?? "–"),
     make("td", { class: "verified" }, version.verified ? "yes" : "no"),
-    make("td", { class: isValue ? "value" : "value note" }, ...isValue ? describe(version) : [changes[version.op]]));
+    make("td", { class: isValue ? "value" : "value note" }, ...describe(version)));
   if (isValue) row.onclick = () => select(mine, version, row);
   return row;
 }
 
-// describe returns a short value, or what a version changed in a larger one. A value that is too large for the list has
-// only a size until it is selected.
-function describe({ value, base64, size: bytes, previous }) {
+function describe(version) {
+  const isValue = version.op === "put", before = version.previous?.op === "put" ? version.previous : {};
+  return [
+    ...isValue ? [...describeValue(version), ...formChanges(formOf(before), formOf(version)).map(diffLine)] : [changes[version.op]],
+    ...version.message ? [make("span", { class: "message note" }, version.message)] : [],
+  ];
+}
+
+// describeValue returns a short value, or what a version changed in a larger one. A value that is too large for the list
+// has only a size until it is selected.
+function describeValue({ value, base64, size: bytes, previous }) {
   if (value === undefined && !base64) return [`(${size(bytes)})`];
   const start = value?.slice(0, shownCharacters);
   const lines = needsSummary(start, bytes) && previous?.value !== undefined && summary(previous.value, value);
@@ -80,7 +89,7 @@ async function select(mine, version, row) {
     const bytes = await valueOf(mine.entry.key, version);
     if (outdated()) return;
     row.querySelector(".value").replaceChildren(...describe({ ...version, ...toJSON(bytes) }));
-    mine.target = { revision: version.revision, bytes };
+    mine.target = { revision: version.revision, bytes, ...formOf(version) };
     compare(mine.entry, mine.target);
   } catch (e) {
     if (!outdated()) clear(e.message);
@@ -89,7 +98,10 @@ async function select(mine, version, row) {
 
 function compare(entry, target) {
   const name = "revision " + target.revision;
-  if (entry.revision && !entry.ttl && same(entry.bytes, target.bytes)) { clear(`The value of ${name} is the current one.`); return; }
+  if (entry.revision && !entry.ttl && same(entry.bytes, target.bytes) && sameForm(entry, target)) {
+    clear(`The value of ${name} is the current one.`);
+    return;
+  }
   const before = textOf(entry.bytes), after = textOf(target.bytes);
   if (typeof before === "string" && typeof after === "string") {
     const lines = diff(before, after);
@@ -98,6 +110,7 @@ function compare(entry, target) {
   } else {
     clear(`Reverting to ${name} replaces ${size(entry.bytes.length)} with ${size(target.bytes.length)}. Binary values have no diff.`);
   }
+  $("versions-diff").append(...formChanges(entry, target).map(diffLine));
   if (unseals(entry.bytes, target.bytes)) $("versions-note").prepend("This replaces a sealed value with clear text. ");
   $("revert").disabled = false;
 }
