@@ -287,7 +287,7 @@ async function put() {
     say((at ? "Saved" : "Created") + " at revision " + revision + ".");
     if (place().what !== key) history.pushState(null, "", address("keys", key));
   } catch (e) {
-    if (e.status !== 409) { fail(e); return; }
+    if (e.status !== 409 && e.status !== 404) { fail(e); return; }
     await conflict(key, known ? "Nothing was changed. Choose which value to keep." : "Nothing was changed: the key already exists.").catch(fail);
     entry = { ...entry, key };
     tell();
