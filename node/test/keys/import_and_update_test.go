@@ -152,6 +152,33 @@ func TestBulkWritesTakeOneRevision(t *testing.T) {
 	wantOneRevision("Revert", written, err)
 }
 
+// TestImportIsWholeDespiteMissingKeys: deleting or purging one splits nothing, and renewing one
+// changes nothing. A put that is left alone keeps its type.
+func TestImportIsWholeDespiteMissingKeys(t *testing.T) {
+	t.Parallel()
+	ctx, c := clientOfOne(t)
+	put, gone := nats.Operation{Key: "a", Value: []byte("1")}, nats.Operation{Key: "gone", Delete: true}
+	put.Type = nats.TypeString
+	renewal := nats.Operation{Kind: nats.OpRenew, Key: "expired", TTL: time.Hour}
+	if written, err := c.Import(ctx, inTurn([]nats.Operation{put, renewal}), nil); written != 0 || !errors.Is(err, nats.ErrNotFound) {
+		t.Errorf("Import with a failing renewal = %d, %v; want 0 and ErrNotFound", written, err)
+	}
+	if _, err := c.Import(ctx, inTurn([]nats.Operation{put, gone}), nil); err != nil {
+		t.Fatal(err)
+	}
+	if e, err := c.Get(ctx, "a"); err != nil || e.Type != nats.TypeString {
+		t.Errorf("Get = %+v, %v; want the type string", e, err)
+	}
+	gone.Purge = true
+	if written, err := c.Import(ctx, inTurn([]nats.Operation{{Key: "b"}, gone, {Key: "c"}}), nil); written != 3 || err != nil {
+		t.Fatalf("Import with a purge = %d, %v; want 3", written, err)
+	}
+	first, _ := c.Get(ctx, "b")
+	if last, err := c.Get(ctx, "c"); err != nil || last.Revision != first.Revision {
+		t.Errorf("the keys have the revisions %d and %d, %v; want one", first.Revision, last.Revision, err)
+	}
+}
+
 // TestDeleteAll: DeleteAll deletes the keys that match, and no others.
 func TestDeleteAll(t *testing.T) {
 	t.Parallel()
