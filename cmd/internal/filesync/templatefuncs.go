@@ -57,7 +57,7 @@ var errTooLarge = fmt.Errorf("the file would be larger than %d MiB", maxFileByte
 // textOf returns the text of a string or a typed value.
 func textOf(value any) (string, error) {
 	switch value.(type) {
-	case string, nullText, goText, bool, int, fmt.Stringer:
+	case string, nullText, goText, falseText, bool, int, fmt.Stringer:
 		return fmt.Sprint(value), nil
 	case nil:
 		return "", errNull

@@ -19,6 +19,27 @@ type (
 	goText   string // made from Go's notation for a list, a map or an item of keys; writing it also fails
 )
 
+// falseText is the text of a false that is not a string. Go takes any text that is not empty as true,
+// so a condition gets it as a [falseOperand].
+type falseText string
+
+// falseOperand has its own type because and and or return an operand, which must be text again.
+type falseOperand bool
+
+func asOperand(v any) any {
+	if _, ok := v.(falseText); ok {
+		return falseOperand(false)
+	}
+	return v
+}
+
+func fromOperand(v any) any {
+	if _, ok := v.(falseOperand); ok {
+		return falseText("false")
+	}
+	return v
+}
+
 const indexExample = `{{ index . "port" | default "80" }}`
 
 var (
@@ -37,6 +58,8 @@ var guardFunctions = template.FuncMap{
 	"printf":   printf,
 	indexable:  asIndexable,
 	unmarked:   unmark,
+	tested:     asOperand,
+	untested:   fromOperand,
 	written:    checkWritten,
 }
 
@@ -44,11 +67,13 @@ var guardFunctions = template.FuncMap{
 const (
 	indexable = "_indexable"
 	unmarked  = "_unmarked"
+	tested    = "_tested"
+	untested  = "_untested"
 	written   = "_written_value"
 )
 
-// guard pipes everything that a template writes through [checkWritten], and applies [guardOperands]
-// to each call.
+// guard pipes everything that a template writes through [checkWritten], each condition through
+// [asOperand], and each operand through its [operandGuard].
 func guard(node parse.Node) {
 	switch n := node.(type) {
 	case *parse.ListNode:
@@ -57,10 +82,12 @@ func guard(node parse.Node) {
 		}
 	case *parse.IfNode:
 		guard(&n.BranchNode)
+		n.Pipe = pipeThrough(n.Pipe, tested)
 	case *parse.RangeNode:
 		guard(&n.BranchNode)
 	case *parse.WithNode:
 		guard(&n.BranchNode)
+		n.Pipe = pipeThrough(n.Pipe, tested)
 	case *parse.BranchNode:
 		guard(n.Pipe)
 		guard(n.List)
@@ -82,37 +109,52 @@ func guard(node parse.Node) {
 			}
 			if f, ok := args[0].(*parse.IdentifierNode); ok {
 				guardOperands(f.Ident, args[1:])
-				if i > 0 && isLookedUp(f.Ident, len(args)-1) { // the piped operand
-					n.Cmds = slices.Insert(n.Cmds, i, callNode(f.Pos, unmarked))
+				if through := operandGuard(f.Ident, len(args)-1); i > 0 && through != "" { // the piped operand
+					n.Cmds = slices.Insert(n.Cmds, i, callNode(f.Pos, through))
 					i++
+				}
+				if f.Ident == "and" || f.Ident == "or" {
+					i++
+					n.Cmds = slices.Insert(n.Cmds, i, callNode(f.Pos, untested))
 				}
 			}
 		}
 	}
 }
 
-// guardOperands pipes the operands that need it through [asIndexable] or [unmark].
+// guardOperands pipes each operand that is not a constant through its [operandGuard].
 func guardOperands(function string, operands []parse.Node) {
 	for i, operand := range operands {
-		through, pos := unmarked, operand.Position()
-		if i == 0 && (function == "index" || function == "slice") {
-			through = indexable
-		} else if !isLookedUp(function, i) || operand.Type() == parse.NodeString || operand.Type() == parse.NodeNumber {
-			continue
+		isConstant := slices.Contains([]parse.NodeType{parse.NodeString, parse.NodeNumber, parse.NodeNil}, operand.Type())
+		if through := operandGuard(function, i); through != "" && !isConstant {
+			operands[i] = pipeThrough(operand, through)
 		}
-		pipe, ok := operand.(*parse.PipeNode)
-		if !ok || len(pipe.Decl) > 0 {
-			pipe = &parse.PipeNode{Pos: pos, Cmds: []*parse.CommandNode{{Pos: pos, Args: []parse.Node{operand}}}}
-		}
-		pipe.Cmds = append(pipe.Cmds, callNode(pos, through))
-		operands[i] = pipe
 	}
 }
 
-// isLookedUp reports whether a function only searches for its operand i, which must be a plain
-// string.
-func isLookedUp(function string, i int) bool {
-	return i > 0 && function == "index" || i == 0 && slices.Contains([]string{"key", "keys", "env", "split", "replace"}, function)
+// operandGuard returns the name of the function through which operand i of a function passes, or "".
+func operandGuard(function string, i int) string {
+	switch {
+	case function == "not", function == "and", function == "or":
+		return tested
+	case i == 0 && (function == "index" || function == "slice"):
+		return indexable
+	case function == "index", i == 0 && slices.Contains([]string{"key", "keys", "env", "split", "replace"}, function):
+		return unmarked // it is only searched for, and must be a plain string
+	}
+	return ""
+}
+
+// pipeThrough returns a pipeline that passes the value of node to a function. A variable that node
+// declares keeps the original value.
+func pipeThrough(node parse.Node, function string) *parse.PipeNode {
+	pos := node.Position()
+	pipe, ok := node.(*parse.PipeNode)
+	if !ok || len(pipe.Decl) > 0 {
+		pipe = &parse.PipeNode{Pos: pos, Cmds: []*parse.CommandNode{{Pos: pos, Args: []parse.Node{node}}}}
+	}
+	pipe.Cmds = append(pipe.Cmds, callNode(pos, function))
+	return pipe
 }
 
 func callNode(pos parse.Pos, function string, args ...parse.Node) *parse.CommandNode {
@@ -138,6 +180,9 @@ func asIndexable(v any) any {
 	if _, ok := v.(noParts); ok {
 		return []string{""}
 	}
+	if text, ok := v.(falseText); ok { // a part of it is not false
+		return string(text)
+	}
 	return v
 }
 
@@ -158,7 +203,7 @@ func marked(text string, values ...any) any {
 
 func unmark(v any) any {
 	switch v.(type) {
-	case nullText, goText:
+	case nullText, goText, falseText:
 		return fmt.Sprint(v)
 	}
 	return v

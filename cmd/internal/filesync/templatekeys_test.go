@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/lastgood"
 	"github.com/watchcast/watchcast/internal/sealing"
+	"github.com/watchcast/watchcast/internal/typed"
 )
 
 func TestKeyIndexAgreesWithFilter(t *testing.T) {
@@ -53,7 +54,7 @@ func TestKeyIndexAgreesWithFilter(t *testing.T) {
 // Allocations stand in for steps: matching a key with a space takes at least one.
 func TestNestedKeysAreLinear(t *testing.T) {
 	const text = `{{ range keys "names.*" }}{{ len (keys (printf "hosts.%s.*" .Name)) }}{{ len (keys (printf "*.%s.>" .Name)) }}{{ end }}`
-	file, err := openTemplate(clitest.TempFile(t, "tmpl", text), lastgood.One("app.>"), false, new(sealing.Opener), nil)
+	file, err := openTemplate(clitest.TempFile(t, "tmpl", text), lastgood.One("app.>"), typed.Plain, new(sealing.Opener), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

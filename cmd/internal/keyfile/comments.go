@@ -20,7 +20,7 @@ func (c Codec) keyComment(e Entry, renamed bool) string {
 		return ""
 	}
 	comment := "# key: " + fanout.EscapeBlanks(fanout.SubjectForm(e.Key))
-	if names := c.rule().Names(e.Key, e.Spelling); strings.Join(names, ".") != e.Key && typed.Key(names) == e.Key && utf8.ValidString(e.Key) {
+	if names := c.Rule().Names(e.Key, e.Spelling); strings.Join(names, ".") != e.Key && typed.Key(names) == e.Key && utf8.ValidString(e.Key) {
 		for i, name := range names {
 			names[i] = strings.ReplaceAll(quote(name), " ", `\u0020`)
 		}

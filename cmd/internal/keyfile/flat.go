@@ -24,7 +24,7 @@ func (c Codec) Variables(entries []Entry) ([]Variable, error) {
 		if err != nil {
 			return nil, err
 		}
-		e.Value = c.rule().Text(e.Value, e.Type)
+		e.Value = c.Rule().Text(e.Value, e.Type)
 		all[i] = Variable{name, e}
 		if other, taken := top[name]; !taken || e.Layer > entries[other].Layer {
 			top[name] = i
@@ -67,7 +67,7 @@ func EnvName(key string, s form.Spelling) string { return Codec{}.envName(key, s
 // Characters other than ASCII letters and digits become underscores, and a leading digit gets one.
 // A key without a letter or digit has no name, because shells use the variable _ themselves.
 func (c Codec) envName(key string, s form.Spelling) string {
-	key = c.rule().FlatName(key, s)
+	key = c.Rule().FlatName(key, s)
 	keepFrom := len(key)
 	if c.KeepCase {
 		keepFrom = 0

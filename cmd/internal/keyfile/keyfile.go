@@ -111,8 +111,8 @@ func (c Codec) notify(format string, args ...any) {
 	}
 }
 
-// rule returns the rule by which c reads keys without a form.
-func (c Codec) rule() typed.Rule {
+// Rule returns the rule by which c reads keys without a form.
+func (c Codec) Rule() typed.Rule {
 	switch {
 	case c.Typed:
 		return typed.Typed

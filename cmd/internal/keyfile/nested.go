@@ -28,7 +28,7 @@ func (c Codec) nested(entries []Entry) (document.Node, error) {
 			all[i].Type = form.String // keeps a null or {} that has keys under it
 		}
 	}
-	n, tree := nester{c, entries}, c.rule().Tree(all)
+	n, tree := nester{c, entries}, c.Rule().Tree(all)
 	members, err := n.members(tree, false)
 	root := document.Node{Kind: document.Map, Children: members}
 	if c.Exact && isEtcdExport(root) {

@@ -27,7 +27,7 @@ func (c Codec) propertiesEntry(name string, e Entry) ([]byte, error) {
 // propertyName returns the name of a key in a .properties file.
 func (c Codec) propertyName(e Entry) string {
 	if (c.Typed || e.Spelling != 0) && utf8.ValidString(e.Key) {
-		return c.rule().FlatName(e.Key, e.Spelling)
+		return c.Rule().FlatName(e.Key, e.Spelling)
 	}
 	return nameOf(e.Key)
 }

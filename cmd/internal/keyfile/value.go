@@ -94,7 +94,7 @@ func mapScalars(n document.Node, f func(document.Node) document.Node) document.N
 // valueNode is the inverse of [storedValue]. It sets Plain for the scalars that stay unquoted where
 // the format allows that.
 func (c Codec) valueNode(e Entry) document.Node {
-	v, text := c.rule().Read(e.Value, e.Type), borrowString(e.Value)
+	v, text := c.Rule().Read(e.Value, e.Type), borrowString(e.Value)
 	if v.Bare && isAmbiguous(text) && (c.Format == YAML || v.Kind == typed.String) {
 		return document.Node{Kind: document.String, Text: text, Plain: true}
 	}

@@ -210,3 +210,17 @@ func TestLockDoesNotRestartRun(t *testing.T) {
 		t.Errorf("the program printed %q, and the cache file has %s", got, saved)
 	}
 }
+
+// TestLaterLayerWinsAVariable: two keys of different layers with one variable do not stop run.
+func TestLaterLayerWinsAVariable(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "file.server.port", "80")
+	clitest.Put(t, n, "env.SERVER_PORT", "8080")
+	for layers, want := range map[string]string{"file.> env.>": "8080\n", "env.> file.>": "80\n"} {
+		c := clitest.StartReading(t, Run, nil, n.NATSURL(), strings.Fields(layers+" -- printenv SERVER_PORT")...)
+		if code := c.Wait(); code != cli.OK || c.Stdout.String() != want {
+			t.Errorf("%s: exit code %d, printed %q; want %q", layers, code, c.Stdout, want)
+		}
+	}
+}
