@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"filippo.io/age"
+
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
@@ -35,6 +37,8 @@ func TestPutKeepsTTL(t *testing.T) {
 	term.run(cli.OK, "put", "k", "old", "--ttl=1h")
 	term.run(cli.OK, "put", "k", "new", "--keep-ttl")
 	term.want(term.run(cli.Usage, "put", "k", "both", "--keep-ttl", "--ttl=1m"), "pass only one")
+	term.want(term.run(cli.NotFound, "put", "expired", "new", "--keep-ttl"), "to create the key")
+	term.run(cli.OK, "put", "expired", "new", "--keep-ttl", "--if-rev=0")
 	if e, err := n.Get(t.Context(), "k"); err != nil || string(e.Value) != "new" || e.Expires < 30*time.Minute {
 		t.Errorf("the key is %+v, %v; want new, with a TTL of about 1h", e, err)
 	}
@@ -47,5 +51,42 @@ func TestPutNeedsNoRoundTripForTheClock(t *testing.T) {
 	terminal{t, []string{"-s", link.URL()}}.run(cli.OK, "put", "k", "v")
 	if !link.Saw("Watch-Window: ") || link.Saw("Watch-Window: ask") {
 		t.Error("the first attempt of the put had no deadline")
+	}
+}
+
+func TestPutSetsAndKeepsTypes(t *testing.T) {
+	t.Parallel()
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	for _, step := range []struct{ args, want string }{
+		{"10115 --type=string", `"value":"10115","type":"string"`},
+		{"8081", `"value":"8081","type":"string"`},
+		{"8081 --type=json", `"value":"8081","type":"json"`},
+		{"8081 --type=none", `"value":"8081","revision"`},
+		{`"8082"`, `"value":"\\"8082\\"","revision"`},
+		{"8083", `"value":"8083","type":"string"`}, // only its quotes had made the key a string
+		{`"8084"`, `"value":"\\"8084\\"","revision"`},
+		{"8085 --retype", `"value":"8085","revision"`},
+	} {
+		term.run(cli.OK, append([]string{"put", "zip"}, strings.Fields(step.args)...)...)
+		term.want(term.run(cli.OK, "get", "zip", "--json"), step.want)
+	}
+	term.want(term.run(cli.Usage, "put", "zip", "1", "--type=int"), "use string, json or none")
+	term.want(term.run(cli.Usage, "put", "zip", "{a: 1}", "--type=json"), "not valid JSON")
+}
+
+func TestPutThatSealsClearTextSuggestsAPurge(t *testing.T) {
+	t.Parallel()
+	identity, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	seal := "--seal=" + clitest.TempFile(t, "app.pub", identity.Recipient().String())
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	term.run(cli.OK, "put", "app.password", "hunter2")
+	term.want(term.run(cli.OK, "put", "app.password", "hunter2", seal), `watchcast history app\.password --purge`)
+	for _, key := range []string{"app.password", "app.new"} {
+		if out := term.run(cli.OK, "put", key, "hunter3", seal); strings.Contains(out, "--purge") {
+			t.Errorf("%s was not clear text, but put printed: %s", key, out)
+		}
 	}
 }
