@@ -68,7 +68,7 @@ func TestPutSetsAndKeepsTypes(t *testing.T) {
 		{"8085 --retype", `"value":"8085","revision"`},
 	} {
 		term.run(cli.OK, append([]string{"put", "zip"}, strings.Fields(step.args)...)...)
-		term.want(term.run(cli.OK, "get", "zip", "--json"), step.want)
+		term.want(term.run(cli.OK, "list", "zip", "--json"), step.want)
 	}
 	term.want(term.run(cli.Usage, "put", "zip", "1", "--type=int"), "use string, json or none")
 	term.want(term.run(cli.Usage, "put", "zip", "{a: 1}", "--type=json"), "not valid JSON")
