@@ -3,44 +3,37 @@
 package e2e
 
 import (
-	"bytes"
 	"fmt"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/nats"
 )
 
 // wantSameState waits until all nodes write the same backup, byte for byte.
 func (m *machines) wantSameState(when string) {
 	m.t.Helper()
-	backups := make([][]byte, len(m.HTTP))
+	backups := make([]string, len(m.HTTP))
 	eventually(m.t, "all nodes hold the same state "+when, func() bool {
 		for i, http := range m.HTTP {
 			file := filepath.Join(m.t.TempDir(), "backup")
 			run(m.t, filepath.Join(bin, "watchcast"), "backup", "--stale", "--http", http, file)
-			b, err := fsm.ReadBackup(strings.NewReader(readFile(m.t, file)))
-			if err != nil {
-				m.t.Fatal(err)
-			}
-			var same bytes.Buffer
-			b.Upgrade(fsm.LatestFormat) // 0.19 labels its backups as format 4
-			b.WriteTo(&same)
-			backups[i] = same.Bytes()
+			backups[i] = readFile(m.t, file)
 		}
-		return !slices.ContainsFunc(backups, func(b []byte) bool { return !bytes.Equal(b, backups[0]) })
+		return len(slices.Compact(backups)) == 1
 	})
 }
 
-// churn makes writes that evict and purge versions, given a history budget of 8 KiB.
+// churn makes writes that evict and purge versions, given a history budget of 8 KiB, and one whose
+// rule changes with log format 7.
 func (n node) churn() {
 	n.t.Helper()
 	for _, value := range []string{"good", "typo", "typo"} {
 		n.mustPut("app.k", value)
 	}
+	n.fillWithKeptTTLs()
 	for i := range 8 {
 		n.mustPut(fmt.Sprintf("junk.%d", i%2), strings.Repeat(fmt.Sprint(i), 2000))
 	}

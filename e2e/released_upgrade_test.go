@@ -44,7 +44,8 @@ func (m *machines) format(i int) int {
 // TestRollingUpgrade upgrades all but one node of the previous release, rolls them back, and then
 // upgrades all, after which the cluster reaches the latest log format. No write that a client makes
 // in the meantime is lost or applied twice, and both a subscriber of the release and a mirror of this
-// version show each of them. Clients of both versions keep their locks.
+// version show each of them. Clients of both versions keep their locks. A write with a type is
+// rejected until the last node is upgraded, and then also reaches the release's subscriber.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	m, previous, current := newMachines(t), released(t, "node"), filepath.Join(bin, "node")
@@ -73,6 +74,10 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 	defer ours.Release()
 	wantCounted := startCounter(t, client)
+	putTyped := func() error {
+		_, err := client.Put(t.Context(), "e2e.typed", []byte("8080"), nats.WithType(nats.TypeString))
+		return err
+	}
 	for _, round := range []struct {
 		program string
 		nodes   int
@@ -81,6 +86,9 @@ func TestRollingUpgrade(t *testing.T) {
 		for i := range round.nodes {
 			if format := m.format(i); format >= fsm.LatestFormat {
 				t.Fatalf("n%d has format %d while a member runs the previous release", i+1, format)
+			}
+			if err := putTyped(); !errors.Is(err, &nats.Error{Code: nats.CodeOldMember}) && !errors.Is(err, &nats.Error{Code: nats.CodeBadRequest}) {
+				t.Fatalf("a put with a type returns %v while a member runs the previous release, want a rejection", err)
 			}
 			if code := nodes[i].stop(); code != 0 {
 				t.Errorf("n%d exits with code %d", i+1, code)
@@ -103,6 +111,9 @@ func TestRollingUpgrade(t *testing.T) {
 	for i := range nodes {
 		eventually(t, fmt.Sprintf("n%d has the latest format", i+1), func() bool { return m.format(i) == fsm.LatestFormat })
 	}
+	if err := putTyped(); err != nil {
+		t.Errorf("a put with a type after the upgrade: %v", err)
+	}
 	w.goesOn(5)
 	wantCounted()
 	for _, name := range []string{"ours", "theirs"} {
@@ -115,6 +126,7 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 	w.end()
 	want := w.acknowledged()
+	want["e2e.typed"] = "8080"
 	eventually(t, "the subscriber and the mirror show every acknowledged write", func() bool {
 		got := shown(sub.output())
 		for key, value := range want {

@@ -102,7 +102,7 @@ func TestRestartGetsItsTurnInAFullStore(t *testing.T) {
 // wobbly fakes the parts of node n1 of three that taking a turn needs.
 type wobbly struct {
 	down, lost, silent bool // n3 goes down when n1 has its turn; the first response to a write is lost; there are no metrics
-	old                bool // it runs a release before 0.19
+	old                bool // it runs a release before 0.20
 
 	mu     sync.Mutex
 	holder string // value of the key
@@ -124,7 +124,7 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path == "/metrics" && n.silent:
 		w.WriteHeader(http.StatusInternalServerError)
 	case r.URL.Path == "/metrics" && n.old:
-		io.WriteString(w, "watchcast_slow_clients_total 0\n")
+		io.WriteString(w, "watchcast_clients_throttled_seconds_total 0\n")
 	case r.URL.Path == "/metrics":
 		io.WriteString(w, releaseMetric+" 0\n")
 	case r.Method == http.MethodDelete:
