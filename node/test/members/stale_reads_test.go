@@ -49,7 +49,11 @@ func TestRemovedNodeServesNoStaleReadsOverNATS(t *testing.T) {
 	configs := grownConfigs(t, 2, nonvoters)
 	nodes := growWithKey(t, configs)
 	leader, n := nodes[0], nodes[1]
-	conn := clustertest.Connect(t, n.NATSURL())
+	conn, err := clustertest.Inside(n).Broker.ClientConn() // a removed node has no other clients
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(conn.Close)
 	awaitStaleValue(t, conn, "stored")
 	removeMember(t, nodes, n.ID())
 	wait.Eventually(t, "the removed node stops replying", func() bool {
