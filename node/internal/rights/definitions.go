@@ -5,6 +5,7 @@ import (
 	"strconv"
 
 	"golang.org/x/crypto/bcrypt"
+	//lint:ignore SA1019 bcrypt is built on Blowfish
 	"golang.org/x/crypto/blowfish"
 )
 
