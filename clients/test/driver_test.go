@@ -25,6 +25,8 @@ import (
 //	history KEY, purge KEY, clear PATTERN
 //	batch VALUES [LOCK]  null deletes a key; LOCK fences the batch
 //	keep KEY VALUE HOW  a put that keeps the TTL; HOW is put, batch or "with a TTL"
+//	typed KEY VALUE TYPE HOW  a put with a type; HOW is put, batch or cas
+//	listed PATTERN, readings  the values and types in a list; those in the mirror
 //	unchanged PATTERN REVISION KEY VALUE  a put on condition that the pattern is unchanged
 //	interrupt KEY VALUE  a put that is canceled at the signal SIGUSR2
 //	watch PATTERN [OPTIONS], event, revision, position, stale

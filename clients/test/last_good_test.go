@@ -51,6 +51,8 @@ var lastGoodRules = map[string]func(*testing.T, service){
 	"the saved keys get a second attempt":        savedKeysFailOnce,
 	"a deleted file is written again":            deletedFile,
 	"the file stays with its user":               fileOwner,
+	"a stranger's file is not trusted":           untrustedFile,
+	"forms that 0.20 has dropped come back":      droppedForms,
 	"a failed write is retried":                  unwritableFile,
 	"a symbolic link stays":                      symbolicLink,
 	"recovers after a mistake in the users":      usersMistake,
@@ -522,6 +524,51 @@ func fileOwner(t *testing.T, s service) {
 	if got := int(info.Sys().(*syscall.Stat_t).Uid); got != owner || info.Mode() != 0o600 {
 		t.Errorf("the file has the owner %d and the mode %v, want %d and 0600", got, info.Mode(), owner)
 	}
+}
+
+// untrustedFile: its keys are not used, and the next ones are not saved under its owner's name.
+func untrustedFile(t *testing.T, s service) {
+	at := s.newPrimedSite()
+	at.put("app.a", "new")
+	primed := readFile(t, s.path)
+	faults := map[string]func() error{"every user may write it": func() error { return os.Chmod(s.path, 0o606) }}
+	if os.Geteuid() == 0 { // only root can give a file away
+		faults["it belongs to another user"] = func() error {
+			return errors.Join(os.Chmod(filepath.Dir(s.path), 0o777|os.ModeSticky), os.Chown(s.path, 1001, 1001))
+		}
+	}
+	for reason, apply := range faults {
+		writeFile(t, s.path, primed)
+		if err := apply(); err != nil {
+			t.Fatal(err)
+		}
+		a := s.open(at.url, conditions{})
+		a.awaitLog(reason)
+		s.awaitSaved(changed)
+		a.neverRanWith("app.a:old")
+		a.stop()
+		if info, err := os.Stat(s.path); err != nil || info.Mode() != 0o600 || int(info.Sys().(*syscall.Stat_t).Uid) != os.Geteuid() {
+			t.Errorf("the file is %+v, %v; want it to be ours, with the mode 0600", info, err)
+		}
+	}
+}
+
+// droppedForms: a worker of 0.20 shares the file, and writes the same keys without their forms.
+func droppedForms(t *testing.T, s service) {
+	const form = `,"type":"string","spelling":"variable,1"`
+	at := s.newSite(nil)
+	putForm(t, at.Node, "app.a.b", "1", "type=string&spelling=variable,1")
+	s.open(at.url, conditions{})
+	s.awaitSaved(values{"app.a.b": "1"})
+	file := readFile(t, s.path)
+	if !strings.Contains(file, form) {
+		t.Fatalf("the file lacks the form: %s", file)
+	}
+	writeFile(t, s.path+".new", strings.NewReplacer(form, "", `"forms":true,`, "").Replace(file))
+	if err := os.Rename(s.path+".new", s.path); err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "the file holds the form again", func() bool { return strings.Contains(readFile(t, s.path), form) })
 }
 
 // unwritableFile: only a regular file is replaced, and a failure causes one warning.

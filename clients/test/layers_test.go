@@ -24,6 +24,7 @@ import (
 // layerRules are the rules of docs/layers.md.
 var layerRules = map[string]func(*testing.T, service){
 	"a later layer overrides an earlier one":  overrideAndDefault,
+	"an empty layer is named at the start":    emptyLayer,
 	"one report covers every layer":           oneReport,
 	"restarts with a bad value in each layer": badValueInEachLayer,
 	"another layer can fix a bad value":       fixInAnotherLayer,
@@ -120,6 +121,16 @@ func overrideAndDefault(t *testing.T, s service) {
 	batch(t, at.Node, node.OpDelete("region.eu.a"), node.OpDelete("shop.a"))
 	expect("new default")
 	a.ranWith(states...)
+}
+
+func emptyLayer(t *testing.T, s service) {
+	at := s.newSite(values{"shared.a": "1", "region.eu.a": "3"})
+	a := s.open(at.url, conditions{noCache: true})
+	a.awaitCurrent(values{"a": "3"})
+	a.awaitMatch(`no key.*shop\.>`)
+	if log := a.stderr.String(); strings.Count(log, "no key") != 1 {
+		t.Errorf("log = %q, want it to name only the empty layer", log)
+	}
 }
 
 // oneReport: a change to an overridden key reaches the report and the file, but not the application.

@@ -11,7 +11,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"reflect"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -43,41 +42,6 @@ func interceptServer(t *testing.T, n *node.Node, handle func(http.ResponseWriter
 		server.Close()
 	})
 	return server
-}
-
-// TestTypedValues: valid JSON means that JSON, anything else is a string, and a string is quoted
-// only where necessary.
-func TestTypedValues(t *testing.T) {
-	each(t, func(t *testing.T, l language) {
-		n := nodetest.Start(t)
-		typed, plain := startDriver(t, l, options{"typed": true}, n.HTTPURL()), startDriver(t, l, nil, n.HTTPURL())
-		typed.do("mirror", "k")
-		typed.do("next")
-		for _, c := range []struct {
-			value  any
-			stored string
-		}{
-			{8080.0, `8080`}, {"8080", `"8080"`}, {"db1", `db1`}, {false, `false`}, {"false", `"false"`}, {nil, `null`},
-			{"", ``}, {0.5, `0.5`}, {"NaN", `NaN`}, {"-Infinity", `-Infinity`}, {"007", `007`}, {" 1\n", `" 1\n"`},
-			{`"é"`, `"\"é\""`}, {"\ufeff1", "\ufeff1"}, {"[1,]", `[1,]`}, {"\"a\nb\"", "\"a\nb\""},
-			{[]any{1.0, "é", map[string]any{"a": nil}}, `[1,"é",{"a":null}]`}, {map[string]any{}, `{}`},
-		} {
-			typed.do("put", "k", c.value)
-			if e := result[entry](plain, "get", "k"); e.Value != c.stored {
-				t.Errorf("%#v is stored as %q; want %q", c.value, e.Value, c.stored)
-			}
-			for how, got := range map[string]any{
-				"get": result[state](typed, "get", "k")["value"], "list": result[state](typed, "entries", "k")["k"],
-				"mirror": result[state](typed, "next")["k"],
-			} {
-				if !reflect.DeepEqual(got, c.value) {
-					t.Errorf("%s returns %#v for %q; want %#v", how, got, c.stored, c.value)
-				}
-			}
-		}
-		plain.fails("TypeError", "put", "k", 8080)
-		plain.fails("TypeError", "cas", "k", nil, "unconditional")
-	})
 }
 
 // TestKeyThatIsNotUTF8: a key from a list can be used in every other request.

@@ -25,7 +25,7 @@ func TestSealedValues(t *testing.T) {
 	t.Parallel()
 	for rule, scenario := range sealedRules {
 		t.Run(rule, func(t *testing.T) {
-			eachClient(t, func(t *testing.T, l language) { scenario(t, newService(t, l)) })
+			eachOf(t, func(t *testing.T, l language) { scenario(t, newService(t, l)) }, golang, python, asyncio, javascript)
 		})
 	}
 }

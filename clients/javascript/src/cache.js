@@ -2,7 +2,9 @@
 
 import { ProblemLog, sleep } from "./background.js";
 import { canonical, keyOf, storedOf, subjectForm, toBase64 } from "./encoding.js";
+import { withForm } from "./layers.js";
 import { arriving } from "./stream.js";
+import { types } from "./values.js";
 
 /** @typedef {import("./layers.js").Layers} Layers */
 /** @typedef {import("./layers.js").Value} Value */
@@ -17,6 +19,7 @@ import { arriving } from "./stream.js";
  * @property {number} [confirmed] when a node with a quorum sent the complete state that this one descends from
  * @property {number} [saved]
  * @property {string[]} [servers] the addresses that the file lists
+ * @property {boolean} [isFormless] the state came from a file of 0.20, which drops the forms of keys
  */
 
 const format = 1;
@@ -28,6 +31,9 @@ const checkInterval = 5000; // for a write that has failed, or a file that was d
 const protocol = "http://"; // starts the addresses that this client can compare with its own
 const abandoned = 60_000; // the age at which a temporary file must be that of a killed process
 const clusterLength = 8; // HTTP shows only the start of a cluster's ID
+
+const othersWrite = 0o002;
+const spellings = /^(plain|variable|[1-9]|[12]\d|30)(,(variable|[1-9]|[12]\d|30))*$/;
 
 const { process, Buffer } = /** @type {any} */ (globalThis);
 
@@ -127,7 +133,7 @@ export class Cache {
  * Loads the file, and saves the newest state in the background. Several processes may share the path.
  *
  * The file is written again if it is deleted or a link to it moves, unless it is disputed: deleting it is how an operator
- * adopts another cluster.
+ * adopts another cluster. It is also written again if a process of 0.20 has dropped the forms.
  */
 class CacheFile {
   disputed = false; // a node belongs to another cluster, which lacks most of the keys
@@ -155,6 +161,7 @@ class CacheFile {
   #trusted = [];
   #origin = ""; // the file's place at the start, to which any link may lead
   #resolved = ""; // what the path referred to at the start or the last write
+  #inspected = ""; // the file's inode and time at the last check for lost forms
   #written = 0; // the revision that this process last saved
 
   /**
@@ -224,6 +231,7 @@ class CacheFile {
   async #store(state) {
     const resolved = await this.#resolve(this.path);
     const inPlace = resolved === this.#resolved && await this.#fs.stat(resolved).catch(() => false);
+    if (state === this.#stored && await this.#hasLostForms(state).catch(() => false)) this.#stored = undefined;
     if (state === this.#stored && (this.disputed || inPlace)) return;
     try {
       await this.#write(state);
@@ -234,12 +242,43 @@ class CacheFile {
     }
   }
 
+  /** @param {Snapshot} state */
+  async #hasLostForms(state) {
+    const { ino, mtimeMs } = await this.#fs.stat(this.path), earlier = this.#inspected;
+    this.#inspected = `${ino} ${mtimeMs}`;
+    return this.#inspected !== earlier && hasForms(state) && lacksForms(await this.#read(), state);
+  }
+
+  /**
+   * Returns why a stranger may have written the file, or "". A group may write it, as with Kubernetes' fsGroup.
+   * @param {{mode: number, uid: number}} info
+   */
+  async #distrust({ mode, uid }) {
+    if (process.platform === "win32") return "";
+    if (mode & othersWrite) return "every user may write it";
+    const fs = this.#fs;
+    for (const [place, owner] of [[this.path, (await fs.lstat(this.path)).uid], [await fs.realpath(this.path), uid]]) {
+      const directory = await fs.stat(this.#paths.dirname(place));
+      if (directory.mode & othersWrite && ![0, process.geteuid(), directory.uid].includes(owner)) {
+        return "it belongs to another user, in a directory that every user may write";
+      }
+    }
+    return "";
+  }
+
   /** Returns the file's fields, of which the keys are not checked yet, and when it was modified. */
   async #read() {
     const info = await this.#fs.stat(this.path); // opening a named pipe would block
     check(info.isFile(), info.size);
-    const data = await this.#fs.readFile(this.path);
-    let fields;
+    const file = await this.#fs.open(this.path);
+    let data, fields;
+    try {
+      const distrust = await this.#distrust(await file.stat());
+      if (distrust) throw new Error(distrust);
+      data = await file.readFile();
+    } finally {
+      await file.close();
+    }
     try {
       fields = JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(data));
     } catch {
@@ -247,7 +286,7 @@ class CacheFile {
     }
     if (!Number.isInteger(fields?.format)) throw new Error("it is corrupt: it has no format");
     if (fields.format !== format) throw new Error(`it has format ${fields.format}, and this version reads format ${format}`);
-    const { pattern, cluster = "", revision, saved, keys } = fields;
+    const { pattern, cluster = "", revision, saved, forms, keys } = fields;
     if (typeof pattern !== "string" || typeof cluster !== "string" || !isRevision(revision)) {
       throw new Error("it is corrupt: its pattern, cluster or revision is invalid");
     }
@@ -259,7 +298,7 @@ class CacheFile {
       throw new Error("it is corrupt: its servers are not a list of addresses");
     }
     this.#listed = { cluster: cluster.slice(0, clusterLength), servers };
-    return { ...this.#listed, revision, saved, keys, modified: info.mtimeMs };
+    return { ...this.#listed, revision, saved, forms, keys, modified: info.mtimeMs };
   }
 
   /**
@@ -313,10 +352,11 @@ class CacheFile {
     const directory = this.#paths.dirname(path), prefix = `.${this.#paths.basename(path)}.`;
     const unique = Buffer.from(crypto.getRandomValues(new Uint8Array(8))).toString("hex");
     const temporary = this.#paths.join(directory, `${prefix}${unique}.tmp`);
+    const keepsOwner = previous && !await this.#distrust(previous);
     const file = await fs.open(temporary, "wx", 0o600);
     try {
       // Only root may, and it must not take the file away from the service.
-      if (previous) await file.chown(previous.uid, previous.gid).catch(() => {});
+      if (keepsOwner) await file.chown(previous.uid, previous.gid).catch(() => {});
       await file.writeFile(data).then(() => file.sync()).finally(() => file.close());
       if (!await this.#isOvertaken(state)) { // as late as possible, because there is no lock
         await fs.rename(temporary, path);
@@ -333,11 +373,13 @@ class CacheFile {
    * before it arrived, because a cluster can lose its later revisions.
    * @param {Snapshot} state
    */
-  async #isOvertaken({ cluster, revision, confirmed }) {
+  async #isOvertaken(state) {
+    const { cluster, revision, confirmed } = state;
     if (revision < this.#written) return false; // this process has seen that happen
     const file = await this.#read().catch(() => undefined);
     if (!file) return false;
     if (file.cluster !== cluster) return !confirmed;
+    if (lacksForms(file, state) && hasForms(state)) return false;
     const superseded = confirmed && !(confirmed <= file.modified && file.modified <= Date.now() + 1);
     const isSame = file.revision === revision && this.servers.every(server => file.servers.includes(server));
     return (isSame || file.revision > revision) && !superseded;
@@ -381,32 +423,48 @@ function age({ saved = 0 }) {
   return unit ? `${Math.floor(seconds / unit[1])} ${unit[0]}` : "a moment";
 }
 
+/** @param {Snapshot} state */
+function hasForms({ values }) {
+  return [...values.values()].some(({ type, spelling }) => type || spelling);
+}
+
+/**
+ * Reports whether a file is from a process of 0.20, and no later than a state.
+ * @param {{forms: unknown, cluster: string, revision: number}} file
+ * @param {Snapshot} state
+ */
+function lacksForms({ forms, cluster, revision }, state) {
+  return !forms && cluster === state.cluster && revision <= state.revision;
+}
+
 /**
  * @param {string} pattern
  * @param {string[]} servers
  * @param {Snapshot} state
  */
-function encode(pattern, servers, { values, cluster, revision, saved = Date.now() }) {
-  const keys = [...values].sort(([a], [b]) => (a < b ? -1 : 1)).map(([key, { stored, revision }]) => (
-    { key: subjectForm(key), ...(typeof stored === "string" ? { value: stored } : { base64: toBase64(stored) }), revision }
-  ));
+function encode(pattern, servers, { values, cluster, revision, isFormless, saved = Date.now() }) {
+  const keys = [...values].sort(([a], [b]) => (a < b ? -1 : 1)).map(([key, { stored, revision, type, spelling }]) => {
+    const value = typeof stored === "string" ? { value: stored } : { base64: toBase64(stored) };
+    return { key: subjectForm(key), ...value, revision, type, spelling };
+  });
   const time = new Date(saved).toISOString().slice(0, 19) + "Z";
-  return JSON.stringify({ format, pattern, cluster, servers, revision, saved: time, keys }) + "\n";
+  const forms = isFormless ? undefined : true;
+  return JSON.stringify({ format, pattern, cluster, servers, revision, saved: time, forms, keys }) + "\n";
 }
 
 /**
- * @param {{cluster: string, servers: string[], revision: number, saved: any, keys: any}} fields
+ * @param {{cluster: string, servers: string[], revision: number, saved: any, forms: unknown, keys: any}} fields
  * @param {Layers} layers
  * @returns {Snapshot}
  */
-function snapshotOf({ cluster, servers, revision, saved, keys }, layers) {
+function snapshotOf({ cluster, servers, revision, saved, forms, keys }, layers) {
   try {
     /** @type {Map<string, Value>} */
     const values = new Map();
     for (const line of keys) values.set(keyOf(line), valueOf(line, layers.layerOf(line.key)));
     const time = typeof saved === "string" ? Date.parse(saved) : NaN;
     const isValid = Array.isArray(keys) && values.size === keys.length && !Number.isNaN(time);
-    if (isValid) return { values, cluster, servers, revision, saved: time };
+    if (isValid) return { values, cluster, servers, revision, saved: time, isFormless: !forms };
   } catch { /* as below */ }
   throw new Error("it is corrupt: its keys or its time are invalid");
 }
@@ -419,7 +477,9 @@ function valueOf(line, layer) {
   const text = line.value ?? line.base64, stored = storedOf(line) ?? "";
   const isText = typeof text === "string" && !/\p{Cs}/u.test(text);
   if (!isText || "value" in line === "base64" in line || !isRevision(line.revision)) throw new Error();
-  return { stored, revision: line.revision, layer, checksum: 0 };
+  const { type = "string", spelling = "plain" } = line;
+  if (!types.includes(type) || typeof spelling !== "string" || !spellings.test(spelling)) throw new Error();
+  return withForm({ stored, revision: line.revision, layer, checksum: 0 }, line);
 }
 
 /** @param {any} number */

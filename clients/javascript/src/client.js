@@ -1,6 +1,6 @@
 // The entry point of the package.
 
-import { encode, toBinary } from "./encoding.js";
+import { toBinary } from "./encoding.js";
 import { checkOptions } from "./errors.js";
 import { Hold, Lock } from "./lease.js";
 import { copyHeaders } from "./login.js";
@@ -8,6 +8,7 @@ import { Mirror, mirrorOptions } from "./mirror.js";
 import { Nodes, clientOptions } from "./nodes.js";
 import { hostName } from "./report.js";
 import { Store, defaultSilence } from "./store.js";
+import { encode } from "./values.js";
 import { Watch } from "./watch.js";
 
 const version = "0.21.0";
@@ -97,7 +98,8 @@ export class Client extends Store {
    * @param {unknown} [options.value] is stored in the contender's key, for example an address in an election
    */
   async lock(name, options = {}) {
-    const { ttl = defaultTTL, wait = true, signal, value = "" } = checkOptions(options, ["ttl", "wait", "signal", "value"]);
+    checkOptions(options, ["ttl", "wait", "signal", "value"]);
+    const { ttl = defaultTTL, wait = true, signal, value = new Uint8Array() } = options;
     return Lock.acquire(this.#nodes, name, encode(value, this.#typed), { ttl, wait, signal });
   }
 }

@@ -3,12 +3,6 @@
 
 /** @typedef {string | Uint8Array} Stored A value as it is stored: a string, or bytes if it may not be UTF-8. */
 
-const lenient = new TextDecoder("utf-8", { ignoreBOM: true });
-const strict = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
-
-// JSON.stringify turns most other built-in objects, such as a Map or a Blob, into {}.
-const plainKinds = ["Null", "Object", "Array", "Number", "String", "Boolean"];
-
 const escapedSpace = /%C2%A0|%E1%9A%80|%E2%80%(?:8[0-9A]|A[89F])|%E2%81%9F|%E3%80%80|%EF%BB%BF/g;
 
 /** @type {Record<string, number>} */
@@ -98,41 +92,6 @@ export function toBinary(stored) {
 /** @param {Stored} stored */
 export function toBase64(stored) {
   return btoa(toBinary(stored));
-}
-
-/**
- * Returns a stored value as a string or, if typed and valid JSON, as that JSON.
- * @param {Stored} stored
- * @param {boolean} typed
- * @returns {any}
- */
-export function decode(stored, typed) {
-  try {
-    if (typed) return JSON.parse(typeof stored === "string" ? stored : strict.decode(stored));
-  } catch { /* a string */ }
-  return typeof stored === "string" ? stored : lenient.decode(stored);
-}
-
-/**
- * Is the inverse of decode. Bytes are stored as they are.
- * @param {unknown} value
- * @param {boolean} typed
- * @returns {Stored}
- */
-export function encode(value, typed) {
-  if (value instanceof Uint8Array) return value;
-  if (value instanceof ArrayBuffer) return new Uint8Array(value);
-  if (typeof value === "string" && (!typed || decode(value, true) === value)) return value;
-  if (!typed) throw new TypeError(`the value is of type ${typeof value}; pass a string or bytes, or set typed: true`);
-  const json = JSON.stringify(value, (_, part) => {
-    if (typeof part === "number" && !Number.isFinite(part)) throw new TypeError(`JSON cannot represent ${part}`);
-    const kind = Object.prototype.toString.call(part).slice(8, -1);
-    const opaque = typeof part === "object" && !plainKinds.includes(kind) && Object.keys(part).length === 0;
-    if (opaque || ArrayBuffer.isView(part)) throw new TypeError(`JSON cannot represent this ${kind}; convert it first`);
-    return part;
-  });
-  if (json === undefined) throw new TypeError(`JSON cannot represent a value of type ${typeof value}`);
-  return json;
 }
 
 /**

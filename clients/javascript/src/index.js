@@ -14,5 +14,6 @@ export { Watch } from "./watch.js";
 /** @typedef {import("./store.js").Entry} Entry */
 /** @typedef {import("./store.js").Operation} Operation */
 /** @typedef {import("./layers.js").State} State */
+/** @typedef {import("./values.js").Type} Type */
 /** @typedef {import("./store.js").Version} Version */
 /** @typedef {import("./watch.js").WatchEvent} WatchEvent */

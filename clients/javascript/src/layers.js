@@ -1,9 +1,16 @@
 // The patterns of a mirror, and how their keys merge. docs/layers.md has the rules that all clients share.
 
-import { canonical, checkPattern, decode, keyOf } from "./encoding.js";
+import { canonical, checkPattern, keyOf, same } from "./encoding.js";
+import { decode } from "./values.js";
 
 /** @typedef {import("./encoding.js").Stored} Stored */
-/** @typedef {{stored: Stored, revision: number, layer: number, checksum: number}} Value */
+
+/**
+ * The type of a value, and the spelling of its key, which lists the dots that are inside a name, from the end.
+ * @typedef {{type?: import("./values.js").Type, spelling?: string}} Form
+ */
+
+/** @typedef {{stored: Stored, revision: number, layer: number, checksum: number} & Form} Value */
 
 /**
  * The keys and values of a mirror. storedKey returns the key that provides a name, such as shop.db.port for db.port.
@@ -11,13 +18,14 @@ import { canonical, checkPattern, decode, keyOf } from "./encoding.js";
  */
 
 const maxLayers = 16;
+const empty = /^([ \t\r\n]*(null|\{[ \t\r\n]*\})[ \t\r\n]*)?$/; // null or {} of type json
 const wildcards = new Map([["*", "[^.]+"], [">", ".+"]]); // as regular expressions
 
 /**
  * Translates between stored keys, which is all that a mirror keeps, and the names that the application sees.
  *
  * In a list of patterns, a name lacks its pattern's prefix, and the last layer with that name provides it. With a string,
- * the names are the stored keys.
+ * the names are the stored keys. A null or {} of type json also removes what earlier layers have under it.
  */
 export class Layers {
   #merges;
@@ -54,10 +62,14 @@ export class Layers {
    */
   find(values, name) {
     if (!this.#merges) return values.get(name);
-    for (let layer = this.#prefixes.length - 1; layer >= 0; layer--) {
-      const value = values.get(this.#prefixes[layer] + name);
-      if (value?.layer === layer) return value; // layers with a * may share a prefix
+    /** @type {Value | undefined} */
+    let found;
+    for (let layer = 0; layer < this.#prefixes.length; layer++) {
+      if (found && this.#removes(values, layer, name, found)) found = undefined;
+      const value = this.#get(values, layer, name);
+      if (value) found = over(value, found);
     }
+    return found;
   }
 
   /**
@@ -105,11 +117,24 @@ export class Layers {
     if (!this.#merges) return values;
     /** @type {Map<string, Value>} */
     const merged = new Map();
+    const hasRemovals = [...values.values()].some(value => value.layer > 0 && isRemoval(value));
     for (const [key, value] of values) {
-      const name = this.nameOf(key, value);
-      if (value.layer >= (merged.get(name)?.layer ?? 0)) merged.set(name, value);
+      const name = this.nameOf(key, value), found = hasRemovals || merged.has(name) ? this.find(values, name) : value;
+      if (found) merged.set(name, found);
     }
     return merged;
+  }
+
+  /**
+   * Returns the names that some changes may affect, in which undefined is a deletion.
+   * @param {Map<string, Value>} values
+   * @param {Map<string, Value | undefined>} changes
+   */
+  affected(values, changes) {
+    const mayRemove = this.#merges && [...changes].some(([key, value]) => isRemoval(value) || isRemoval(values.get(key)));
+    return [...changes, ...mayRemove ? values : []].flatMap(([key, value = values.get(key)]) => (
+      value ? this.nameOf(key, value) : []
+    ));
   }
 
   /**
@@ -119,13 +144,73 @@ export class Layers {
    */
   decode(values, typed) {
     const state = new Map(), keys = new Map();
-    for (const [name, { stored, layer }] of this.merge(values)) {
-      state.set(name, decode(stored, typed));
+    for (const [name, { stored, type, layer }] of this.merge(values)) {
+      state.set(name, decode(stored, typed, type));
       if (this.#merges) keys.set(name, this.#prefixes[layer] + name);
     }
     const storedKey = (/** @type {string} */ name) => keys.get(name) ?? name;
     return /** @type {State} */ (Object.defineProperty(state, "storedKey", { value: storedKey }));
   }
+
+  /**
+   * @param {Map<string, Value>} values
+   * @param {number} layer
+   * @param {string} name
+   */
+  #get(values, layer, name) {
+    const value = values.get(this.#prefixes[layer] + name);
+    return value?.layer === layer ? value : undefined; // layers with a * may share a prefix
+  }
+
+  /**
+   * Reports whether a layer removes a name that an earlier one has with this form.
+   * @param {Map<string, Value>} values
+   * @param {number} layer
+   * @param {string} name
+   * @param {Form} form
+   */
+  #removes(values, layer, name, { spelling = "" }) {
+    for (let dot = 1; name.includes("."); dot++) {
+      name = name.slice(0, name.lastIndexOf("."));
+      if (isRemoval(this.#get(values, layer, name)) && !spelling.split(",").includes(String(dot))) return true;
+    }
+    return false;
+  }
+}
+
+/**
+ * Returns a value with a form. Only a value that has one spends memory on it.
+ * @param {Value} value
+ * @param {Form} form
+ * @returns {Value}
+ */
+export function withForm(value, { type, spelling }) {
+  return type || spelling ? { ...value, type, spelling } : value;
+}
+
+/**
+ * Reports whether there is no change between two values.
+ * @param {Value | undefined} a
+ * @param {Value | undefined} b
+ */
+export function sameContent(a, b) {
+  return same(a?.stored, b?.stored) && a?.type === b?.type && a?.spelling === b?.spelling;
+}
+
+/**
+ * Takes what the form of a value lacks from an overridden one, as a put does. Quotes mean a string without a type.
+ * @param {Value} value
+ * @param {Value | undefined} below
+ */
+function over(value, below) {
+  if (!below?.type && !below?.spelling) return value;
+  const isQuoted = /^".*"$/s.test(decode(value.stored, false));
+  return withForm(value, { type: value.type ?? (isQuoted ? undefined : below.type), spelling: value.spelling ?? below.spelling });
+}
+
+/** @param {Value | undefined} value */
+function isRemoval(value) {
+  return value?.type === "json" && empty.test(decode(value.stored, false));
 }
 
 /** @param {string[]} patterns */

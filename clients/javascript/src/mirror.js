@@ -2,14 +2,15 @@
 
 import { maxDelay, sleep, waitAtMost } from "./background.js";
 import { Cache } from "./cache.js";
-import { decode, keyOf, same, storedOf, subjectForm, toBytes } from "./encoding.js";
+import { keyOf, storedOf, subjectForm, toBytes } from "./encoding.js";
 import { Unavailable, checkOptions } from "./errors.js";
-import { Layers } from "./layers.js";
+import { Layers, sameContent, withForm } from "./layers.js";
 import { Nodes, clientOptions } from "./nodes.js";
 import { Digest, Reporter, checksum } from "./report.js";
 import { Opener, holdsSealed } from "./sealed.js";
 import { checkRevision } from "./store.js";
 import { Stream, arriving } from "./stream.js";
+import { decode } from "./values.js";
 
 /** @typedef {import("./cache.js").Snapshot} Snapshot */
 /** @typedef {import("./layers.js").Value} Value */
@@ -165,7 +166,7 @@ export class Mirror {
    */
   get(key) {
     const entry = this.#layers.find(this.#visible, key);
-    return entry && decode(entry.stored, this.#typed);
+    return entry && decode(entry.stored, this.#typed, entry.type);
   }
 
   /**
@@ -175,6 +176,14 @@ export class Mirror {
   bytes(key) {
     const entry = this.#layers.find(this.#visible, key);
     return entry && toBytes(entry.stored).slice();
+  }
+
+  /**
+   * Returns the type of a value, or undefined if it has none or there is no such key.
+   * @param {string} key
+   */
+  typeOf(key) {
+    return this.#layers.find(this.#visible, key)?.type;
   }
 
   /**
@@ -415,7 +424,7 @@ export class Mirror {
     } catch (error) {
       const accepted = this.#accepted ? this.#visible : new Map();
       const keys = [...new Set([...accepted.keys(), ...values.keys()])];
-      return this.#opener.explain(error, keys.filter(key => !same(accepted.get(key)?.stored, values.get(key)?.stored)));
+      return this.#opener.explain(error, keys.filter(key => !sameContent(accepted.get(key), values.get(key))));
     }
   }
 
@@ -439,7 +448,9 @@ export class Mirror {
       const isFirst = !this.#loaded;
       await this.#stream.step(update => this.#apply(update)).catch(error => (this.#error = error));
       if (isFirst && this.#loaded) {
-        for (const pattern of this.#layers.emptyLayers(this.#values)) console.warn(`no keys match the layer "${pattern}"`);
+        for (const pattern of this.#layers.emptyLayers(this.#values)) {
+          console.warn(`no key matches the layer "${pattern}"; check its spelling if it should have keys`);
+        }
         await this.#warnIfPrefix();
       }
       this.#wake();
@@ -528,7 +539,8 @@ export class Mirror {
       this.#applied.expires = wasCurrent ? update.expires : Math.min(this.#applied.expires, update.expires);
     }
     this.#expires = update.expires;
-    const before = this.#shown || this.#unseen.size === 0 ? [] : this.#affected(changes);
+    const affected = this.#shown || this.#unseen.size === 0 ? [] : layers.affected(this.#values, changes);
+    const before = affected.map(name => ({ name, value: layers.find(this.#values, name) }));
     changes.forEach((entry, key) => { // unlike for-of, this is fast before the code is optimized
       const old = this.#values.get(key);
       if (old) this.#sum.add(old, -1);
@@ -536,8 +548,8 @@ export class Mirror {
       if (entry) this.#values.set(key, entry);
       else this.#values.delete(key);
     });
-    for (const { name, stored } of before) {
-      if (!same(stored, layers.find(this.#values, name)?.stored)) this.#unseen.forEach(keys => keys.add(name));
+    for (const { name, value } of before) {
+      if (!sameContent(value, layers.find(this.#values, name))) this.#unseen.forEach(keys => keys.add(name));
     }
     if (this.#applied && update.revision < this.#revision) this.#applied.revision = 0; // another cluster's
     if (cache && update.complete && !update.stale) cache.confirmed = Date.now();
@@ -561,32 +573,20 @@ export class Mirror {
     changes.forEach(change => {
       const stored = storedOf(change), { revision } = change, layer = hasLayers ? this.#layers.layerOf(change.key) : 0;
       const crc = hasConsumer ? checksum(change) : 0;
-      parsed.set(keyOf(change), stored === undefined ? undefined : { stored, revision, layer, checksum: crc });
+      parsed.set(keyOf(change), stored === undefined ? undefined : withForm({ stored, revision, layer, checksum: crc }, change));
     });
     return parsed;
   }
 
   /**
-   * Returns the names that some changes may affect, with their current values.
-   * @param {Map<string, Value | undefined>} changes
-   */
-  #affected(changes) {
-    return [...changes].flatMap(([key, entry = this.#values.get(key)]) => {
-      if (!entry) return [];
-      const name = this.#layers.nameOf(key, entry);
-      return { name, stored: this.#layers.find(this.#values, name)?.stored };
-    });
-  }
-
-  /**
-   * Returns the names whose values differ.
+   * Returns the names whose values or forms differ.
    * @param {Map<string, Value>} older
    * @param {Map<string, Value>} newer
    */
   #differences(older, newer) {
     const a = this.#layers.merge(older), b = this.#layers.merge(newer);
     const added = [...b.keys()].filter(name => !a.has(name));
-    return [...a.keys()].filter(name => !same(a.get(name)?.stored, b.get(name)?.stored)).concat(added);
+    return [...a.keys()].filter(name => !sameContent(a.get(name), b.get(name))).concat(added);
   }
 
   /**

@@ -1,6 +1,7 @@
 // Opens sealed values just before the application gets them, so that cache files and reports hold no clear text.
 
-import { decode, same, subjectForm } from "./encoding.js";
+import { same, subjectForm } from "./encoding.js";
+import { decode } from "./values.js";
 
 /** @typedef {import("./encoding.js").Stored} Stored */
 /** @typedef {import("./layers.js").Value} Value */
@@ -66,8 +67,9 @@ export class Opener {
       if (clear === undefined && !this.failure) clear = await this.#openValue(key, value.stored);
       if (clear === undefined) continue;
       this.#results.set(key, { sealed: value.stored, clear });
+      if (same(clear, value.stored)) continue;
       if (opened === values) opened = new Map(values);
-      opened.set(key, { ...value, stored: clear });
+      opened.set(key, { ...value, stored: clear, type: "string" });
     }
     return opened;
   }

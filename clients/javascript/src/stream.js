@@ -20,8 +20,8 @@ export const arriving = "values are still arriving";
 export const late = "this process is too far behind the node";
 
 /**
- * @typedef {{op: "put" | "delete" | "expire", key: string, value?: string, base64?: string, revision: number, time?: string}}
- *   Change
+ * @typedef {{op: "put" | "delete" | "expire", key: string, value?: string, base64?: string, revision: number, time?: string,
+ *   type?: import("./values.js").Type, spelling?: string}} Change
  */
 
 /**

@@ -25,6 +25,7 @@ export type Snapshot = {
     confirmed?: number | undefined;
     saved?: number | undefined;
     servers?: string[] | undefined;
+    isFormless?: boolean | undefined;
 };
 declare class CacheFile {
     constructor(path: string, layers: Layers, servers: string[]);

@@ -13,7 +13,5 @@ export function toBytes(stored: Stored): Uint8Array;
 export function same(a: Stored | undefined, b: Stored | undefined): boolean;
 export function toBinary(stored: Stored): string;
 export function toBase64(stored: Stored): string;
-export function decode(stored: Stored, typed: boolean): any;
-export function encode(value: unknown, typed: boolean): Stored;
 export function parseDuration(text: string | null | undefined): number | undefined;
 export type Stored = string | Uint8Array;

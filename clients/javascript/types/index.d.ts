@@ -6,6 +6,7 @@ export type Options = import("./nodes.js").Options;
 export type Entry = import("./store.js").Entry;
 export type Operation = import("./store.js").Operation;
 export type State = import("./layers.js").State;
+export type Type = import("./values.js").Type;
 export type Version = import("./store.js").Version;
 export type WatchEvent = import("./watch.js").WatchEvent;
 export { BadRequest, Conflict, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized, Unavailable, UnknownOutcome, WatchcastError } from "./errors.js";

@@ -1,3 +1,5 @@
+export function withForm(value: Value, { type, spelling }: Form): Value;
+export function sameContent(a: Value | undefined, b: Value | undefined): boolean;
 export class Layers {
     constructor(match: string | readonly string[]);
     patterns: string[];
@@ -9,16 +11,21 @@ export class Layers {
     shows(values: Map<string, Value>, key: string): boolean;
     emptyLayers(values: Map<string, Value>): string[];
     merge(values: Map<string, Value>): Map<string, Value>;
+    affected(values: Map<string, Value>, changes: Map<string, Value | undefined>): string[];
     decode(values: Map<string, Value>, typed: boolean): State;
     #private;
 }
 export type Stored = import("./encoding.js").Stored;
+export type Form = {
+    type?: import("./values.js").Type;
+    spelling?: string;
+};
 export type Value = {
     stored: Stored;
     revision: number;
     layer: number;
     checksum: number;
-};
+} & Form;
 export type State = Map<string, any> & {
     storedKey(name: string): string;
 };

@@ -1,5 +1,5 @@
 export class Hold {
-    static start(nodes: Nodes, key: string, stored: Stored, { ttl, timeout, signal }: {
+    static start(nodes: Nodes, key: string, value: Encoded, { ttl, timeout, signal }: {
         ttl: number;
         timeout: number;
         signal?: AbortSignal;
@@ -11,7 +11,7 @@ export class Hold {
     #private;
 }
 export class Lock {
-    static acquire(nodes: Nodes, name: string, stored: Stored, { ttl, wait, signal }: {
+    static acquire(nodes: Nodes, name: string, value: Encoded, { ttl, wait, signal }: {
         ttl: number;
         wait: boolean;
         signal?: AbortSignal;
@@ -26,4 +26,4 @@ export class Lock {
     #private;
 }
 export type Nodes = import("./nodes.js").Nodes;
-export type Stored = import("./encoding.js").Stored;
+export type Encoded = import("./values.js").Encoded;

@@ -6,6 +6,7 @@ export class Mirror {
     get stale(): string;
     get(key: string): any;
     bytes(key: string): Uint8Array | undefined;
+    typeOf(key: string): import("./values.js").Type | undefined;
     storedKey(name: string): string;
     state(): import("./layers.js").State;
     wait(revision?: number, options?: {

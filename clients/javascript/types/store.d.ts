@@ -16,6 +16,7 @@ export class Store {
         revision: number;
     }>;
     put(key: string, value: unknown, options?: {
+        type?: import("./values.js").NewType | undefined;
         ttl?: number | undefined;
         keepTtl?: boolean | undefined;
         ifRevision?: number | undefined;
@@ -23,6 +24,7 @@ export class Store {
         signal?: AbortSignal | undefined;
     }): Promise<number>;
     compareAndSet(key: string, revision: number, value: unknown, options?: {
+        type?: import("./values.js").NewType | undefined;
         ttl?: number | undefined;
         keepTtl?: boolean | undefined;
         requestId?: string | undefined;
@@ -43,17 +45,22 @@ export class Store {
     }): Promise<number>;
     #private;
 }
+export type Encoded = import("./values.js").Encoded;
+export type NewType = import("./values.js").NewType;
+export type Type = import("./values.js").Type;
 export type Entry = {
     key: string;
     value: any;
     bytes: Uint8Array;
+    type?: import("./values.js").Type | undefined;
     revision: number;
     ttl?: number | undefined;
 };
 export type Version = {
-    op: "put" | "delete" | "purge" | "ttl";
+    op: "put" | "delete" | "purge" | "purged" | "ttl";
     value: any;
     bytes?: Uint8Array | undefined;
+    type?: import("./values.js").Type | undefined;
     revision: number;
     time?: Date | undefined;
     author: string;
@@ -63,6 +70,7 @@ export type Operation = {
     op: "put";
     key: string;
     value: unknown;
+    type?: NewType;
     ttl?: number;
     keepTtl?: boolean;
     ifRevision?: number;

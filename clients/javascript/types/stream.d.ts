@@ -28,6 +28,8 @@ export type Change = {
     base64?: string;
     revision: number;
     time?: string;
+    type?: import("./values.js").Type;
+    spelling?: string;
 };
 export type Update = {
     changes: Change[];

@@ -18,6 +18,7 @@ export type WatchEvent = {
     key: string;
     value?: any;
     bytes?: Uint8Array | undefined;
+    type?: import("./values.js").Type | undefined;
     revision: number;
 };
 export type WatchOptions = {

@@ -15,12 +15,12 @@ import tempfile
 from contextlib import suppress
 
 from .client import Client
-from .encoding import encode, value_fields
+from .encoding import value_fields
 from .errors import Error
 
 
 def printable(value: str) -> str | dict[str, str]:
-    fields = value_fields(encode(value, typed=False))
+    fields = value_fields(value.encode(errors="surrogateescape"))
     return fields.get("value", fields)
 
 

@@ -12,12 +12,12 @@ from typing import Any
 
 from .background import Signal
 from .cache import Path
-from .encoding import encode
 from .lease import Hold, Lock, OnLost
 from .mirror import Apply, Consumer, Mirror
 from .nodes import Limits, Nodes
 from .sealed import OpenSealed
 from .store import Store
+from .values import encode
 from .watch import Feed, Watch
 
 _VERSION = "0.21.0"
@@ -42,10 +42,10 @@ class Client(Store):
     ) -> None:
         """Pass the URLs of all nodes for failover, and a token or a user and password if the nodes require one.
 
-        tls is for a custom CA or a client certificate. timeout limits each request, with its retries. With typed, a
-        value that is valid JSON means that JSON, and any other value is a string. author appears in the history
-        unless a user is logged in, and is login@host by default. It also replaces the program's name in the output of
-        watchcast clients.
+        tls is for a custom CA or a client certificate. timeout limits each request, with its retries. With typed,
+        values are read as their stored type says, and written with theirs. author appears in the history unless a user
+        is logged in, and is login@host by default. It also replaces the program's name in the output of watchcast
+        clients.
         """
         if not 0 < timeout <= MAX_TIMEOUT:
             raise ValueError(f"the timeout is {timeout} s; pass more than 0 and at most {MAX_TIMEOUT}")

@@ -6,7 +6,6 @@ Bytes that are not UTF-8 appear in strings as they do in os.environ: text.encode
 from __future__ import annotations
 
 import base64
-import json
 import re
 from datetime import datetime, timezone
 from typing import Any
@@ -54,44 +53,6 @@ def value_fields(data: bytes) -> dict[str, str]:
         return {"value": data.decode()}
     except UnicodeDecodeError:
         return {"base64": base64.b64encode(data).decode()}
-
-
-def decode(data: bytes, typed: bool) -> Any:
-    """Returns a stored value as a string or, if typed and valid JSON, as that JSON."""
-    if typed:
-        try:
-            return _parse_json(data)
-        except (ValueError, RecursionError):
-            pass
-    return data.decode(errors="surrogateescape")
-
-
-def encode(value: Any, typed: bool) -> bytes:
-    """Is the inverse of decode. Bytes are stored as they are."""
-    if isinstance(value, (bytes, bytearray, memoryview)):
-        return bytes(value)
-    if isinstance(value, str):
-        data = value.encode(errors="surrogateescape")
-        if not typed or not _is_json(data):
-            return data
-    elif not typed:
-        raise TypeError(f"the value is of type {type(value).__name__}; pass str or bytes, or use Client(typed=True)")
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
-
-
-def _parse_json(data: bytes) -> Any:
-    def reject(constant: str) -> None:  # Python's parser accepts NaN and Infinity
-        raise ValueError(f"{constant} is not JSON")
-
-    return json.loads(data.decode(), parse_constant=reject)
-
-
-def _is_json(data: bytes) -> bool:
-    try:
-        _parse_json(data)
-    except (ValueError, RecursionError):
-        return False
-    return True
 
 
 def format_duration(seconds: float) -> str:

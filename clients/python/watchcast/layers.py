@@ -6,14 +6,30 @@ import re
 from collections import ChainMap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import combinations, takewhile
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 from urllib.parse import unquote
 
-from .encoding import canonical, check_pattern, decode
+from .encoding import canonical, check_pattern
+from .values import Type, decode
 
 MAX_LAYERS = 16
 WILDCARDS = {"*": "[^.]+", ">": ".+"}  # as regular expressions
+
+_EMPTY = re.compile(rb"([ \t\r\n]*(null|\{[ \t\r\n]*\})[ \t\r\n]*)?")  # null or {} of type json
+
+
+class Form(NamedTuple):
+    """The type of a value, and the spelling of its key, which lists the dots that are inside a name, from the end."""
+
+    type: Type | None = None
+    spelling: str | None = None
+
+
+NO_FORM = Form()
+
+Content = tuple[bytes, Form]
 
 
 @dataclass
@@ -25,6 +41,35 @@ class Stored:
     revision: int
     layer: int
     checksum: int  # of the write, for reports; 0 if it is from the cache file, or nothing needs it
+
+    form = NO_FORM
+
+    def with_form(self, form: Form) -> Stored:
+        return self if form == self.form else _Formed(self.data, self.revision, self.layer, self.checksum, form)
+
+    def over(self, below: Stored | None) -> Stored:
+        """Takes what the form lacks from an overridden value, as a put does. Quotes mean a string without a type."""
+        if not below or below.form == NO_FORM:
+            return self
+        is_quoted = len(self.data) >= 2 and self.data[:1] == self.data[-1:] == b'"'
+        kind = self.form.type or (None if is_quoted else below.form.type)
+        return self.with_form(Form(kind, self.form.spelling or below.form.spelling))
+
+
+@dataclass
+class _Formed(Stored):
+    """Only a value with a form spends memory on one."""
+
+    __slots__ = ("form",)
+    form: Form
+
+
+def form_of(line: dict[str, Any]) -> Form:
+    """Returns the form of a list entry or event."""
+    return _shared_form(line.get("type"), line.get("spelling"))
+
+
+_shared_form = lru_cache(Form)
 
 
 class MergedState(dict[str, Any]):
@@ -41,7 +86,7 @@ class Layers:
     """Translates between stored keys, which is all that a mirror keeps, and the names that the application sees.
 
     In a list of patterns, a name lacks its pattern's prefix, and the last layer with that name provides it. With a
-    string, the names are the stored keys.
+    string, the names are the stored keys. A null or {} of type json also removes what earlier layers have under it.
     """
 
     def __init__(self, match: str | Sequence[str]) -> None:
@@ -62,18 +107,26 @@ class Layers:
             raise ValueError(f"the key {subject} does not match {self}")
         return found.lastindex - 1
 
-    def find(self, values: Mapping[str, Stored | None], name: object) -> str | None:
-        """Returns the stored key that provides a name."""
-        if isinstance(name, str):
-            for layer in reversed(range(len(self._prefixes))):
-                key = self._prefixes[layer] + name
-                if (stored := values.get(key)) and stored.layer == layer:  # layers with a * may share a prefix
-                    return key
-        return None
+    def find(self, values: Mapping[str, Stored | None], name: object) -> Stored | None:
+        """Returns the value of a name."""
+        if not isinstance(name, str):
+            return None
+        found = None
+        for layer in range(len(self._prefixes)):
+            if found and self._removes(values, layer, name, found.form):
+                found = None
+            if stored := self._get(values, layer, name):
+                found = stored.over(found)
+        return found
+
+    def stored_key(self, values: Mapping[str, Stored], name: str) -> str:
+        found = self.find(values, name)
+        return self._prefixes[found.layer] + name if found else name
 
     def shows(self, values: Mapping[str, Stored], key: str) -> bool:
         """Reports whether the application sees a stored key."""
-        return self.find(values, self._name(key, values[key])) == key
+        found = self.find(values, self._name(key, values[key]))
+        return found is not None and found.layer == values[key].layer
 
     def empty_layers(self, values: Mapping[str, Stored]) -> list[str]:
         """Returns the patterns of a list that match no key."""
@@ -87,31 +140,57 @@ class Layers:
         if not self._merges:
             return values
         by_layer = sorted(values.items(), key=lambda item: item[1].layer)
-        return {self._name(key, stored): stored for key, stored in by_layer}
+        merged: dict[str, Stored] = {}
+        for key, stored in by_layer:
+            name = self._name(key, stored)
+            merged[name] = stored.over(merged[name]) if name in merged else stored
+        if any(stored.layer and _is_removal(stored) for stored in values.values()):
+            return {name: found for name in merged if (found := self.find(values, name))}
+        return merged
 
     def decode(self, values: Mapping[str, Stored], typed: bool) -> dict[str, Any]:
         """Returns the state for the application. Without layers it is a plain dict, which serializers require."""
         merged = self.merge(values)
-        state = {name: decode(stored.data, typed) for name, stored in merged.items()}
+        state = {name: decode(stored.data, typed, stored.form.type) for name, stored in merged.items()}
         if self._merges:
             state = MergedState(state)
             state._stored_keys = {name: self._prefixes[stored.layer] + name for name, stored in merged.items()}
         return state
 
     def changed_names(self, old: Mapping[str, Stored], changes: Mapping[str, Stored | None]) -> set[str]:
-        """Returns the names whose values differ after some changes, in which None is a deletion."""
-        changed = {key: new for key, new in changes.items() if _data(new) != _data(old.get(key))}
+        """Returns the names whose values or forms differ after some changes, in which None is a deletion."""
+        changed = {key: new for key, new in changes.items() if content(new) != content(old.get(key))}
         if not self._merges:
             return set(changed)
         after = ChainMap(changed, cast(dict[str, Any], old))
         names = {self._name(key, new or old[key]) for key, new in changed.items()}
-        return {name for name in names if self._data(old, name) != self._data(after, name)}
+        if any(_is_removal(new) or _is_removal(old.get(key)) for key, new in changed.items()):
+            names.update(self._name(key, stored) for key, stored in old.items())
+        return {name for name in names if content(self.find(old, name)) != content(self.find(after, name))}
 
     def _name(self, key: str, stored: Stored) -> str:
         return key[len(self._prefixes[stored.layer]):]
 
-    def _data(self, values: Mapping[str, Stored | None], name: str) -> bytes | None:
-        return None if (key := self.find(values, name)) is None else _data(values[key])
+    def _get(self, values: Mapping[str, Stored | None], layer: int, name: str) -> Stored | None:
+        stored = values.get(self._prefixes[layer] + name)
+        return stored if stored and stored.layer == layer else None  # layers with a * may share a prefix
+
+    def _removes(self, values: Mapping[str, Stored | None], layer: int, name: str, form: Form) -> bool:
+        """Reports whether a layer removes a name that an earlier one has with this form."""
+        for dot in range(1, name.count(".") + 1):
+            name = name.rpartition(".")[0]
+            if _is_removal(self._get(values, layer, name)) and str(dot) not in (form.spelling or "").split(","):
+                return True
+        return False
+
+
+def content(stored: Stored | None) -> Content | None:
+    """Returns what makes a change."""
+    return (stored.data, stored.form) if stored else None
+
+
+def _is_removal(stored: Stored | None) -> bool:
+    return stored is not None and stored.form.type == "json" and bool(_EMPTY.fullmatch(stored.data))
 
 
 def _check(patterns: list[str]) -> None:
@@ -145,7 +224,3 @@ def _prefix(pattern: str) -> str:
 
 def _expression(pattern: str) -> str:
     return r"\.".join(WILDCARDS.get(token) or re.escape(token) for token in canonical(pattern).split("."))
-
-
-def _data(stored: Stored | None) -> bytes | None:
-    return stored.data if stored else None

@@ -17,13 +17,14 @@ from urllib.parse import urlencode
 
 from .background import Signal, deadline_after, log, spawn
 from .cache import SAVE_TIMEOUT, Cache, Path, Snapshot
-from .encoding import bytes_of, decode, key_of, subject_form
+from .encoding import bytes_of, key_of, subject_form
 from .errors import Error, Unavailable
-from .layers import WILDCARDS, Layers, MergedState, Stored
+from .layers import WILDCARDS, Content, Layers, MergedState, Stored, content, form_of
 from .nodes import Limits, Nodes
 from .report import CLOSE_TIMEOUT, Digest, Reporter, check_prefix, checksum
 from .sealed import Opener, OpenSealed, Rejection, holds_sealed
 from .stream import ARRIVING, Stream, Update
+from .values import Type, decode
 
 RELOAD_TIMEOUT = 2.0  # how long the first reads after a fork wait for the current values
 FIRST_REFRESH = 0.2  # how long wait expects a change to the mirror's keys before it asks for the node's revision
@@ -34,10 +35,12 @@ MIN_ATTEMPTS = 2  # with the cache file's keys, before older ones from a node wi
 EMPTY_LOG_INTERVAL = 60.0  # between warnings that all keys are gone, which is routine for a list of jobs
 
 SLOW_APPLY = "apply is taking too long to keep up with the changes"
+EMPTY_LAYER = 'no key matches the layer "%s"; check its spelling if it should have keys'
 ANOTHER_CLUSTER = "the node belongs to another cluster, which lacks many of the keys"
 
 _adopting: dict[int, threading.RLock] = {}  # by process ID, because an inherited lock may be held forever
 
+Contents = dict[str, Content]
 Apply = Union[Callable[[dict[str, Any]], object], Callable[[MergedState], object]]
 
 
@@ -113,11 +116,10 @@ class BaseMirror(Mapping[str, Any]):
 
     def __getitem__(self, key: str) -> Any:
         with self._guard():
-            values = self._visible()
-            if (found := self._layers.find(values, key)) is None:
-                raise KeyError(key)
-            data = values[found].data
-        return decode(data, self._typed)
+            found = self._layers.find(self._visible(), key)
+        if not found:
+            raise KeyError(key)
+        return decode(found.data, self._typed, found.form.type)
 
     def __contains__(self, key: object) -> bool:
         with self._guard():
@@ -146,7 +148,13 @@ class BaseMirror(Mapping[str, Any]):
     def stored_key(self, name: str) -> str:
         """Returns the key that provides a name, such as shop.db.port for db.port, or else the name."""
         with self._guard():
-            return self._layers.find(self._visible(), name) or name
+            return self._layers.stored_key(self._visible(), name)
+
+    def type_of(self, key: str) -> Type | None:
+        """Returns the type of a value, or None if it has none or there is no such key."""
+        with self._guard():
+            found = self._layers.find(self._visible(), key)
+        return found.form.type if found else None
 
     # A mirror is also a handle, which programs test with "if mirror:" and keep in sets.
 
@@ -230,7 +238,7 @@ class BaseMirror(Mapping[str, Any]):
                         is_first = False
                         self._warn_if_prefix(stop)
                         for pattern in self._layers.empty_layers(self._values):
-                            log.warning('no keys match the layer "%s"', pattern)
+                            log.warning(EMPTY_LAYER, pattern)
                 except Error as e:
                     with changed:  # the mirror may just have started from the cache file
                         self._error = None if stream.persistent else e
@@ -320,7 +328,10 @@ class BaseMirror(Mapping[str, Any]):
         for change in changes:
             data, layer = bytes_of(change), layers.layer_of(change["key"]) if has_layers else 0
             crc = checksum(change) if has_consumer else 0
-            parsed[key_of(change)] = None if data is None else Stored(data, change["revision"], layer, crc)
+            stored = None if data is None else Stored(data, change["revision"], layer, crc)
+            if stored and ("type" in change or "spelling" in change):
+                stored = stored.with_form(form_of(change))
+            parsed[key_of(change)] = stored
         return parsed
 
     def _announce(self, old: Mapping[str, Stored], changes: Mapping[str, Stored | None]) -> None:
@@ -379,7 +390,7 @@ class BaseMirror(Mapping[str, Any]):
                 cache.file.close()
             done.fire()
 
-    def _await_cluster(self, cache: Cache, patience: float, stop: Signal) -> dict[str, bytes] | None:
+    def _await_cluster(self, cache: Cache, patience: float, stop: Signal) -> Contents | None:
         """Falls back on the cache file unless a node sends the keys in time. Returns the file's if they are applied."""
         started, retry_at, pause = time.monotonic(), 0.0, FIRST_RETRY
         while (cache.saved or cache.foreign) and not (self._stream.position or self._error or stop.fired):
@@ -392,7 +403,7 @@ class BaseMirror(Mapping[str, Any]):
                 retry_at, pause = time.monotonic() + pause, min(2 * pause, MAX_RETRY)
         return None
 
-    def _fall_back(self, cache: Cache, reason: str) -> dict[str, bytes] | None:
+    def _fall_back(self, cache: Cache, reason: str) -> Contents | None:
         """Passes the cache file's state to the application, and shows it. Returns its values if they are accepted."""
         cache.warn_if_foreign()
         if not (saved := cache.saved):
@@ -413,7 +424,7 @@ class BaseMirror(Mapping[str, Any]):
             self._show(replace(saved, values=opened))
             self._stream.persistent = True
             self._changed.notify_all()
-        return self._bytes(opened)
+        return self._contents(opened)
 
     def _show(self, state: Snapshot) -> None:
         if self._unseen:
@@ -421,7 +432,7 @@ class BaseMirror(Mapping[str, Any]):
             self._announce(old, dict.fromkeys(old) | state.values)
         self._shown = replace(state, revision=self._revision) if state.digest == self._digest() else state
 
-    def _follow(self, previous: dict[str, bytes] | None, stop: Signal) -> None:
+    def _follow(self, previous: Contents | None, stop: Signal) -> None:
         """Passes the newest state to the application, and only then reports it, so a report is never ahead."""
         apply, cache = self._consumer.apply, self._cache
         rejection: Rejection | None = None
@@ -435,7 +446,7 @@ class BaseMirror(Mapping[str, Any]):
                 stored, change = self._values.copy() if apply or cache else {}, self._last_change or revision
                 state = Snapshot(stored, revision, self._cluster, digest, cache.confirmed if cache else 0)
             opened = self._opener.open(stored) if apply else stored
-            values = self._bytes(opened) if apply else {}
+            values = self._contents(opened) if apply else {}
             is_sealed = bool(self._opener.failure)
             is_new = values != previous  # a put of the same value, or to an overridden key, changes only the digest
             if apply and (is_new or time.monotonic() >= retry_at):
@@ -476,8 +487,8 @@ class BaseMirror(Mapping[str, Any]):
         elif earlier and not rejection:
             log.warning("applied revision %d of %s after a retry", revision, self._layers)
 
-    def _bytes(self, values: Mapping[str, Stored]) -> dict[str, bytes]:
-        return {name: stored.data for name, stored in self._layers.merge(values).items()}
+    def _contents(self, values: Mapping[str, Stored]) -> Contents:
+        return {name: (stored.data, stored.form) for name, stored in self._layers.merge(values).items()}
 
     def _call(self, apply: Callable[[Any], object], values: Mapping[str, Stored]) -> Rejection | None:
         """Passes the state that was last opened to the application, unless some of it is still sealed."""
@@ -490,7 +501,7 @@ class BaseMirror(Mapping[str, Any]):
             raise
         except BaseException as e:
             accepted = self._visible() if self._accepted else {}
-            changed = [key for key, new in values.items() if key not in accepted or accepted[key].data != new.data]
+            changed = [key for key, new in values.items() if content(new) != content(accepted.get(key))]
             return self._opener.explain(e, [*changed, *accepted.keys() - values.keys()])
         return None
 

@@ -54,7 +54,8 @@ class Opener:
                 clear = self._open_value(key, stored.data)
             if clear is not None:
                 self._results[key, stored.data] = clear
-                opened[key] = replace(stored, data=clear)
+                if clear != stored.data:
+                    opened[key] = replace(stored, data=clear).with_form(stored.form._replace(type="string"))
         return values | opened if opened else values
 
     def explain(self, error: BaseException, changed: Iterable[str]) -> Rejection:

@@ -26,13 +26,22 @@ const commands = {
     client = new Client(urls, { timeout: ms(timeout), ...options });
   },
   async get(name) {
-    const { key, value, revision, ttl } = await client.get(name);
-    return { key, value, revision, ttl: ttl && ttl / 1000 };
+    const { key, value, type, revision, ttl } = await client.get(name);
+    return { key, value, type, revision, ttl: ttl && ttl / 1000 };
   },
   history: async key => (await client.history(key)).map(version => ({ ...version, bytes: undefined })),
   purge: key => client.delete(key, { purge: true }),
   entries: async match => Object.fromEntries((await client.list(match)).map(({ key, value }) => [key, value])),
   put: (key, value, ttl) => client.put(key, value, { ttl: ms(ttl) }),
+  typed(key, value, type, how) {
+    if (how === "batch") return client.batch([{ op: "put", key, value, type }]);
+    return how === "cas" ? client.compareAndSet(key, 0, value, { type, ttl: 600_000 }) : client.put(key, value, { type });
+  },
+  listed: async match => Object.fromEntries((await client.list(match)).map(({ key, value, type }) => [key, { value, type }])),
+  readings: () => Object.fromEntries([...mirror.state()].map(([name, value]) => {
+    assert.deepEqual(mirror.get(name), value);
+    return [name, { value, type: mirror.typeOf(name) }];
+  })),
   keep(key, value, how) {
     if (how === "batch") return client.batch([{ op: "put", key, value, keepTtl: true }]);
     return client.put(key, value, { keepTtl: true, ttl: how === "with a TTL" ? 60_000 : undefined });

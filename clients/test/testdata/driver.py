@@ -57,12 +57,12 @@ class Driver:
 
     async def get(self, key: str) -> dict[str, Any]:
         entry = await done(self.client.get(key))
-        return {"key": entry.key, "value": entry.value, "revision": entry.revision, "ttl": entry.ttl}
+        return {field: getattr(entry, field) for field in ("key", "value", "type", "revision", "ttl")}
 
     async def history(self, key: str) -> list[dict[str, Any]]:
         return [
             {"op": v.op, "value": v.value, "revision": v.revision, "author": v.author,
-             "time": v.time and v.time.isoformat()}
+             "time": v.time and v.time.isoformat(), "type": v.type}
             for v in await done(self.client.history(key))
         ]
 
@@ -74,6 +74,20 @@ class Driver:
 
     def put(self, key: str, value: Any, ttl: float | None = None) -> Any:
         return self.client.put(key, value, ttl=ttl)
+
+    def typed(self, key: str, value: Any, kind: str, how: str) -> Any:
+        if how == "batch":
+            return self.client.batch([watchcast.Put(key, value, type=kind)])  # type: ignore[arg-type]
+        if how == "cas":
+            return self.client.compare_and_set(key, 0, value, type=kind, ttl=600)
+        return self.client.put(key, value, type=kind)
+
+    async def listed(self, match: str) -> dict[str, Any]:
+        return {entry.key: {"value": entry.value, "type": entry.type} for entry in await done(self.client.list(match))}
+
+    def readings(self) -> dict[str, Any]:
+        assert self.copy.state() == {name: self.copy[name] for name in self.copy}
+        return {name: {"value": value, "type": self.copy.type_of(name)} for name, value in self.copy.items()}
 
     def keep(self, key: str, value: Any, how: str) -> Any:
         if how == "batch":
@@ -113,7 +127,7 @@ class Driver:
 
     async def event(self) -> dict[str, Any]:
         event = await following(self.events)
-        return {"op": event.op, "key": event.key, "value": event.value, "revision": event.revision}
+        return {"op": event.op, "key": event.key, "value": event.value, "revision": event.revision, "type": event.type}
 
     def revision(self) -> Any:
         return self.events.revision
