@@ -220,7 +220,7 @@ func (f *File) missing() bool {
 // that lacks those of s.
 func (f *File) lostForms(s *Snapshot) bool {
 	now, err := os.Stat(f.path)
-	if err != nil || isSameVersion(f.known, now) || isSameVersion(f.inspected, now) || !s.hasForms() {
+	if err != nil || isSameVersion(f.inspected, now) || !s.hasForms() { // known may be that of a file that replaced ours immediately
 		return false
 	}
 	f.inspected = now
