@@ -146,8 +146,16 @@ func TestPutRejectsWhatSealingWouldHide(t *testing.T) {
 			t.Errorf("got %q, want %q", got, secret+end)
 		}
 	}
-	clitest.Put(t, v.node, "app.pin", `"482913"`)
-	v.expect(v.run(cli.Usage, "put", "app.pin", "771204", "--seal", v.public), "from a quoted string to a number", "771204")
+}
+
+func TestImportThatSealsPrintsThePurge(t *testing.T) {
+	t.Parallel()
+	v := newVault(t)
+	v.seal("app.password", secret)
+	v.run(cli.OK, "export", "app.>", v.dir+"/app.yaml")
+	v.run(cli.OK, "put", "app.password", secret, "--unseal")
+	v.expect(v.run(cli.OK, "import", v.dir+"/app.yaml", "--prefix", "app"), "watchcast history app.password --purge", secret)
+	v.expect(v.run(cli.OK, "import", v.dir+"/app.yaml", "--prefix", "app"), "1 unchanged", "--purge")
 }
 
 // TestRejectionWithAnIdentityNamesTheKey: a report withholds the cause, but names are not secret.

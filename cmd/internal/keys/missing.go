@@ -4,59 +4,92 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"math"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/typed"
 	"github.com/watchcast/watchcast/nats"
 )
 
-// onlyMissing reduces d to the keys that import --missing creates, and returns the clashes that
-// those cause.
-func (f *importFlags) onlyMissing(
-	ctx context.Context, c *nats.Client, d *Differences, root string, wanted map[string]keyfile.Entry, p *progress,
-) ([]clash, error) {
-	if len(d.keptUnder) > 0 { // the comparison may have stopped at the first
-		whole, err := compareWith(ctx, wholeLookup(c, d.pattern), wanted, false, math.MaxInt, p)
-		if err != nil {
-			return nil, err
-		}
-		*d = *whole
-	}
-	missing, kept := make(map[string]keyfile.Entry), 0
+// onlyMissing reduces d to the keys that import --missing creates.
+func (d *Differences) onlyMissing(ctx context.Context, c *nats.Client, root string, wanted map[string]keyfile.Entry) error {
+	missing, differing := make(map[string]keyfile.Entry), len(d.Changes)
 	for i, change := range d.Changes {
-		switch {
-		case !change.Exists:
+		if !change.Exists {
 			missing[change.Key] = wanted[change.Key]
 			d.Changes[i].IfRevision = new(uint64(0))
-		case bytes.Equal(change.Old, change.Value): // one of them has a TTL
+		} else if bytes.Equal(change.Old, change.Value) { // they differ in a TTL or a form
 			d.Unchanged++
-		default:
-			kept++
+			differing--
 		}
 	}
-	skipped := func(key string) bool {
-		_, ok := missing[key]
+	moved, err := d.findMoved(ctx, c, root, missing)
+	if err != nil {
+		return err
+	}
+	for key := range moved {
+		delete(missing, key)
+	}
+	if err := d.dropReshaped(ctx, c, root, wanted, missing); err != nil {
+		return err
+	}
+	d.Changes = slices.DeleteFunc(d.Changes, func(c Difference) bool {
+		_, ok := missing[c.Key]
 		return !ok
-	}
-	d.keptUnder = slices.DeleteFunc(d.keptUnder, func(c clash) bool { return skipped(c.key) })
-	clashes := d.clashes(ctx, f.session, missing)
-	if f.Typed { // a value that has become a map, or the reverse, is a change to keep like any other
-		reshaped := make(map[string]bool)
-		for _, c := range clashes {
-			reshaped[c.key] = len(c.key) > len(root)
+	})
+	d.kept = new(differing - len(d.Changes))
+	return nil
+}
+
+// dropReshaped removes from missing the values of a nested file that somebody has turned into maps,
+// and the reverse. Those are changes to keep like any other.
+func (d *Differences) dropReshaped(ctx context.Context, c *nats.Client, root string, wanted, missing map[string]keyfile.Entry) error {
+	isValue := func(value []byte, t form.Type) bool { return !typed.Plain.Read(value, t).IsPlaceholder() }
+	under := make(map[string][]string) // the missing keys under each map
+	var patterns []string
+	for key, e := range missing {
+		if e.Type == 0 { // flat files have no shape
+			continue
 		}
-		clashes = slices.DeleteFunc(clashes, func(c clash) bool { return reshaped[c.key] })
-		for key := range missing {
-			if reshaped[key] || slices.ContainsFunc(slices.Collect(parents(key)), func(parent string) bool { return reshaped[parent] }) {
+		for _, parent := range parents(root, key, e.Spelling) {
+			under[parent] = append(under[parent], key)
+		}
+		if child := key + ".x"; len(child) <= fanout.MaxKeyBytes {
+			patterns = append(patterns, commonPattern(slices.Values([]string{child})))
+		}
+	}
+	return d.lookAround(ctx, c, slices.Collect(maps.Keys(under)), patterns, func(stored nats.Change) {
+		if _, ok := wanted[stored.Key]; ok || keyfile.IsLock(stored.Key, stored.TTL) {
+			return
+		}
+		if isValue(stored.Value, stored.Type) {
+			for _, key := range under[stored.Key] {
 				delete(missing, key)
-				kept++
 			}
 		}
+		for _, parent := range parents(root, stored.Key, stored.Spelling) {
+			if e := missing[parent]; e.Type != 0 && isValue(e.Value, e.Type) {
+				delete(missing, parent)
+			}
+		}
+	})
+}
+
+// parents returns the keys of the maps under root that contain a key.
+func parents(root, key string, s form.Spelling) (all []string) {
+	for dot := 1; ; dot++ {
+		end := strings.LastIndexByte(key, '.')
+		if end <= len(root) {
+			return all
+		}
+		if key = key[:end]; !s.IsInnerDot(dot) {
+			all = append(all, key)
+		}
 	}
-	d.Changes = slices.DeleteFunc(d.Changes, func(c Difference) bool { return skipped(c.Key) })
-	d.kept = &kept
-	return clashes, nil
 }
 
 // writeMissing is like [importFlags.write], but plans again if somebody else creates a key first,

@@ -83,7 +83,7 @@ func TestReplicasImportMissingKeysTogether(t *testing.T) {
 	}
 }
 
-func TestTypedImportMissingKeepsAChangedShape(t *testing.T) {
+func TestImportMissingKeepsAChangedShape(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ stored, document, summary string }{
 		{"a.x b.y.z c", `{"a": 2, "b": 2, "c": {"x": 2, "y": {"z": 2}}, "d": 2}`, "1 key written, 0 deleted, 0 unchanged, 4 kept"},
@@ -95,8 +95,8 @@ func TestTypedImportMissingKeepsAChangedShape(t *testing.T) {
 			clitest.Put(t, n, "app."+key, "1")
 		}
 		before := values(t, n)
-		out, said := importJSON(t, n, cli.OK, c.document, "--missing", "--typed")
-		if got := values(t, n); out != c.summary+"\n" || strings.TrimSuffix(got, "app.d=2 ") != before || strings.Contains(said, "sync --typed") {
+		out, said := importJSON(t, n, cli.OK, c.document, "--missing")
+		if got := values(t, n); out != c.summary+"\n" || strings.TrimSuffix(got, "app.d=2 ") != before {
 			t.Errorf("%s left %s, and printed %s%s; want %s", c.document, got, out, said, c.summary)
 		}
 	}

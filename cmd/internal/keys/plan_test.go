@@ -49,7 +49,7 @@ func TestPlanAsJSON(t *testing.T) {
 		Revision uint64
 		Changes  json.RawMessage
 	}
-	const want = `[{"key":"app.a","action":"update","old_base64":"/w==","value":""},{"key":"app.b","action":"delete","old":"old"},{"key":"app.c","action":"create","value":"<new>"}]`
+	const want = `[{"key":"app.a","action":"update","old_base64":"/w==","value":"","type":"string"},{"key":"app.b","action":"delete","old":"old"},{"key":"app.c","action":"create","value":"<new>","type":"string"}]`
 	if err := json.Unmarshal([]byte(out), &plan); err != nil || string(plan.Changes) != want {
 		t.Fatalf("unexpected JSON plan %s: %v", out, err)
 	}

@@ -49,6 +49,7 @@ func (t terminal) runUntil(ctx context.Context, code int, args ...string) string
 		"list": func(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			return List(ctx, args, nil, stdout, stderr)
 		},
+		"export": Export,
 	}[args[0]]
 	var out strings.Builder
 	if got := command(ctx, append(t.flags[:len(t.flags):len(t.flags)], args[1:]...), &out, &out); got != code {
@@ -400,7 +401,6 @@ func TestLimitedUsers(t *testing.T) {
 	app, feed := login("app"), login("feed")
 	feed.want(feed.run(cli.OK, "put", "feed.a.b", "v"), `^\d+\n$`)
 	app.want(app.run(cli.OK, "put", "shop.app.db", "v"), `^\d+\n$`)
-	app.want(app.run(cli.OK, "put", "shop.app.db.host", "v"), `sync --typed stops`)
 	imported := app.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "k: v"), "--prefix", "shop.app")
 	app.want(imported, `revert shop.app.k --only \d+ --server \S+ --user app\n`)
 	if strings.Contains(imported, "secret") {

@@ -1,0 +1,137 @@
+package keys
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// retypeFlag is for the commands that write the keys of a file.
+type retypeFlag struct {
+	Retype bool `env:"-" help:"Convert keys that 0.20's import --typed stored, and allow a .env file to change the case of existing variables."`
+}
+
+// legacyKey returns the key under which 0.20's import --typed stored an entry.
+func legacyKey(root string, e keyfile.Entry) string {
+	if root != "" {
+		root += "."
+	}
+	e.Key = strings.TrimPrefix(e.Key, root)
+	return root + e.LegacyKey()
+}
+
+// checkRetype stops an import that would change what existing consumers read, although the file
+// means the same. With --retype, it instead deletes the keys that had %2E for a dot.
+func (f *importFlags) checkRetype(ctx context.Context, c *nats.Client, root string, wanted map[string]keyfile.Entry, d *Differences) error {
+	moved, err := d.findMoved(ctx, c, root, wanted)
+	if err != nil {
+		return err
+	}
+	var converted, renamed []string
+	planned := make(map[string]bool)
+	for _, change := range d.Changes {
+		planned[change.Key] = true
+		switch {
+		case change.Delete || !change.Exists:
+		case change.OldForm == form.Form{} && !bytes.Equal(change.Old, change.Value) && bytes.Equal(change.Old, wanted[change.Key].LegacyValue()):
+			converted = append(converted, change.Key)
+		case keyfile.EnvName(change.Key, change.OldForm.Spelling) != keyfile.EnvName(change.Key, change.newForm().Spelling):
+			renamed = append(renamed, change.Key)
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(moved)) {
+		old := moved[key]
+		if typed.HoldsSealed(old.Value) { // its key is part of the ciphertext
+			return connect.UsageErrorf("the sealed key %s is now spelled %s, so nothing was written; seal its value for that key with watchcast put --seal, and delete the old key",
+				fanout.SubjectForm(old.Key), fanout.SubjectForm(key))
+		}
+		converted = append(converted, old.Key)
+		if !planned[old.Key] && !f.withoutForms {
+			d.Change(old, nats.Operation{Key: old.Key, Delete: true})
+		}
+	}
+	d.sort()
+	switch {
+	case f.Retype:
+	case len(converted) > 0:
+		return connect.UsageErrorf("this would convert %s from the notation of 0.20's import --typed to plain text with a type, so nothing was written; "+
+			"upgrade the typed consumers first, then pass --retype once", someKeys(converted))
+	case len(renamed) > 0:
+		return connect.UsageErrorf("the variable of %s would change from upper case to the file's spelling, so nothing was written; "+
+			"if the consumers expect that, pass --retype once", someKeys(renamed))
+	}
+	return nil
+}
+
+// findMoved returns what 0.20's import --typed stored under another key, by the wanted key.
+func (d *Differences) findMoved(ctx context.Context, c *nats.Client, root string, wanted map[string]keyfile.Entry) (map[string]nats.Change, error) {
+	successors, moved := make(map[string]string), make(map[string]nats.Change)
+	for key, e := range wanted {
+		old := legacyKey(root, e)
+		if _, isWanted := wanted[old]; !isWanted && len(old) <= fanout.MaxKeyBytes {
+			successors[old] = key
+		}
+	}
+	err := d.lookAround(ctx, c, slices.Collect(maps.Keys(successors)), nil, func(old nats.Change) {
+		if key, ok := successors[old.Key]; ok && old.Form == (form.Form{}) {
+			moved[key] = old
+		}
+	})
+	return moved, err
+}
+
+// lookAround visits the stored keys among some that the file lacks, and those that match patterns
+// within d's. It may visit others. It skips what a user with rights to the file's keys may not read.
+func (d *Differences) lookAround(ctx context.Context, c *nats.Client, keys, patterns []string, visit func(nats.Change)) error {
+	within := d.pattern
+	for _, key := range keys {
+		subject := fanout.SubjectForm(key)
+		if within != ">" && !strings.Contains(subject, ".") {
+			continue
+		}
+		for !strings.HasPrefix(subject, strings.TrimSuffix(within, ">")) {
+			within = within[:strings.LastIndexByte(strings.TrimSuffix(within, ".>"), '.')+1] + ">"
+		}
+		patterns = append(patterns, subject)
+	}
+	each := func(stored nats.Change) error {
+		visit(stored)
+		return nil
+	}
+	_, _, err := newLookup(c, within, patterns).list(ctx, each)
+	if needsWhole(err) {
+		_, _, err = wholeLookup(c, within).list(ctx, each)
+	}
+	if errors.Is(err, nats.ErrRequestForbidden) {
+		return nil
+	}
+	return err
+}
+
+// needingForms returns the wanted keys that a typed reader would misread without their forms.
+func needingForms(root string, wanted map[string]keyfile.Entry) (keys []string) {
+	for key, e := range wanted {
+		if legacyKey(root, e) != key || !bytes.Equal(e.LegacyValue(), e.Value) {
+			keys = append(keys, key)
+		}
+	}
+	slices.Sort(keys)
+	return keys
+}
+
+// rejectsForms reports whether err may mean that the cluster cannot store the forms in d, because a
+// member runs 0.20, or the store is an application's own.
+func (d *Differences) rejectsForms(err error) bool {
+	return (rejected(err, &nats.Error{Code: nats.CodeOldMember}) || rejected(err, &nats.Error{Code: nats.CodeBadRequest})) &&
+		slices.ContainsFunc(d.Changes, func(c Difference) bool { return c.Form != form.Form{} })
+}

@@ -1,0 +1,95 @@
+package keys
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+func TestRetypeConvertsTypedDataOf020(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ key, stored, document, want string }{
+		{"zip", `"8080"`, "zip: '8080'", "app.zip=8080 "},
+		{"none", "null", "none:", "app.none= "},
+		{"on", "true", "on: True", "app.on=True "},
+		{"example%2Eorg", "1", "example.org: 1", "app.example.org=1 "},
+		{"a.b%2Ec.d", "1", "a: {b.c: {d: 2}}", "app.a.b.c.d=2 "},
+	} {
+		n := clitest.StartNode(t)
+		term, file := terminal{t, []string{"-s", n.NATSURL()}}, clitest.TempFile(t, "a.yaml", c.document)
+		clitest.Put(t, n, "app."+c.key, c.stored)
+		before := term.run(cli.OK, "export", "app.>", "--typed")
+		for _, flag := range []string{"--typed", "--dry-run", "--delete"} {
+			term.want(term.run(cli.Usage, "import", file, "--prefix=app", flag), "pass --retype once")
+		}
+		term.want(term.run(cli.OK, "import", file, "--prefix=app", "--missing"), "^0 keys written, 0 deleted, 0 unchanged, 1 kept")
+		out := term.run(cli.OK, "import", file, "--prefix=app", "--retype")
+		if got := values(t, n); got != c.want {
+			t.Errorf("--retype left %s, want %s", got, c.want)
+		}
+		term.want(term.run(cli.OK, "import", file, "--prefix=app"), "^0 keys written")
+		term.undo(out)
+		if got, list := term.run(cli.OK, "export", "app.>", "--typed"), term.run(cli.OK, "list", "app.>", "--json"); got != before || strings.Contains(list, `"type"`) {
+			t.Errorf("the undo left %s, which reads as %s; want %s without a type", list, got, before)
+		}
+	}
+}
+
+func TestImportStopsBeforeRenamingAVariable(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term, file := terminal{t, []string{"-s", n.NATSURL()}}, clitest.TempFile(t, "a.env", "TF_VAR_zone=a\n")
+	clitest.Put(t, n, "app.TF_VAR_zone", "a")
+	term.want(term.run(cli.Usage, "import", file, "--prefix=app"), "the variable of app.TF_VAR_zone would change")
+	term.run(cli.OK, "import", file, "--prefix=app", "--retype")
+	importJSON(t, n, cli.OK, `{"TF_VAR_zone": "b"}`) // a nested file leaves the variable alone
+	term.want(term.run(cli.OK, "export", "app.>", "--format=env"), "^TF_VAR_zone=b\n$")
+}
+
+func TestFlatFilesKeepTheKeysOwnType(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term := terminal{t, []string{"-s", n.NATSURL()}}
+	importJSON(t, n, cli.OK, `{"a.b": "1", "c": "2"}`)
+	term.run(cli.OK, "import", clitest.TempFile(t, "a.properties", "a.b=3\nc=\"4\"\nd=5\n"), "--prefix=app")
+	term.want(term.run(cli.OK, "export", "app.>", "--format=yaml"), `^a.b: "3"\nc: "\\"4\\""\nd: 5\n$`)
+	term.want(term.run(cli.OK, "export", "app.>", "--format=yaml", "--strings"), `\nd: "5"\n$`)
+}
+
+func TestPlansShowTypes(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	importJSON(t, n, cli.OK, `{"a": "1", "b": 1, "c": {"d": 1}}`)
+	const document = `{"a": 1, "b": 2, "c.d": 1, "e": "1", "f": 1}`
+	const want = "~ app.a  1  (type string → json)\n~ app.b  1 → 2\n~ app.c.d  1  (new spelling of its name)\n+ app.e  1  (type string)\n+ app.f  1\n"
+	if plan, _ := importJSON(t, n, cli.OK, document, "--dry-run"); plan != want {
+		t.Errorf("the plan is\n%s\nwant\n%s", plan, want)
+	}
+	if plan, _ := importJSON(t, n, cli.OK, document, "--dry-run", "--json"); !strings.Contains(plan, `"old_type":"string","type":"json"`) {
+		t.Errorf("the plan is %s, want both types of app.a", plan)
+	}
+}
+
+// A leader of 0.20 rejects the header of a type as unknown, as this node does once it is misspelled.
+func TestImportBeforeTheClusterStoresForms(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	oldLeader := func(code int, document string, flags ...string) string {
+		t.Helper()
+		term := observed(t, n, func(sent []byte) { copy(sent, bytes.ReplaceAll(sent, []byte("Kv-Type"), []byte("Kv-Typo"))) })
+		return term.run(code, append([]string{"import", clitest.TempFile(t, "a.yaml", document), "--prefix=app"}, flags...)...)
+	}
+	term := terminal{t, []string{"-s", n.NATSURL()}}
+	term.want(oldLeader(cli.Failed, "zip: '8080'", "--typed"), "typed consumers would misread app.zip")
+	term.want(oldLeader(cli.OK, "port: 80", "--typed"), "rerun this command afterward\n1 key written")
+	term.want(oldLeader(cli.OK, "zip: '8080'"), "rerun this command afterward\n1 key written")
+	term.want(oldLeader(cli.OK, "zip: '8080'"), "\n0 keys written, 0 deleted, 1 unchanged\n$")
+	if got := values(t, n); got != "app.port=80 app.zip=8080 " {
+		t.Errorf("the keys are %s, want those of a plain import by 0.20", got)
+	}
+	importJSON(t, n, cli.OK, `{"zip": "8080"}`)
+	term.want(term.run(cli.OK, "export", "app.>", "--format=yaml"), `^port: 80\nzip: "8080"\n$`)
+}
