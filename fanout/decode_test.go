@@ -225,8 +225,6 @@ func TestDecodeErrorNamesTheKey(t *testing.T) {
 		"app.db=postgres":                 `key "app.db": it is a string, but should be an object`,
 		"app.tag.a=1":                     `key "app.tag": it is an object, but should be a string`,
 		`app.replicas=[{},{"port":true}]`: `key "app.replicas" at [1].port: it is true or false`,
-		`app.hosts=["a"] app.hosts.1=c`:   `key "app.hosts" cannot be both a value and the map that contains "app.hosts.1"`,
-		"app.extra.a=1 app.extra.a.b=2":   `key "app.extra.a" cannot be both`,
 		"app.max-conns=1 app.max_conns=2": `key "app.max-conns" and key "app.max_conns" both match the field MaxConns`,
 	} {
 		got := defaultSettings()

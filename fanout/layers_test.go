@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/private"
 )
 
@@ -112,6 +114,100 @@ func TestLaterLayerOverridesWithoutARequest(t *testing.T) {
 
 // TestLayersHoldChangesBehindAnIncompleteBatch: the mirror asks for the rest, is stale if that takes
 // long, and does not wait for the layers to stand still.
+// TestLayersInheritFormsAndClearMaps checks each step in a running mirror, in a loop over its
+// changes, and in a mirror that loads the same keys.
+func TestLayersInheritFormsAndClearMaps(t *testing.T) {
+	describe := func(events map[string]*fanout.Event) (text string) {
+		for _, key := range slices.Sorted(maps.Keys(events)) {
+			e := events[key]
+			text += strings.TrimRight(fmt.Sprintf(" %s=%s;%v;%v", key, e.Value, e.Type, e.Spelling), ";")
+		}
+		return strings.TrimSpace(text)
+	}
+	record := func(events map[string]*fanout.Event, changes iter.Seq[*fanout.Event]) map[string]*fanout.Event {
+		for e := range changes {
+			if events[e.Key] = e; e.Op != fanout.Put {
+				delete(events, e.Key)
+			}
+		}
+		return events
+	}
+	synctest.Test(t, func(t *testing.T) {
+		l, stored, followed := newLayered(t), make(map[string]*fanout.Event), make(map[string]*fanout.Event)
+		var mu sync.Mutex
+		go func() {
+			for changes := range l.Changes(t.Context()) {
+				mu.Lock()
+				record(followed, slices.Values(changes))
+				mu.Unlock()
+			}
+		}()
+		for i, step := range [][2]string{
+			{"c.x=8", "x=8"},
+			{"a.x=7;string;plain", "x=8;string;plain"},
+			{"b.x=7;json", "x=8;json;plain"},
+			{`c.x="8"`, `x="8";;plain`}, // as 0.20's typed writers send it
+			{"c.x", "x=7;json;plain"},
+			{"a.x.host=p;string", "x=7;json;plain x.host=p;string"},
+			{"a.x.org=1;;1", "x=7;json;plain x.host=p;string x.org=1;;1"},
+			{"b.x=null", "x=null;string;plain x.host=p;string x.org=1;;1"},
+			{"b.x=;json", "x=;json;plain x.org=1;;1"},
+			{"a.x.port=1;json", "x=;json;plain x.org=1;;1"},
+			{"c.x.host=q", "x=;json;plain x.host=q x.org=1;;1"},
+			{"c.x={};json", "x={};json;plain x.host=q x.org=1;;1"},
+			{"b.x", "x={};json;plain x.host=q x.org=1;;1"},
+			{"c.x", "x=7;string;plain x.host=q;string x.org=1;;1 x.port=1;json"},
+		} {
+			parts, revision := strings.Split(step[0]+";;", ";"), uint64(2+i)
+			e := eventOf(parts[0], revision, 0)
+			var err error
+			if e.Form, err = form.Parse(parts[1], parts[2]); err != nil {
+				t.Fatal(err)
+			}
+			record(stored, slices.Values([]*fanout.Event{e}))
+			l.commit(e.Key[:1], "", revision, 0, e)
+			loaded, err := hooks.MirrorLayers(t.Context(), []string{"a.>", "b.>", "c.>"}, func(ctx context.Context, pattern string) (*fanout.Mirror, error) {
+				return fanout.NewMirror(ctx, func(ctx context.Context, w *fanout.MirrorWriter) error {
+					for key, e := range stored {
+						if key[0] == pattern[0] {
+							w.Apply(e)
+						}
+					}
+					w.Commit(revision)
+					<-ctx.Done()
+					return nil
+				})
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			loaded.Close()
+			mu.Lock()
+			for name, events := range map[string]map[string]*fanout.Event{
+				"running": record(map[string]*fanout.Event{}, l.State().All()), "followed": followed,
+				"loaded": record(map[string]*fanout.Event{}, loaded.State().All()),
+			} {
+				if got := describe(events); got != step[1] {
+					t.Errorf("after %s, the %s keys are %s; want %s", step[0], name, got, step[1])
+				}
+			}
+			mu.Unlock()
+		}
+	})
+}
+
+func TestDecodeLetsTheLaterLayerWin(t *testing.T) {
+	puts := []*fanout.Event{eventOf("a.max_conns=10", 1, 0), eventOf("b.maxConns=50", 2, 0), eventOf("b.zip=8", 3, 0), eventOf("a.zip=7", 4, 0)}
+	puts[3].Type = form.String
+	var got struct {
+		MaxConns int
+		Zip      any
+	}
+	if err := hooks.NewState(4, puts, "a.>", "b.>").Decode("", &got); err != nil || got.MaxConns != 50 || got.Zip != "8" {
+		t.Errorf("got %#v, %v", got, err)
+	}
+}
+
 func TestLayersHoldChangesBehindAnIncompleteBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLayered(t)

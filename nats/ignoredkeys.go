@@ -62,15 +62,15 @@ func (k *ignoredKeys) decode(state *fanout.State, prefix string, target any, sta
 	var shown []string
 	var misnamed error
 	present, internal := 0, 0
-	err := state.Decode(prefix, typed.Checked{Target: target, Ignored: func(n *typed.Node, tag typed.ForeignTag) {
-		name := ignoredName{n.Key, n.Part()}
+	err := state.Decode(prefix, typed.Checked{Target: target, Ignored: func(n *typed.Section, tag typed.ForeignTag) {
+		name := ignoredName{n.Key(), n.Part()}
 		if tag != (typed.ForeignTag{}) {
 			misnamed = fmt.Errorf("%s sets no field, because it matches only the %s tag of the field %s; put that name in a json tag, or remove the key",
 				name, tag.Library, tag.Field)
 		} else if _, ok := k.known[name]; ok {
 			k.known[name] = k.states
 			present++
-		} else if key, skipped := firstSetting(n, false); key == "" {
+		} else if key, skipped := firstSetting(n); key == "" {
 			internal += skipped
 		} else {
 			added[name] = k.states
@@ -108,20 +108,15 @@ func (n ignoredName) String() string {
 // firstSetting returns the first key at or under n that belongs to neither a lock nor a rollout
 // report. If there is none, it returns the number of those that do. A mirror knows no TTLs, so it
 // goes by a lock's name and a report's fields.
-func firstSetting(n *typed.Node, inLock bool) (key string, skipped int) {
-	if n.Exists {
-		isReport := bytes.Contains(n.Value, []byte(`"state"`)) && bytes.Contains(n.Value, []byte(`"digests"`))
-		if !inLock && !isReport {
-			return n.Key, 0
+func firstSetting(n *typed.Section) (key string, skipped int) {
+	for e := range n.Entries {
+		parent := e.Key[:max(0, strings.LastIndexByte(e.Key, '.'))]
+		isLock := e.Key != n.Key() && strings.HasSuffix("."+parent, ".lock")
+		isReport := bytes.Contains(e.Value, []byte(`"state"`)) && bytes.Contains(e.Value, []byte(`"digests"`))
+		if !isLock && !isReport {
+			return e.Key, 0
 		}
 		skipped++
-	}
-	for _, m := range n.Members {
-		key, under := firstSetting(m, n.Name == "lock")
-		if key != "" {
-			return key, 0
-		}
-		skipped += under
 	}
 	return "", skipped
 }

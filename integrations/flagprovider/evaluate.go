@@ -9,26 +9,34 @@ import (
 	"unicode/utf8"
 
 	"github.com/open-feature/go-sdk/openfeature"
+
+	"github.com/watchcast/watchcast/fanout"
 )
 
 // staleReason is in the specification, but the SDK has no constant for it.
 const staleReason openfeature.Reason = "STALE"
 
-// BooleanEvaluation accepts true and false, but not on, yes or 1.
+// BooleanEvaluation accepts true and false, but not 1. It accepts on, off, yes and no only if they
+// were imported without quotes.
 func (p *Provider) BooleanEvaluation(_ context.Context, flag string, fallback bool, _ openfeature.FlattenedContext) openfeature.BoolResolutionDetail {
-	return evaluate(p, flag, fallback, "a boolean; store true or false", func(raw []byte) (value, ok bool) {
-		text := bytes.Trim(raw, jsonSpace) // encoding/json would take most of the time of an evaluation
-		return string(text) == "true", string(text) == "true" || string(text) == "false"
+	return evaluate(p, flag, fallback, "a boolean; store true or false", func(e *fanout.Event) (value, ok bool) {
+		text := bytes.Trim(e.Value, jsonSpace) // encoding/json would take most of the time of an evaluation
+		if string(text) == "true" || string(text) == "false" {
+			return string(text) == "true", true
+		}
+		return decode[bool](e)
 	})
 }
 
-// StringEvaluation accepts a JSON string, and any value that is not JSON.
+// StringEvaluation accepts a value of type string, a JSON string, and any value that is not JSON.
 func (p *Provider) StringEvaluation(_ context.Context, flag, fallback string, _ openfeature.FlattenedContext) openfeature.StringResolutionDetail {
-	return evaluate(p, flag, fallback, "a string; store it as a JSON string, in double quotes", func(raw []byte) (string, bool) {
-		if !isJSON(raw) {
-			return string(raw), true
+	return evaluate(p, flag, fallback, "a string; store it with put --type string", func(e *fanout.Event) (string, bool) {
+		if !isJSON(e.Value) {
+			return string(e.Value), true
 		}
-		return decode[string](raw)
+		value, _ := read[any](e)
+		text, ok := value.(string)
+		return text, ok
 	})
 }
 
@@ -46,11 +54,11 @@ func (p *Provider) FloatEvaluation(_ context.Context, flag string, fallback floa
 // or []any, which the caller may modify. A number in it is a float64, except that an integer from
 // ±2^53 on, which that might round, is a [json.Number].
 func (p *Provider) ObjectEvaluation(_ context.Context, flag string, fallback any, _ openfeature.FlattenedContext) openfeature.InterfaceResolutionDetail {
-	return evaluate(p, flag, fallback, "an object or a list; store one as JSON", func(raw []byte) (any, bool) {
+	return evaluate(p, flag, fallback, "an object or a list; store one as JSON", func(e *fanout.Event) (any, bool) {
 		var value any
-		d := json.NewDecoder(bytes.NewReader(raw))
+		d := json.NewDecoder(bytes.NewReader(e.Value))
 		d.UseNumber()
-		ok := opensStructure(raw) && isJSON(raw) && d.Decode(&value) == nil
+		ok := opensStructure(e.Value) && isJSON(e.Value) && d.Decode(&value) == nil
 		return convertNumbers(value), ok
 	})
 }
@@ -75,7 +83,7 @@ func convertNumbers(v any) any {
 
 // evaluate returns the value of a flag, or fallback with the reason. Its errors omit the value,
 // which may be secret.
-func evaluate[T any](p *Provider, flag string, fallback T, want string, parse func([]byte) (T, bool)) (d openfeature.GenericResolutionDetail[T]) {
+func evaluate[T any](p *Provider, flag string, fallback T, want string, parse func(*fanout.Event) (T, bool)) (d openfeature.GenericResolutionDetail[T]) {
 	d.Value, d.Reason = fallback, openfeature.ErrorReason
 	f := p.follower.Load()
 	if f == nil || f.mirror.Load() == nil {
@@ -89,7 +97,7 @@ func evaluate[T any](p *Provider, flag string, fallback T, want string, parse fu
 		d.ResolutionError = openfeature.NewFlagNotFoundResolutionError("there is no key " + key)
 		return d
 	}
-	if string(bytes.Trim(e.Value, jsonSpace)) == "null" { // a blank value in imported YAML
+	if isNull(e) { // a blank value in imported YAML
 		d.Reason = openfeature.DefaultReason
 		return d
 	}
@@ -97,7 +105,7 @@ func evaluate[T any](p *Provider, flag string, fallback T, want string, parse fu
 		d.ResolutionError = openfeature.NewParseErrorResolutionError("the value of " + key + " is sealed, which a flag cannot be; read it with nats.OpenSettings")
 		return d
 	}
-	switch value, ok := parse(e.Value); {
+	switch value, ok := parse(e); {
 	case ok && stale:
 		d.Value, d.Reason = value, staleReason
 	case ok:
@@ -126,7 +134,35 @@ func opensStructure(raw []byte) bool {
 	return len(text) > 0 && (text[0] == '{' || text[0] == '[')
 }
 
-func decode[T any](raw []byte) (value T, ok bool) {
-	err := json.Unmarshal(raw, &value)
+// isNull reports whether a value is null, which one of type json is also if it is empty.
+func isNull(e *fanout.Event) bool {
+	if len(e.Value) > 0 && string(bytes.Trim(e.Value, jsonSpace)) != "null" {
+		return false
+	}
+	value, ok := read[any](e)
+	return ok && value == nil
+}
+
+// decode returns the boolean or number that a value spells, whatever its type.
+func decode[T any](e *fanout.Event) (value T, ok bool) {
+	var found *T
+	if ok = json.Unmarshal(e.Value, &found) == nil; !ok { // first, because it is faster
+		found, ok = read[*T](e)
+	}
+	if !ok || found == nil { // the latter for the string "null"
+		return value, false
+	}
+	return *found, true
+}
+
+// read decodes a value according to its type. This module also builds with the library of 0.20,
+// whose events have neither types nor the method.
+func read[T any](e *fanout.Event) (value T, ok bool) {
+	var err error
+	if typed, hasTypes := any(e).(interface{ Decode(target any) error }); hasTypes {
+		err = typed.Decode(&value)
+	} else {
+		err = json.Unmarshal(e.Value, &value)
+	}
 	return value, err == nil
 }

@@ -2,10 +2,10 @@
 // that accepts a nested map. It does not import koanf. See docs/integrations.md for a complete
 // program.
 //
-// With the prefix "app", the key app.db.port is db.port. A value that is valid JSON means that
-// JSON, and any other is a string, as for "watchcast import --typed". A number is an int64 or a
-// float64, unless that would change its spelling, as for 1.10. It is then a string, which koanf's
-// getters convert. An integer with an exponent, such as 1e6, is an int64.
+// With the prefix "app", the key app.db.port is db.port. Values and names read as in
+// [fanout.State.Decode]. A number is an int64 or a float64, unless that would change its spelling, as
+// for 1.10. It is then a string, which koanf's getters convert. An integer with an exponent, such as
+// 1e6, is an int64.
 //
 // koanf's Load merges, so a deleted key would stay in an existing instance. Load into a new one
 // after each change.

@@ -8,17 +8,13 @@ import (
 // foreignTags are the struct tags of other configuration libraries, which decoding ignores.
 var foreignTags = []string{"mapstructure", "yaml", "toml", "koanf"}
 
-// Checked is a target for [Node.Decode] that decodes into Target, and calls Ignored for each member
+// Checked is a target for [Section.Decode] that decodes into Target, and calls Ignored for each member
 // of a struct that sets no field. tag is the foreign tag that the member matches, or zero. It is a
 // target instead of a parameter so that it can pass through fanout.State.Decode.
 type Checked struct {
 	Target  any
-	Ignored func(member *Node, tag ForeignTag)
+	Ignored func(member *Section, tag ForeignTag)
 }
-
-// Part returns where n is inside the JSON value of its key, such as [0].host, or "" if n is a key
-// or a prefix.
-func (n *Node) Part() string { return n.part }
 
 // ForeignTag is the name that a field has in another library.
 type ForeignTag struct {
@@ -26,10 +22,10 @@ type ForeignTag struct {
 	Field, Library, Name string
 }
 
-// ignore reports that n sets no field. tags are those that it may match instead.
-func (n *Node) ignore(tags map[string]ForeignTag) {
-	if n.ignored != nil {
-		n.ignored(n, tags[foldName(n.Name)])
+// ignore reports that s sets no field. tags are those that it may match instead.
+func (s *Section) ignore(tags map[string]ForeignTag) {
+	if s.ignored != nil {
+		s.ignored(s, tags[foldName(s.name)])
 	}
 }
 

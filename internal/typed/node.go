@@ -11,8 +11,6 @@ type Node struct {
 	Members []*Node // in the order in which they were added
 
 	byToken map[string]*Node
-	part    string                  // where the node is inside the JSON value of Key, such as [0].host; empty for a key
-	ignored func(*Node, ForeignTag) // see Checked; each node passes it on to the members that it decodes
 }
 
 // At returns the node of a key in the tree whose root is n, and creates it if necessary.
@@ -35,20 +33,6 @@ func (n *Node) At(key string) *Node {
 
 // Set sets the value of n.
 func (n *Node) Set(value []byte) { n.Value, n.Exists = value, true }
-
-// Relabel replaces the keys by which errors refer to the nodes under n. A node without a value
-// follows its first member.
-func (n *Node) Relabel(stored func(key string) string) {
-	for _, m := range n.Members {
-		m.Relabel(stored)
-		if m.Exists {
-			m.Key = stored(m.Key)
-		} else {
-			first := m.Members[0].Key
-			m.Key = first[:strings.LastIndexByte(first, '.')]
-		}
-	}
-}
 
 // Clash returns a key under n if n would have to be both a value and a map. Otherwise it returns
 // "".
