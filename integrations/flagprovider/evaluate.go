@@ -28,11 +28,15 @@ func (p *Provider) BooleanEvaluation(_ context.Context, flag string, fallback bo
 	})
 }
 
-// StringEvaluation accepts a value of type string, a JSON string, and any value that is not JSON.
+// StringEvaluation accepts a value of type string, and any that is not JSON. A JSON string loses its
+// quotes whatever its type, because flags are often imported with every value as JSON text.
 func (p *Provider) StringEvaluation(_ context.Context, flag, fallback string, _ openfeature.FlattenedContext) openfeature.StringResolutionDetail {
 	return evaluate(p, flag, fallback, "a string; store it with put --type string", func(e *fanout.Event) (string, bool) {
 		if !isJSON(e.Value) {
 			return string(e.Value), true
+		}
+		if text, ok := unmarshal[string](e); ok {
+			return text, true
 		}
 		value, _ := read[any](e)
 		text, ok := value.(string)
@@ -136,33 +140,30 @@ func opensStructure(raw []byte) bool {
 
 // isNull reports whether a value is null, which one of type json is also if it is empty.
 func isNull(e *fanout.Event) bool {
-	if len(e.Value) > 0 && string(bytes.Trim(e.Value, jsonSpace)) != "null" {
-		return false
+	if len(e.Value) > 0 {
+		return string(bytes.Trim(e.Value, jsonSpace)) == "null"
 	}
 	value, ok := read[any](e)
 	return ok && value == nil
 }
 
 // decode returns the boolean or number that a value spells, whatever its type.
-func decode[T any](e *fanout.Event) (value T, ok bool) {
-	var found *T
-	if ok = json.Unmarshal(e.Value, &found) == nil; !ok { // first, because it is faster
-		found, ok = read[*T](e)
+func decode[T any](e *fanout.Event) (T, bool) {
+	if value, ok := unmarshal[T](e); ok { // first, because it is faster
+		return value, true
 	}
-	if !ok || found == nil { // the latter for the string "null"
-		return value, false
-	}
-	return *found, true
+	return read[T](e)
 }
 
 // read decodes a value according to its type. This module also builds with the library of 0.20,
 // whose events have neither types nor the method.
 func read[T any](e *fanout.Event) (value T, ok bool) {
-	var err error
-	if typed, hasTypes := any(e).(interface{ Decode(target any) error }); hasTypes {
-		err = typed.Decode(&value)
-	} else {
-		err = json.Unmarshal(e.Value, &value)
-	}
+	typed, hasTypes := any(e).(interface{ Decode(target any) error })
+	ok = hasTypes && typed.Decode(&value) == nil
+	return value, ok
+}
+
+func unmarshal[T any](e *fanout.Event) (value T, ok bool) {
+	err := json.Unmarshal(e.Value, &value)
 	return value, err == nil
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/integrations/flagprovider"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -85,6 +86,44 @@ func (f *flags) evaluate(flag string, fallback any) (any, openfeature.Evaluation
 	}
 	d, _ := f.ObjectValueDetails(ctx, flag, fallback, none)
 	return d.Value, d.EvaluationDetails
+}
+
+// fixedKeys is a source whose keys never change.
+type fixedKeys []*fanout.Event
+
+func (puts fixedKeys) Mirror(ctx context.Context, _ string) (*fanout.Mirror, error) {
+	return fanout.NewMirror(ctx, func(ctx context.Context, w *fanout.MirrorWriter) error {
+		for _, e := range puts {
+			w.Apply(e)
+		}
+		w.Commit(1)
+		<-ctx.Done()
+		return nil
+	})
+}
+
+func TestFlagsFollowStoredTypes(t *testing.T) {
+	t.Parallel()
+	cases := []struct {
+		stored         string
+		t              form.Type
+		fallback, want any
+	}{
+		{"8080", form.String, "x", "8080"}, {"8080", form.String, int64(7), int64(8080)}, {"true", form.String, false, true},
+		{`"blue"`, form.String, "x", "blue"}, {"[1]", form.String, map[string]any{}, []any{1.0}}, {"", form.String, "x", ""},
+		{"on", form.String, false, false}, {"8080", form.JSON, "x", "x"}, {"", form.JSON, "x", "x"},
+		{"on", form.Bare, false, true}, {"on", form.Bare, "x", "on"}, {"0x1F", form.Bare, int64(7), int64(31)}, {".5", form.Bare, 1.0, 0.5},
+	}
+	var keys fixedKeys
+	for i, c := range cases {
+		keys = append(keys, &fanout.Event{Op: fanout.Put, Key: fmt.Sprint("app.", i), Value: []byte(c.stored), Revision: 1, Form: form.Form{Type: c.t}})
+	}
+	f := openFlags(t, keys, "")
+	for i, c := range cases {
+		if got, d := f.evaluate(fmt.Sprint(i), c.fallback); !reflect.DeepEqual(got, c.want) {
+			t.Errorf("%q of type %v is %#v (%s); want %#v", c.stored, c.t, got, d.ErrorMessage, c.want)
+		}
+	}
 }
 
 func TestFlagsHaveTypesAndErrorCodes(t *testing.T) {

@@ -146,18 +146,17 @@ func TestKoanfKeepsTheSpellingOfNumbers(t *testing.T) {
 	}
 }
 
-func TestKoanfRejectsKeysThatAreNoTree(t *testing.T) {
+func TestKoanfRejectsBinaryButNotAValueBesideAMap(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t)
 	put(t, n, "app.db.port", "1")
 	p := openKoanf(t, dial(t, n.NATSURL()), nil, "")
-	for key, value := range map[string]string{"app.db": "postgres", "app.logo": "\xff"} {
-		put(t, n, "app.db.port", "2", key, value)
-		wait.Eventually(t, key+" is rejected", func() bool { return strings.Contains(fmt.Sprint(p.Stale()), `"`+key+`"`) })
-		wantPort(t, load(t, p), 1)
-		put(t, n, "app.db.port", "1")
-		remove(t, n, key)
-	}
+	put(t, n, "app.db.port", "2", "app.db", "postgres", "app.logo", "\xff")
+	wait.Eventually(t, "app.logo is rejected", func() bool { return strings.Contains(fmt.Sprint(p.Stale()), `"app.logo"`) })
+	wantPort(t, load(t, p), 1)
+	remove(t, n, "app.logo")
+	wait.Eventually(t, "the other keys are accepted", func() bool { return load(t, p).String("db") == "postgres" })
+	wantPort(t, load(t, p), 2)
 }
 
 func TestKoanfReadsAnIntegerWithAnExponent(t *testing.T) {
