@@ -65,6 +65,19 @@ func TestFilesComeBackVerbatim(t *testing.T) {
 	}
 }
 
+// Otherwise a copy through export's default format would put 0644 in quotes.
+func TestBareValuesSurviveAnExportInAnotherFormat(t *testing.T) {
+	const text = "a: off\nb: 0644\nc: True\nd: 2024-06-20\ne:\n  - no\n  - \"no\"\n"
+	entries, _ := Decode(YAML, []byte(text))
+	for _, format := range []Format{JSON, TOML} {
+		exported, _ := Encode(format, stored(entries))
+		copied, err := Decode(format, exported)
+		if out, _ := (Codec{Format: YAML}).Encode(stored(copied)); string(out) != text {
+			t.Errorf("%s\nwas synced as\n%s\n%v", exported, out, err)
+		}
+	}
+}
+
 func TestDecodedForms(t *testing.T) {
 	for _, c := range []struct {
 		format     Format

@@ -46,8 +46,8 @@ func (c Codec) wrap(e Entry) document.Node {
 	return document.Node{Kind: document.Map, Children: members}
 }
 
-// reproduces reports whether importing a value from a file of c's format would store these bytes.
-// A format may respell numbers, sort names, or lack null.
+// reproduces reports whether importing a value from a file of c's format would store these bytes,
+// and keep it bare. A format may respell numbers, sort names, or lack null.
 func (c Codec) reproduces(value document.Node, stored []byte) bool {
 	if n, err := strconv.Atoi(value.Text); err == nil && strconv.Itoa(n) == value.Text ||
 		value.Kind == document.Bool || value.Kind == document.String && !value.Plain {
@@ -60,7 +60,8 @@ func (c Codec) reproduces(value document.Node, stored []byte) bool {
 		return false
 	}
 	file, err := c.Decode(data)
-	return err == nil && len(file.Entries) == 1 && bytes.Equal(file.Entries[0].Value, stored)
+	return err == nil && len(file.Entries) == 1 && bytes.Equal(file.Entries[0].Value, stored) &&
+		(file.Entries[0].Type == form.Bare || !hasBareScalar(value))
 }
 
 // isBranch reports whether n is a map with members.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/form"
@@ -16,7 +17,7 @@ import (
 )
 
 // onlyMissing reduces d to the keys that import --missing creates.
-func (d *Differences) onlyMissing(ctx context.Context, c *nats.Client, root string, wanted map[string]keyfile.Entry) error {
+func (d *Differences) onlyMissing(ctx context.Context, s *connect.Session, root string, wanted map[string]keyfile.Entry) error {
 	missing, differing := make(map[string]keyfile.Entry), len(d.Changes)
 	for i, change := range d.Changes {
 		if !change.Exists {
@@ -27,14 +28,14 @@ func (d *Differences) onlyMissing(ctx context.Context, c *nats.Client, root stri
 			differing--
 		}
 	}
-	moved, err := d.findMoved(ctx, c, root, missing)
+	moved, err := d.findMoved(ctx, s, root, missing)
 	if err != nil {
 		return err
 	}
 	for key := range moved {
 		delete(missing, key)
 	}
-	if err := d.dropReshaped(ctx, c, root, wanted, missing); err != nil {
+	if err := d.dropReshaped(ctx, s, root, wanted, missing); err != nil {
 		return err
 	}
 	d.Changes = slices.DeleteFunc(d.Changes, func(c Difference) bool {
@@ -47,7 +48,7 @@ func (d *Differences) onlyMissing(ctx context.Context, c *nats.Client, root stri
 
 // dropReshaped removes from missing the values of a nested file that somebody has turned into maps,
 // and the reverse. Those are changes to keep like any other.
-func (d *Differences) dropReshaped(ctx context.Context, c *nats.Client, root string, wanted, missing map[string]keyfile.Entry) error {
+func (d *Differences) dropReshaped(ctx context.Context, s *connect.Session, root string, wanted, missing map[string]keyfile.Entry) error {
 	isValue := func(value []byte, t form.Type) bool { return !typed.Plain.Read(value, t).IsPlaceholder() }
 	under := make(map[string][]string) // the missing keys under each map
 	var patterns []string
@@ -62,7 +63,7 @@ func (d *Differences) dropReshaped(ctx context.Context, c *nats.Client, root str
 			patterns = append(patterns, commonPattern(slices.Values([]string{child})))
 		}
 	}
-	return d.lookAround(ctx, c, slices.Collect(maps.Keys(under)), patterns, func(stored nats.Change) {
+	return d.lookAround(ctx, s, slices.Collect(maps.Keys(under)), patterns, func(stored nats.Change) {
 		if _, ok := wanted[stored.Key]; ok || keyfile.IsLock(stored.Key, stored.TTL) {
 			return
 		}

@@ -32,8 +32,8 @@ func legacyKey(root string, e keyfile.Entry) string {
 
 // checkRetype stops an import that would change what existing consumers read, although the file
 // means the same. With --retype, it instead deletes the keys that had %2E for a dot.
-func (f *importFlags) checkRetype(ctx context.Context, c *nats.Client, root string, wanted map[string]keyfile.Entry, d *Differences) error {
-	moved, err := d.findMoved(ctx, c, root, wanted)
+func (f *importFlags) checkRetype(ctx context.Context, root string, wanted map[string]keyfile.Entry, d *Differences) error {
+	moved, err := d.findMoved(ctx, f.session, root, wanted)
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (f *importFlags) checkRetype(ctx context.Context, c *nats.Client, root stri
 }
 
 // findMoved returns what 0.20's import --typed stored under another key, by the wanted key.
-func (d *Differences) findMoved(ctx context.Context, c *nats.Client, root string, wanted map[string]keyfile.Entry) (map[string]nats.Change, error) {
+func (d *Differences) findMoved(ctx context.Context, s *connect.Session, root string, wanted map[string]keyfile.Entry) (map[string]nats.Change, error) {
 	successors, moved := make(map[string]string), make(map[string]nats.Change)
 	for key, e := range wanted {
 		old := legacyKey(root, e)
@@ -82,7 +82,7 @@ func (d *Differences) findMoved(ctx context.Context, c *nats.Client, root string
 			successors[old] = key
 		}
 	}
-	err := d.lookAround(ctx, c, slices.Collect(maps.Keys(successors)), nil, func(old nats.Change) {
+	err := d.lookAround(ctx, s, slices.Collect(maps.Keys(successors)), nil, func(old nats.Change) {
 		if key, ok := successors[old.Key]; ok && old.Form == (form.Form{}) {
 			moved[key] = old
 		}
@@ -91,18 +91,23 @@ func (d *Differences) findMoved(ctx context.Context, c *nats.Client, root string
 }
 
 // lookAround visits the stored keys among some that the file lacks, and those that match patterns
-// within d's. It may visit others. It skips what a user with rights to the file's keys may not read.
-func (d *Differences) lookAround(ctx context.Context, c *nats.Client, keys, patterns []string, visit func(nats.Change)) error {
-	within := d.pattern
+// within d's. It may visit others. It skips keys outside d's pattern that the user may not read.
+func (d *Differences) lookAround(ctx context.Context, s *connect.Session, keys, patterns []string, visit func(nats.Change)) error {
+	c, within, mayWiden := s.Client, d.pattern, true
+	covers := func(subject string) bool { return strings.HasPrefix(subject, strings.TrimSuffix(within, ">")) }
 	for _, key := range keys {
 		subject := fanout.SubjectForm(key)
-		if within != ">" && !strings.Contains(subject, ".") {
-			continue
+		for mayWiden && !covers(subject) {
+			prefix := strings.TrimSuffix(within, ".>")
+			prefix = prefix[:max(strings.LastIndexByte(prefix, '.'), 0)]
+			parent, err := fanout.ParseSubjectForm(prefix) // fails for the root, which few may read
+			if mayWiden = err == nil && s.MayRead(ctx, parent); mayWiden {
+				within = prefix + ".>"
+			}
 		}
-		for !strings.HasPrefix(subject, strings.TrimSuffix(within, ">")) {
-			within = within[:strings.LastIndexByte(strings.TrimSuffix(within, ".>"), '.')+1] + ">"
+		if covers(subject) {
+			patterns = append(patterns, subject)
 		}
-		patterns = append(patterns, subject)
 	}
 	each := func(stored nats.Change) error {
 		visit(stored)

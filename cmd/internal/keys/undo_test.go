@@ -406,6 +406,7 @@ func TestLimitedUsers(t *testing.T) {
 	if strings.Contains(imported, "secret") {
 		t.Errorf("the password is printed: %s", imported)
 	}
+	app.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "app.x.y: v\napp: {z: v}"), "--prefix", "shop", "--missing") // looks around, but not at shop.>
 	app.run(cli.OK, "history", "shop.app.>")
 	if strings.Contains(log.String(), "Violation") {
 		t.Errorf("the node logged a violation:\n%s", log)
