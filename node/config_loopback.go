@@ -24,7 +24,10 @@ const lookupTimeout = 2 * time.Second
 type lookupFunc func(host string) []netip.Addr
 
 // lookupUntil returns a lookupFunc that uses the system's resolver, as listening does.
-func lookupUntil(ctx context.Context) lookupFunc {
+func (c *Config) lookupUntil(ctx context.Context) lookupFunc {
+	if c.tuning.LookupHost != nil {
+		return c.tuning.LookupHost
+	}
 	return func(host string) []netip.Addr {
 		ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		return ips

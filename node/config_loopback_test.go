@@ -1,10 +1,12 @@
 package node
 
 import (
+	"errors"
 	"net/netip"
 	"strings"
 	"testing"
 
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
@@ -47,9 +49,13 @@ func TestOwnNameOnLoopback(t *testing.T) {
 		})
 	}
 
-	c := Config{NATS: "host1", HTTP: "localhost"}
-	c.defaults()
-	if lines := c.loopbackWarnings(debianHosts); len(lines) != 1 || !strings.Contains(lines[0], "cannot connect to host1:4222") {
+	c := Config{DataDir: t.TempDir(), Peers: peers("host1", "host2"), ClusterSecret: longSecret}
+	c.tuning.LookupHost = debianHosts
+	n, err := Start(wait.Bounded(t), c)
+	errstest.OneLine(t, errors.Join(err, n.Close()), ErrConfig, "127.0.1.1")
+
+	c = Config{NATS: "host1", HTTP: "localhost", tuning: c.tuning}
+	if lines := c.Warnings(); len(lines) != 1 || !strings.Contains(lines[0], "cannot connect to host1:4222") {
 		t.Errorf("the warnings are %q, want one about host1:4222", lines)
 	}
 }

@@ -62,7 +62,7 @@ func (n *Node) closeHazards(roots error) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
-	if err := n.config.checkReachable(lookupUntil(ctx)); err != nil {
+	if err := n.config.checkReachable(n.config.lookupUntil(ctx)); err != nil {
 		if isNew {
 			return err
 		}

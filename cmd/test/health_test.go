@@ -113,3 +113,19 @@ func awaitUnready(t *testing.T, addr, reason string) {
 		return err == nil && strings.Contains(string(said), reason)
 	})
 }
+
+// TestReportsWhileNATSIsSilent: the comparison of the clusters does not keep a command from
+// reporting on a node.
+func TestReportsWhileNATSIsSilent(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartProcess(t, nil, clitest.NodeArgs(t.TempDir())...)
+	n.AwaitReady()
+	mute, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections, but never responds
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { mute.Close() })
+	env := []string{"WATCHCAST_HTTP=" + n.HTTPAddr(), "WATCHCAST_SERVER=" + mute.Addr().String()}
+	clitest.MustRun(t, env, cli.OK, "health", "--timeout", "15s")
+	clitest.MustRun(t, env, cli.OK, "status")
+}

@@ -106,7 +106,7 @@ func TestAdminCommandsRejectASecondCluster(t *testing.T) {
 	for _, line := range []string{
 		"restore " + file, "restore --only k " + file, "backup --force " + file, "retention off",
 		"add n2 127.0.0.1:1", "promote n2", "demote n2", "remove n2", "transfer", "leave",
-		"clients k", "status", "members", "health --timeout 1m", "top", "compare", "retention",
+		"clients k", "status --timeout 1m", "members --timeout 1m", "health --timeout 1m", "top", "compare", "retention",
 	} {
 		wantOutcome(t, line, cli.Failed, "belongs to another cluster than")
 	}

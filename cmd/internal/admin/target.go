@@ -29,10 +29,10 @@ type target struct {
 	single     bool // the command acts on that very node, so a list is ambiguous
 	leader     bool
 	anyCluster bool // the command is about this host, or chooses the cluster itself
+	probe      bool // it accepts misspelled variables, as the node does whose environment it shares
 
-	// probe is set for a health check. It limits the comparison of the clusters, and excuses
-	// misspelled variables, as the node does whose environment it shares.
-	probe time.Duration
+	// limit bounds the comparison of the clusters, for a report that must be quick during an outage.
+	limit time.Duration
 }
 
 // httpCommand is the flags of a command that embed [httpFlags].
@@ -54,7 +54,7 @@ func parse(ctx context.Context, flags httpCommand, name, text string, args []str
 		return code, done
 	}
 	var err error
-	if !t.anyCluster && t.probe == 0 {
+	if !t.anyCluster && !t.probe {
 		err = cli.CheckVariables(parser.Model, "SERVER", "CONTEXT")
 	}
 	if err == nil {
@@ -65,7 +65,7 @@ func parse(ctx context.Context, flags httpCommand, name, text string, args []str
 		return cli.Usage, true
 	}
 	if !t.anyCluster && !slices.ContainsFunc(args, namesNode) {
-		if err := f.checkCluster(ctx, name, t.probe); err != nil {
+		if err := f.checkCluster(ctx, name, t.limit); err != nil {
 			fmt.Fprintf(stderr, "%s: %s\n", name, err)
 			return cli.Failed, true
 		}
