@@ -190,7 +190,7 @@ func TestSyncNameCollision(t *testing.T) {
 	s := startSync(t, n.NATSURL(), "app.>", file)
 	s.Await("the file", func() bool { return strings.Contains(clitest.ReadFile(file), "DB_HOST=1\n") })
 	clitest.Put(t, n, "app.db-host", "2")
-	s.AwaitStderr("the keys db-host and db.host have the same name, DB_HOST")
+	s.AwaitStderr("the keys app.db-host and app.db.host have the same name, DB_HOST")
 	if !strings.Contains(clitest.ReadFile(file), "DB_HOST=1\n") {
 		t.Errorf("the file contains %s, want DB_HOST=1", clitest.ReadFile(file))
 	}

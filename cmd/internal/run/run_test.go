@@ -39,7 +39,7 @@ func TestRunRejectsBadInput(t *testing.T) {
 		{"nul.> -- echo started", cli.Failed, "the value of nul.a contains a NUL byte"},
 		{"long.> -- echo started", cli.Failed, "the value of long.a is 102401 bytes"},
 		{"many.> -- echo started", cli.Failed, "exceed the 1048576 bytes that fit"},
-		{"sign.> -- echo started", cli.Failed, `the key "+" contains no ASCII letter or digit`},
+		{"sign.> -- echo started", cli.Failed, "the key sign.+ contains no ASCII letter or digit"},
 		{"typo.> -- echo started", cli.Failed, `no key matches "typo.>"`},
 		{"typo.> --once -- echo started", cli.Failed, "or pass --allow-empty"},
 		{"typo.> --once", cli.Failed, "or pass --allow-empty"},
