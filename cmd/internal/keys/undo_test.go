@@ -124,7 +124,7 @@ func TestSuggestedCommandsUndo(t *testing.T) {
 
 		term.run(cli.OK, badImport...)
 		found := term.run(cli.OK, "history", "--", prefix+".>")
-		term.want(found, `^revisions \d+ to \d+  \S+Z  \S+@\S+  \(undo with --to \d+\)\n(  put  \S+ +bad\n){20}  and 2981 more\nrevision \d+ `)
+		term.want(found, `^revisions \d+ to \d+  \S+Z  \S+@\S+  \(undo with --to \d+\)\n(  put  \S+ \(string\) +bad\n){20}  and 2981 more\nrevision \d+ `)
 		term.undo(found)
 		restored("what history found")
 
