@@ -11,7 +11,6 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/private"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -130,7 +129,7 @@ func (f *importFlags) verify(ctx context.Context, c *nats.Client, root string, w
 // writeInBatches applies d in as many revisions as it takes, and reports whether any of it may have
 // taken effect.
 func (d *Differences) writeInBatches(ctx context.Context, c *nats.Client, p *progress) (written bool, err error) {
-	n, err := nats.Internal(private.Key{}).ImportInParts(ctx, c, d.operations(), func(n int) { p.show("%d of %d changes written", n, len(d.Changes)) })
+	n, err := c.Import(ctx, d.operations(), func(n int) { p.show("%d of %d changes written", n, len(d.Changes)) }, nats.InParts())
 	p.end()
 	d.applied = n
 	written = mayHaveWritten(n, err)
