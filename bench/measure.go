@@ -34,6 +34,7 @@ var measures = append([]*measure{
 	fleetLatency,
 	fleetLarge,
 	rollout,
+	deploy,
 	largeBatch,
 	wildcards,
 	millionKeys,

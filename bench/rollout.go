@@ -64,7 +64,7 @@ func rollOut(ctx context.Context, s *store, members []*member, size size) ([]flo
 	for _, stop := range stops {
 		stop()
 	}
-	if err := startReporting(ctx, members, clients); err != nil {
+	if err := startReporting(ctx, members, clients, fleetPrefix+">"); err != nil {
 		return nil, err
 	}
 	cpu, entries, err := idleCost(ctx, members, client(0), size.duration)
@@ -76,11 +76,11 @@ func rollOut(ctx context.Context, s *store, members []*member, size size) ([]flo
 }
 
 // startReporting opens a reporting mirror on each client, and waits until all are current.
-func startReporting(ctx context.Context, members []*member, clients []client) error {
+func startReporting(ctx context.Context, members []*member, clients []client, pattern string) error {
 	quiet := slog.New(slog.DiscardHandler) // on an overloaded host, each mirror would warn about late beacons
 	err := inParallel(len(clients), dialsAtOnce, func(i int) error {
 		o := nats.ReportOptions{Prefix: reportPrefix, Name: fmt.Sprint("web-", i)}
-		_, err := nats.OpenMirror(ctx, clients[i].(watchcastClient).Client, fleetPrefix+">", nil, nats.MirrorOptions{Report: o, Logger: quiet})
+		_, err := nats.OpenMirror(ctx, clients[i].(watchcastClient).Client, pattern, nil, nats.MirrorOptions{Report: o, Logger: quiet})
 		return err
 	})
 	if err != nil {
@@ -106,13 +106,18 @@ func timeRollout(ctx context.Context, s *store, members []*member, clients []cli
 
 // awaitRollout runs watchcast rollout, which must find all consumers current.
 func awaitRollout(ctx context.Context, m *member, consumers int) error {
+	return runCommand(ctx, m, "rollout", reportPrefix, "--wait", "1m", "--expect", strconv.Itoa(consumers))
+}
+
+// runCommand runs a client command of watchcast against a member.
+func runCommand(ctx context.Context, m *member, args ...string) error {
 	binary, err := watchcastBinary()
 	if err != nil {
 		return err
 	}
-	command := exec.CommandContext(ctx, binary, "rollout", reportPrefix, "-s", m.url, "--wait", "1m", "--expect", strconv.Itoa(consumers))
+	command := exec.CommandContext(ctx, binary, append(args, "-s", m.url)...)
 	if output, err := command.CombinedOutput(); err != nil {
-		return fmt.Errorf("watchcast rollout: %w: %.500s", err, output)
+		return fmt.Errorf("watchcast %s: %w: %.500s", args[0], err, output)
 	}
 	return nil
 }

@@ -101,27 +101,26 @@ func TestRolloutWithNginx(t *testing.T) {
 	wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 6, "watchcast-reload-nginx failed")
 }
 
-// TestCanaryRecipe runs the deploy script with a good change, one that the canary rejects, one
-// that only the other host rejects, a renamed file, and two deploys that overlap.
+// TestCanaryRecipe runs the two deploys with a good change, one that the canary rejects, one that
+// only the other host rejects, and a renamed file.
 func TestCanaryRecipe(t *testing.T) {
-	recipe := mustMatch(t, "the recipe", readPage(t, "docs/deploys.md"), "(?s)## Deploy to a canary first\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```")
+	recipe := mustMatch(t, "the recipe", readPage(t, "docs/deploys.md"), "(?s)## Deploy to a canary first\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```.*?```sh\n(.*?) \\d+\n")
 	syncs := strings.Split(asShop+strings.NewReplacer("/etc/nginx/", "", "\n", "\n"+asShop).Replace(recipe[1]), "\n")
-	push := strings.NewReplacer("canary 2", "canary 1", "hosts - 2", "hosts - 1").Replace(recipe[2])
-	script, _ := startPipeline(t)
-	writeExecutable(t, "deploy", strings.Replace(script, mustMatch(t, "the line to replace", script, "(?m)^push shop .*\n")[0], push, 1))
+	deploy, revert := recipe[2], recipe[3]
+	startPipeline(t)
 	canary, rest := startWebHost(t, "canary", syncs[0]), startWebHost(t, "web", syncs[1])
+	awaitReports(t, 2)
 	wantAllServe := func(want string) {
 		t.Helper()
-		wantExit(t, "watchcast rollout status.shop --wait 1m --expect 2", 0, "2 of 2 are current")
 		canary.wantServes(t, want)
 		rest.wantServes(t, want)
 	}
 	writeSite(t, "return 200 first")
-	wantExit(t, "./deploy site/", 0, "1 of 1 is current\n1 of 1 is current")
+	wantExit(t, deploy, 0, "1 of 1 is current\n1 of 1 is current")
 	wantAllServe("first")
 
 	writeSite(t, "retrun 200 second")
-	wantExit(t, "./deploy site/", 1, `canary  failing  … unknown directive "retrun"`)
+	wantExit(t, deploy, 6, `canary  failing  … unknown directive "retrun"`)
 	wantAllServe("first")
 	if log := rest.sync.output(); strings.Contains(log, "retrun") {
 		t.Errorf("the change went beyond the canary:\n%s", log)
@@ -129,24 +128,16 @@ func TestCanaryRecipe(t *testing.T) {
 
 	writeSite(t, "include extra.inc")
 	writeExecutable(t, filepath.Join(canary.dir, "extra.inc"), "return 200 third;")
-	wantExit(t, "./deploy site/", 1, "1 of 1 is current\nweb  failing  …extra.inc")
+	failed := start(t, "bash", "-c", deploy)
+	if code := failed.exit(); code != 6 {
+		t.Fatalf("exit code %d, want 6:\n%s", code, failed.output())
+	}
+	canary.wantServes(t, "third")
+	rest.wantServes(t, "first")
+	wantExit(t, revert+" "+failed.waitFor(`--only (\d+)`)[1]+" && watchcast rollout status.shop --wait 1m --expect 2", 0, "2 of 2 are current")
 	wantAllServe("first")
 
 	writeSite(t, "return 200 fourth")
-	wantExit(t, "mv site/hello.conf site/renamed.conf && ./deploy site/", 0, "") // nginx prefers the first file
+	wantExit(t, "mv site/hello.conf site/renamed.conf && "+deploy, 0, "") // nginx prefers the first file
 	wantAllServe("fourth")
-
-	// The good deploy waits for the frozen canary, and the bad one starts in the meantime.
-	canary.sync.Signal(syscall.SIGSTOP)
-	writeExecutable(t, "good/renamed.conf", "server { include listen.inc; return 200 fifth; }")
-	writeExecutable(t, "bad/renamed.conf", "retrun")
-	good := start(t, "./deploy", "good/")
-	wantExit(t, "until watchcast get shop.canary.renamed.conf | grep fifth; do sleep 0.05; done", 0, "")
-	bad := start(t, "./deploy", "bad/")
-	bad.waitFor("waiting for")
-	canary.sync.Signal(syscall.SIGCONT)
-	if good.exit() != 0 || bad.exit() != 1 {
-		t.Fatalf("want exit codes 0 and 1:\n%s\n%s", good.output(), bad.output())
-	}
-	wantAllServe("fifth")
 }

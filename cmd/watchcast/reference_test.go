@@ -133,6 +133,7 @@ var guides = map[string]string{
 	"watchcast hold":      "[Register a service](locks.md#register-a-service)",
 	"watchcast lock":      "[Locks and held keys](locks.md)",
 	"watchcast import":    "[Import and export](deploys.md#import-and-export)",
+	"watchcast deploy":    "[Deploy from CI](deploys.md#deploy-from-ci)",
 	"watchcast export":    "[Import and export](deploys.md#import-and-export)",
 	"watchcast restart":   "[Rolling upgrade](upgrading.md#rolling-upgrade)",
 	"watchcast backup":    "[Backup and restore](backup.md)",

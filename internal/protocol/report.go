@@ -105,7 +105,7 @@ func ParseReport(prefix string, value []byte) (Report, error) {
 		return Report{}, errors.New("the field digests is missing")
 	}
 	for pattern, digest := range r.Digests {
-		if !digestSyntax.MatchString(digest) || fanout.CheckPattern(pattern) != nil || coversReports(pattern, prefix) {
+		if !digestSyntax.MatchString(digest) || fanout.CheckPattern(pattern) != nil || CanMatchUnder(pattern, prefix) {
 			return Report{}, errors.New("a digest or its pattern is invalid")
 		}
 	}
@@ -141,7 +141,7 @@ func CheckReportPrefix(prefix string, patterns ...string) error {
 	}
 	largest := Report{Digests: make(map[string]string)}
 	for _, pattern := range patterns {
-		if coversReports(pattern, prefix) {
+		if CanMatchUnder(pattern, prefix) {
 			return fmt.Errorf("the pattern %q matches the reports under %s, so each report would cause another; choose a prefix outside it",
 				pattern, prefix)
 		}
@@ -153,8 +153,8 @@ func CheckReportPrefix(prefix string, patterns ...string) error {
 	return nil
 }
 
-// coversReports reports whether pattern can match a key under prefix.
-func coversReports(pattern, prefix string) bool {
+// CanMatchUnder reports whether pattern can match a key under prefix.
+func CanMatchUnder(pattern, prefix string) bool {
 	tokens, fixed := strings.Split(pattern, "."), strings.Split(prefix, ".")
 	for i, token := range tokens {
 		switch {

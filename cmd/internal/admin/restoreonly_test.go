@@ -273,3 +273,42 @@ func TestAgeOfBackup(t *testing.T) {
 		t.Errorf("takenAt = %v, %v; want 2026-12-21 09:00 UTC", made, err)
 	}
 }
+
+// TestRestoreOnlyWritesTheFormsOfTheBackup: the values stay the same, except for a deleted key.
+func TestRestoreOnlyWritesTheFormsOfTheBackup(t *testing.T) {
+	t.Parallel()
+	n, ctx := nodetest.Start(t), t.Context()
+	client, err := nats.Dial(ctx, n.NATSURL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	put := func(key string, options ...nats.WriteOption) {
+		if _, err := client.Put(ctx, key, []byte("1"), options...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	put("app.untyped")
+	put("app.retyped", nats.WithType(nats.TypeString))
+	put("app.deleted", nats.WithType(nats.TypeString))
+	b := backupFlags{File: filepath.Join(t.TempDir(), "state.backup"), httpFlags: httpFlags{HTTP: n.HTTPURL()}}
+	if _, _, err := b.run(ctx); err != nil {
+		t.Fatal(err)
+	}
+	for _, address := range []string{n.HTTPURL(), node.Off} {
+		put("app.untyped", nats.WithType(nats.TypeJSON))
+		put("app.retyped", nats.WithType(nats.TypeJSON))
+		clitest.Delete(t, n, "app.deleted")
+		f := &restoreFlags{File: b.File, httpFlags: httpFlags{HTTP: address}}
+		f.Only, f.overNATS, f.natsArgs = new("app.>"), true, []string{"--server", n.NATSURL()}
+		var out strings.Builder
+		if code := f.restoreOnly(ctx, "restore", &out, &out); code != 0 {
+			t.Fatalf("--http %s: restore exited with %d and printed %q", address, code, &out)
+		}
+		for key, want := range map[string]string{"app.untyped": "", "app.retyped": "string", "app.deleted": "string"} {
+			if e, err := client.Get(ctx, key); err != nil || e.Type.String() != want {
+				t.Errorf("--http %s: the type of %s is %q, %v; want %q", address, key, e.Type, err, want)
+			}
+		}
+	}
+}

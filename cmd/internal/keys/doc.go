@@ -1,3 +1,3 @@
 // Package keys implements the commands that send a request and exit: get, put, delete, list,
-// history, revert, import and export.
+// history, revert, import, export and deploy.
 package keys

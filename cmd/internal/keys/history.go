@@ -144,18 +144,16 @@ func printVersionTable(out io.Writer, versions []nats.Version, format func([]byt
 			value = format(shown(v.Value))
 		}
 		start := fmt.Sprintf("%d\t%s\t%s\t%s\t%s", v.Revision, v.Time.Format(time.RFC3339), v.Kind, authorName(v.Author.Name), verified)
-		printRow(start, v.Type.String(), value, shownMessage(v.Author.Message))
+		printRow(start, v.Type.String(), value, v.Author.Message)
 	}
 }
-
-func shownMessage(message string) string { return protocol.Printable(message, maxMessageBytes) }
 
 // messageLine returns the line that follows the heading of a write, or "" if it has no message.
 func messageLine(message string) string {
 	if message == "" {
 		return ""
 	}
-	return "  message: " + shownMessage(message) + "\n"
+	return "  message: " + message + "\n"
 }
 
 // typeSuffix returns what follows a key or a change that has a type.

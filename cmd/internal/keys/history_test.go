@@ -78,3 +78,40 @@ func TestFindAndUndoAMistake(t *testing.T) {
 		}
 	}
 }
+
+func TestHistoryShowsMessagesAndTypes(t *testing.T) {
+	t.Parallel()
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	term.run(cli.OK, "put", "app.k", "1", "-m", "by put")
+	term.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "k: '2'"), "--prefix=app", "-m", "by import")
+	term.run(cli.OK, "delete", "app.k", "-m", "by delete")
+	term.run(cli.OK, "revert", "app.k", "-m", "by revert")
+	term.run(cli.OK, "delete", "--all", "app.>")
+	term.want(term.run(cli.OK, "history", "app.k"), `VERIFIED +TYPE +VALUE +MESSAGE\n.* - +- +-\n.* string +2 +by revert\n.* by delete\n.* by import\n.* - +1 +by put\n$`)
+	term.want(term.run(cli.OK, "history", "app.k", "--diff"), `put \(string\), .*\n  message: by import\n@@`)
+	term.want(term.run(cli.OK, "history", "app.k", "--json"), `"message":"by import","value":"2","type":"string"`)
+	term.want(term.run(cli.OK, "history", "app.>"), `\n  message: by import\n  put  app.k \(string\)  2\n`)
+	term.want(term.run(cli.OK, "history", "app.>", "--json"), `"message":"by import".*"type":"string"`)
+}
+
+func TestHistoryPurgeKeepsTheKey(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term := terminal{t, []string{"-s", n.NATSURL()}}
+	clitest.Put(t, n, "app.password", "secret")
+	clitest.Put(t, n, "app.other", "1")
+	before := fmt.Sprint(n.Revision())
+	clitest.Put(t, n, "app.other", "2")
+	clitest.Put(t, n, "app.password", "new")
+	term.run(cli.OK, "history", "app.password", "--purge")
+	for _, pattern := range []string{"app.password", "app.>"} {
+		if out := term.run(cli.OK, "history", pattern, "--diff"); strings.Contains(out, "secret") {
+			t.Errorf("the history of %s still has the old value:\n%s", pattern, out)
+		}
+	}
+	term.run(cli.Failed, "revert", "app.password")
+	term.want(term.run(cli.OK, "revert", "app.>", "--to", before), `app.password was purged`)
+	wantValues(t, n, "app.other=1 app.password=new ")
+	term.want(term.run(cli.NotFound, "history", "app.none", "--purge"), `delete --purge`)
+	term.run(cli.Usage, "history", "app.>", "--purge")
+}

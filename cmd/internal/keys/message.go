@@ -2,12 +2,11 @@ package keys
 
 import (
 	"context"
-	"fmt"
+	"strings"
 
+	"github.com/watchcast/watchcast/internal/authorname"
 	"github.com/watchcast/watchcast/nats"
 )
-
-const maxMessageBytes = 256
 
 // messageFlag is for the commands that write keys.
 type messageFlag struct {
@@ -16,10 +15,7 @@ type messageFlag struct {
 
 // Validate rejects a message that a node would reject.
 func (f messageFlag) Validate() error {
-	if len(f.Message) > maxMessageBytes {
-		return fmt.Errorf("--message is %d bytes long; shorten it to %d", len(f.Message), maxMessageBytes)
-	}
-	return nil
+	return authorname.CheckMessage(strings.Join(strings.Fields(f.Message), " ")) // as WithMessage sends it
 }
 
 // withMessage returns the context for the command's writes.

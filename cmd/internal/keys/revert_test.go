@@ -3,6 +3,7 @@ package keys
 import (
 	"fmt"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
@@ -80,4 +81,22 @@ func TestRevertOnlyUndoesRevisionsInTurn(t *testing.T) {
 	term.want(term.run(cli.Usage, "revert", "app.>", "--only", "0"), `--only is 0`)
 	term.want(term.run(cli.Usage, "revert", "app.>", "--only", "9999"), `future`)
 	term.want(term.run(cli.Usage, "revert", "app.>", "--only", revision, "--to", "1"), `--only and --to`)
+}
+
+func TestRevertRestoresTheExactForm(t *testing.T) {
+	t.Parallel()
+	for _, undo := range []string{"revert app.a", "revert app.> --to BEFORE", "revert app.> --to BEFORE --in-parts", "revert app.> --only TYPED"} {
+		n := clitest.StartNode(t)
+		term := terminal{t, []string{"-s", n.NATSURL()}}
+		clitest.Put(t, n, "app.a", "1")
+		clitest.Put(t, n, "app.b", "1")
+		before := n.Revision()
+		term.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "{a: '1', b: 1}"), "--prefix=app") // changes only the forms
+		args := strings.Fields(strings.NewReplacer("BEFORE", fmt.Sprint(before), "TYPED", fmt.Sprint(n.Revision())).Replace(undo))
+		term.want(term.run(cli.OK, append(args, "--dry-run")...), `^would restore app.a from revision \d+ \(type: string → none\)\n`)
+		reverted := term.run(cli.OK, args...)
+		term.want(term.run(cli.OK, "list", "app.a", "--json"), `^{"key":"app.a","value":"1","revision":\d+}\n$`)
+		term.undo(reverted)
+		term.want(term.run(cli.OK, "list", "app.a", "--json"), `"value":"1","type":"string","spelling":"plain",`)
+	}
 }

@@ -44,7 +44,7 @@ func (t terminal) runUntil(ctx context.Context, code int, args ...string) string
 		}
 	}
 	command := map[string]func(context.Context, []string, io.Writer, io.Writer) int{
-		"history": History, "revert": Revert, "delete": Delete,
+		"history": History, "revert": Revert, "delete": Delete, "deploy": Deploy,
 		"put": withoutInput(Put), "import": withoutInput(Import),
 		"list": func(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			return List(ctx, args, nil, stdout, stderr)

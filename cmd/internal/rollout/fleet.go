@@ -44,18 +44,20 @@ const (
 
 var statusOrder = []status{failing, malformed, unknown, gone, behind, current}
 
-// fleet follows the reports under a prefix, and the keys that they describe. The web UI applies the
+// fleet follows the reports under some prefixes, and the keys that they describe. The web UI applies the
 // same rule in rollout.js, and both are tested on package reportcases.
 type fleet struct {
 	client   *nats.Client
-	prefix   string
+	prefixes []string // none is under another
+	prefix   string   // the tokens that they share, which names and groups omit
 	reporter *connect.Reporter
 	changed  chan struct{} // one slot: a verdict may have changed
 	watches  sync.WaitGroup
 
 	mu        sync.Mutex
-	loaded    bool  // the initial reports have arrived
-	err       error // why reports no longer arrive
+	loaded    bool   // the initial reports have arrived
+	scope     *scope // for a deploy; nil if every consumer counts
+	err       error  // why reports no longer arrive
 	consumers map[string]*consumer
 	left      map[host]start // consumers that have deleted their reports
 	earlier   []expiry       // newest first; see recall
@@ -88,10 +90,10 @@ type consumer struct {
 // changing.
 type patternHistory struct {
 	digest report.RunningDigest
-	first  string // empty until the keys are loaded
-	later  map[string]bool
-	newest uint64 // highest revision of a change
-	loaded uint64 // revision of the first state
+	first  string            // empty until the keys are loaded
+	later  map[string]uint64 // the revision at which each digest was last seen
+	newest uint64            // highest revision of a change
+	loaded uint64            // revision of the first state
 	err    error
 
 	tried    bool   // to search for the deletions before the first state
@@ -100,22 +102,27 @@ type patternHistory struct {
 }
 
 // follow returns a fleet that is kept up to date until stop is called.
-func follow(ctx context.Context, client *nats.Client, prefix string, reporter *connect.Reporter) (f *fleet, stop func()) {
+func follow(ctx context.Context, client *nats.Client, reporter *connect.Reporter, prefixes ...string) (f *fleet, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	f = &fleet{
-		client: client, prefix: prefix, reporter: reporter, changed: make(chan struct{}, 1),
+		client: client, reporter: reporter, changed: make(chan struct{}, 1),
 		consumers: make(map[string]*consumer), left: make(map[host]start), patterns: make(map[string]*patternHistory),
 	}
-	f.watch(ctx, prefix+".>", maxReports, &f.err, func(u nats.Update) {
-		switch u.Kind {
-		case nats.Changed:
-			f.record(ctx, u.Event)
-		case nats.Synced:
-			f.loaded = true
-		default:
-			reporter.PrintUpdate(u)
-		}
-	})
+	f.prefixes, f.prefix = outermost(prefixes)
+	loading := len(f.prefixes)
+	for _, prefix := range f.prefixes {
+		f.watch(ctx, prefix+".>", maxReports, &f.err, func(u nats.Update) {
+			switch u.Kind {
+			case nats.Changed:
+				f.record(ctx, prefix, u.Event)
+			case nats.Synced:
+				loading--
+				f.loaded = loading == 0
+			default:
+				reporter.PrintUpdate(u)
+			}
+		})
+	}
 	return f, func() {
 		cancel()
 		f.watches.Wait()
@@ -156,21 +163,21 @@ func (prefix missingRight) Error() string {
 	return fmt.Sprintf("permission denied; add %q to the prefixes that this user may read", string(prefix))
 }
 
-// record handles a change of a report. The caller must hold f.mu.
-func (f *fleet) record(ctx context.Context, e *fanout.Event) {
+// record handles a change of a report under a prefix. The caller must hold f.mu.
+func (f *fleet) record(ctx context.Context, prefix string, e *fanout.Event) {
 	if e.Op != fanout.Put {
 		f.remove(e)
 		return
 	}
 	c := &consumer{revision: e.Revision, lastHeard: e.Time}
-	c.Report, c.invalid = protocol.ParseReport(f.prefix, e.Value)
+	c.Report, c.invalid = protocol.ParseReport(prefix, e.Value)
 	c.group, c.id = place(fanout.SubjectForm(e.Key), c.Name, f.prefix)
 	c.start = f.startOf(e.Key, c)
 	f.consumers[e.Key] = c
 	c.patterns = slices.Sorted(maps.Keys(c.Digests))
 	for _, pattern := range c.patterns {
 		if f.patterns[pattern] == nil && len(f.patterns) < maxPatterns {
-			h := &patternHistory{later: make(map[string]bool)}
+			h := &patternHistory{later: make(map[string]uint64)}
 			f.patterns[pattern] = h
 			f.watch(ctx, pattern, nats.DefaultMaxKeys, &h.err, h.record)
 		}
@@ -188,9 +195,15 @@ func (h *patternHistory) record(u nats.Update) {
 			clear(h.later)
 		}
 		if h.first != "" {
-			h.later[h.digest.String()] = true
+			h.later[h.digest.String()] = h.newest
 		}
 	}
+}
+
+// includes reports whether the pattern has had a digest at some time since a revision.
+func (h *patternHistory) includes(digest string, since uint64) bool {
+	seen, ok := h.later[digest]
+	return ok && seen >= since || digest == h.first && h.loaded >= since
 }
 
 // Details of verdicts that are about to change.
@@ -219,7 +232,7 @@ func (f *fleet) judge(c *consumer) (_ status, detail string) {
 			return unknown, protocol.Printable(h.err.Error(), protocol.MaxReportReason)
 		case h.first == "":
 			return unknown, stillLoading
-		case digest == h.first || h.later[digest]:
+		case h.includes(digest, f.scope.neededRevision(pattern)):
 		case c.Exited:
 			return gone, fmt.Sprintf("failed at revision %d: %s", c.Revision, c.Reason)
 		default:
@@ -315,20 +328,20 @@ func (f *fleet) confirm(ctx context.Context, expect int) error {
 	var reports []nats.Change
 	var listed uint64
 	if doubtful { // before the floor is read, so that a restore in between is not mistaken for a renewal
-		list, err := f.client.List(ctx, f.prefix+".>")
-		if err != nil {
-			return err
-		}
-		defer list.Close()
-		listed = list.Revision()
-		for c, err := range list.All() {
+		for _, prefix := range f.prefixes {
+			list, err := f.client.List(ctx, prefix+".>")
 			if err != nil {
 				return err
 			}
-			reports = append(reports, nats.Change{Key: c.Key, Revision: c.Revision, TTL: c.TTL})
+			listed = cmp.Or(listed, list.Revision())
+			if err := visitAll(list, func(c nats.Change) {
+				reports = append(reports, nats.Change{Key: c.Key, Revision: c.Revision, TTL: c.TTL})
+			}); err != nil {
+				return err
+			}
 		}
 	}
-	changes, err := f.client.Since(ctx, f.prefix+".>", oldest)
+	changes, err := f.client.Since(ctx, f.prefixes[0]+".>", oldest) // all keys have the same floor
 	tooOld, ok := errors.AsType[*protocol.GoneError](err)
 	if !ok {
 		if err == nil {
@@ -396,6 +409,7 @@ type summary struct {
 
 	processes  int // that Consumers belong to
 	loaded     bool
+	mayBeEmpty bool // a deploy needs no confirmation
 	unsettled  bool // a verdict is about to change
 	unsearched bool // a failing consumer's keys or report arrived after the last findDeletions, so its revision may be wrong
 	failing    bool
@@ -418,6 +432,10 @@ func (f *fleet) summarize(expect int) (summary, error) {
 	}
 	var replaced []verdict
 	s.Consumers, replaced = withoutReplaced(s.Consumers, expect > 0) // the count then guards against a wrong guess
+	if f.scope != nil {
+		s.Consumers, expect = f.scope.narrow(s.Consumers, expect)
+		s.mayBeEmpty = !f.scope.needsConfirmation
+	}
 	all, reporting, lagging := make(map[process]bool), make(map[process]bool), make(map[process]bool)
 	for _, v := range s.Consumers {
 		p := v.process()
@@ -463,4 +481,6 @@ func (s summary) arrange(prefix string) {
 	})
 }
 
-func (s summary) allCurrent() bool { return s.loaded && s.Total > 0 && s.Current == s.Total }
+func (s summary) allCurrent() bool {
+	return s.loaded && (s.Total > 0 || s.mayBeEmpty) && s.Current == s.Total
+}

@@ -81,3 +81,20 @@ func qualify(same []*verdict, shown []string, depth int) {
 		}
 	}
 }
+
+// outermost omits the prefixes that are under another one, and returns the leading tokens that all
+// share.
+func outermost(prefixes []string) (kept []string, shared string) {
+	for _, prefix := range slices.Sorted(slices.Values(prefixes)) {
+		if !slices.ContainsFunc(kept, func(outer string) bool { return strings.HasPrefix(prefix+".", outer+".") }) {
+			kept = append(kept, prefix)
+		}
+	}
+	shared = kept[0]
+	for _, prefix := range kept {
+		for shared != "" && !strings.HasPrefix(prefix+".", shared+".") {
+			shared = shared[:max(strings.LastIndexByte(shared, '.'), 0)]
+		}
+	}
+	return kept, shared
+}

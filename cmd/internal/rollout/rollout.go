@@ -1,5 +1,5 @@
 // Package rollout implements watchcast rollout, which shows the consumers that have not applied a
-// change.
+// change, and the wait of watchcast deploy.
 package rollout
 
 import (
@@ -74,13 +74,19 @@ func Rollout(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		case len(s.Consumers) == 0:
 			reporter.Printf("there are no reports under %s; start the consumers with --report %[1]s", f.Prefix)
 			return cli.NotFound
-		case s.failing:
-			return cli.Failing
-		case !s.allCurrent():
-			return cli.Behind
 		}
-		return cli.OK
+		return s.exitCode()
 	})
+}
+
+func (s summary) exitCode() int {
+	switch {
+	case s.failing:
+		return cli.Failing
+	case !s.allCurrent():
+		return cli.Behind
+	}
+	return cli.OK
 }
 
 func (f *rolloutFlags) check() error {
@@ -110,7 +116,7 @@ func (f *rolloutFlags) run(ctx context.Context, reporter *connect.Reporter) (sum
 	if f.Verbose {
 		reporter.Printf("connected to %s", session.URL)
 	}
-	all, stop := follow(ctx, session.Client, f.Prefix, reporter)
+	all, stop := follow(ctx, session.Client, reporter, f.Prefix)
 	defer stop()
 	return f.await(ctx, all, began)
 }
@@ -122,7 +128,7 @@ func (f *rolloutFlags) await(ctx context.Context, all *fleet, began time.Time) (
 		progress = func(line string) { fmt.Fprintf(file, "\x1b[K%s\r", line) } // a warning overwrites it
 		defer progress("")
 	}
-	for recalled := false; ; {
+	for recalled := all.scope != nil; ; { // a deploy ignores earlier losses
 		s, err := all.summarize(f.Expect)
 		if err == nil && s.loaded && !recalled {
 			recalled = true
@@ -199,8 +205,16 @@ func (f *rolloutFlags) print(stdout io.Writer, reporter *connect.Reporter, s sum
 	if len(s.Consumers) == 0 {
 		return nil
 	}
+	if f.Expect == 0 && slices.ContainsFunc(s.Consumers, func(v verdict) bool { return v.consumer.expired }) {
+		defer reporter.Printf("if a consumer that is gone has been retired, pass the number that should be running as --expect")
+	}
+	_, err := io.WriteString(stdout, s.headline()+"\n"+s.details(f.Prefix, f.Expect))
+	return err
+}
+
+// details returns a line for each consumer that is not current. The summary must be arranged.
+func (s summary) details(prefix string, expect int) string {
 	var text strings.Builder
-	fmt.Fprintln(&text, s.headline())
 	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	for _, v := range s.Consumers {
 		if v.Status != current {
@@ -209,14 +223,10 @@ func (f *rolloutFlags) print(stdout io.Writer, reporter *connect.Reporter, s sum
 	}
 	table.Flush()
 	if s.Missing > 0 {
-		fmt.Fprintf(&text, "no report from %d of the %d expected\n", s.Missing, f.Expect)
+		fmt.Fprintf(&text, "no report from %d of the %d expected\n", s.Missing, expect)
 	}
 	for _, e := range s.Expired {
-		fmt.Fprintf(&text, "the report %s expired at %s\n", shortKey(e.Key, f.Prefix), e.Time.Local().Format(time.DateTime))
+		fmt.Fprintf(&text, "the report %s expired at %s\n", shortKey(e.Key, prefix), e.Time.Local().Format(time.DateTime))
 	}
-	if f.Expect == 0 && slices.ContainsFunc(s.Consumers, func(v verdict) bool { return v.consumer.expired }) {
-		defer reporter.Printf("if a consumer that is gone has been retired, pass the number that should be running as --expect")
-	}
-	_, err := io.WriteString(stdout, text.String())
-	return err
+	return text.String()
 }

@@ -60,7 +60,7 @@ type observer struct {
 }
 
 func observe(t *testing.T, n *node.Node) observer {
-	f, stop := follow(context.Background(), dial(t, n.NATSURL()), prefix, connect.NewReporter("rollout", t.Output()))
+	f, stop := follow(context.Background(), dial(t, n.NATSURL()), connect.NewReporter("rollout", t.Output()), prefix)
 	t.Cleanup(stop)
 	return observer{f, t}
 }
@@ -230,7 +230,7 @@ func TestOldRestoreDoesNotHideALoss(t *testing.T) {
 	o := observe(t, n)
 	o.await(0, "behind")
 	o.mu.Lock()
-	o.record(t.Context(), &fanout.Event{Op: fanout.Expire, Key: prefix + ".idle", Time: time.Now().Add(restoreWindow)})
+	o.record(t.Context(), prefix, &fanout.Event{Op: fanout.Expire, Key: prefix + ".idle", Time: time.Now().Add(restoreWindow)})
 	o.mu.Unlock()
 	o.await(1, "gone")
 }
@@ -352,9 +352,9 @@ func TestSeeminglyReplacedConsumerIsNamedIfOneIsMissing(t *testing.T) {
 	for i, name := range []string{"web2", "web1"} {
 		r := protocol.Report{Name: name, State: protocol.ReportOK, UptimeMillis: 1}
 		at := began.Add(time.Duration(i) * 10 * time.Millisecond)
-		o.record(t.Context(), &fanout.Event{Op: fanout.Put, Key: prefix + "." + name + ".1", Value: r.Encode(), Time: at})
+		o.record(t.Context(), prefix, &fanout.Event{Op: fanout.Put, Key: prefix + "." + name + ".1", Value: r.Encode(), Time: at})
 	}
-	o.record(t.Context(), &fanout.Event{Op: fanout.Expire, Key: prefix + ".web2.1", Time: began.Add(30 * time.Second)})
+	o.record(t.Context(), prefix, &fanout.Event{Op: fanout.Expire, Key: prefix + ".web2.1", Time: began.Add(30 * time.Second)})
 	o.mu.Unlock()
 	for expect, want := range map[int]string{1: "1 of 1 is current\n$", 2: "1 of the 2 expected\nthe report web2.1 expired at "} {
 		f := &rolloutFlags{Prefix: prefix, Expect: expect, Timeout: wait.Timeout}
@@ -378,9 +378,9 @@ func TestRenewalRulesOutAReplacement(t *testing.T) {
 		o.await(1, "")
 		began, report := time.Now(), []byte(`{"state":"ok","digests":{},"uptime_ms":1}`)
 		o.mu.Lock()
-		o.record(t.Context(), &fanout.Event{Op: fanout.Put, Key: prefix + ".a", Value: report, Time: began})
-		o.record(t.Context(), &fanout.Event{Op: fanout.Put, Key: prefix + ".b", Value: report, Time: began.Add(20 * time.Second)})
-		o.record(t.Context(), &fanout.Event{Op: fanout.Expire, Key: prefix + ".a", Time: began.Add(renewed + 30*time.Second)})
+		o.record(t.Context(), prefix, &fanout.Event{Op: fanout.Put, Key: prefix + ".a", Value: report, Time: began})
+		o.record(t.Context(), prefix, &fanout.Event{Op: fanout.Put, Key: prefix + ".b", Value: report, Time: began.Add(20 * time.Second)})
+		o.record(t.Context(), prefix, &fanout.Event{Op: fanout.Expire, Key: prefix + ".a", Time: began.Add(renewed + 30*time.Second)})
 		o.mu.Unlock()
 		o.await(1, want)
 	}

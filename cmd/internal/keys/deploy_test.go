@@ -1,0 +1,290 @@
+package keys
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
+)
+
+// pipeline deploys to the prefix app of one node.
+type pipeline struct {
+	terminal
+	n *node.Node
+}
+
+// startPipeline deploys a first file without waiting.
+func startPipeline(t *testing.T, yaml string) pipeline {
+	n := clitest.StartNode(t)
+	p := pipeline{terminal{t, []string{"-s", n.NATSURL()}}, n}
+	p.run(cli.OK, "deploy", clitest.TempFile(t, "app.yaml", yaml), "--prefix=app")
+	return p
+}
+
+// start starts a deploy that waits for the reports under status.
+func (p pipeline) start(yaml string, flags ...string) *clitest.Command {
+	if !strings.Contains(strings.Join(flags, " "), "--rollout") {
+		flags = append(flags, "--rollout=status")
+	}
+	return clitest.Start(p.T, Deploy, p.n.NATSURL(), append(flags, clitest.TempFile(p.T, "app.yaml", yaml), "--prefix=app")...)
+}
+
+// finish checks a deploy's exit code, and that its output matches each pattern.
+func (p pipeline) finish(c *clitest.Command, code int, patterns ...string) (output string) {
+	p.Helper()
+	got := c.Wait()
+	output = c.Stdout.String() + c.Stderr.String()
+	if got != code {
+		p.Fatalf("exit code %d, want %d:\n%s", got, code, output)
+	}
+	for _, pattern := range patterns {
+		p.want(output, pattern)
+	}
+	return output
+}
+
+func (p pipeline) wantKeys(want string) {
+	p.Helper()
+	if got := p.run(cli.OK, "list", "app.>"); strings.Join(strings.Fields(got), " ") != want {
+		p.Fatalf("the keys are %q, want %q", got, want)
+	}
+}
+
+func (p pipeline) awaitReport(key, text string) {
+	p.Helper()
+	wait.Eventually(p.T, key+" reports "+text, func() bool { return strings.Contains(p.run(cli.OK, "list", key+".>"), text) })
+}
+
+// host is a reporting consumer that rejects the value bad.
+type host struct {
+	busy sync.Mutex // while a test holds it, the host applies nothing
+	stop func()
+}
+
+// startHost starts a consumer, and waits for its first result. key is the prefix of its reports and
+// its name.
+func (p pipeline) startHost(key, pattern string) *host {
+	p.Helper()
+	client, err := nats.Dial(wait.Bounded(p.T), p.n.NATSURL())
+	if err != nil {
+		p.Fatal(err)
+	}
+	h, dot := &host{}, strings.LastIndexByte(key, '.')
+	reporter, err := client.NewReporter(nats.ReportOptions{Prefix: key[:dot], Name: key[dot+1:]}, pattern)
+	if err != nil {
+		p.Fatal(err)
+	}
+	mirror, err := client.Mirror(p.Context(), pattern)
+	if err != nil {
+		p.Fatal(err)
+	}
+	var applying sync.WaitGroup
+	applying.Go(func() {
+		for range mirror.Changes(p.Context()) {
+			h.busy.Lock()
+			s := mirror.State()
+			reporter.Applied(pattern, s, rejectBad(s))
+			h.busy.Unlock()
+		}
+	})
+	h.stop = sync.OnceFunc(func() { reporter.Close(); mirror.Close(); client.Close() })
+	p.Cleanup(func() { h.stop(); applying.Wait() })
+	p.awaitReport(key, `"revision"`)
+	return h
+}
+
+func rejectBad(s *fanout.State) error {
+	for e := range s.All() {
+		if string(e.Value) == "bad" {
+			return errors.New(e.Key + " is bad")
+		}
+	}
+	return nil
+}
+
+// freeze stops a host from applying changes until thaw is called, or the test ends.
+func (p pipeline) freeze(h *host) (thaw func()) {
+	h.busy.Lock()
+	thaw = sync.OnceFunc(h.busy.Unlock)
+	p.Cleanup(thaw)
+	return thaw
+}
+
+const waiting = "waiting for the consumers"
+
+func TestDeployIsOneRevision(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{old: 1, web: {port: 80}}")
+	p.run(cli.OK, "put", "app.live", "v", "--ttl", "1h")
+	clitest.Put(t, p.n, "apple.k", "v")
+	deploy := []string{"deploy", writeTree(t, "web.yaml", "port: 81", "db/main.json", `{"host": "db1"}`), "--prefix=app"}
+	before := p.n.Revision()
+	p.want(p.run(cli.Differs, append(deploy, "--dry-run", "--exit-code")...), `\+ app.db.main.host .*\n- app.old .*\n~ app.web.port `)
+	if p.n.Revision() != before {
+		t.Error("a dry run wrote to the store")
+	}
+	p.run(cli.Conflict, append(deploy, "--if-rev=1")...)
+	out := p.run(cli.OK, append(deploy, "--json", "-m", "first\n<b>one</b>", fmt.Sprint("--if-rev=", before))...)
+	p.want(out, `{"written":2,"deleted":1,`)
+	p.want(p.run(cli.OK, deploy...), `0 keys written, 0 deleted, 2 unchanged\n$`)
+	p.want(p.run(cli.OK, "history", "app.>", "--limit=1"), `^revision .*\n  message: first <b>one</b>\n  put .*\n  delete .*\n  put .*\nwatchcast`)
+	wantValues(t, p.n, "app.db.main.host=db1 app.live=v app.web.port=81 apple.k=v ")
+	p.undo(out)
+	p.wantKeys("app.live v app.old 1 app.web.port 80")
+}
+
+func TestDeployRollsBackOnlyItself(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{banner: hello, color: red, gone: '1', same: 1, workers: 4}")
+	if err := p.n.DisableHistory(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	clitest.Put(t, p.n, "app.untyped", "5")
+	before := p.run(cli.OK, "list", "app.>", "--json")
+	thaw := p.freeze(p.startHost("status.web", "app.>"))
+	deploy := p.start("{banner: hello, color: blue, new: 1, same: 2, untyped: '5', workers: bad}")
+	deploy.AwaitStderr(waiting)
+	clitest.Put(t, p.n, "app.banner", "hotfix")
+	clitest.Put(t, p.n, "app.color", "green")
+	clitest.Put(t, p.n, "app.same", "2")
+	thaw()
+	p.finish(deploy, cli.Failing, `web  failing .*app.workers is bad\n1 of 1 is current\n`, `keeping app.color, which somebody`)
+	p.wantKeys("app.banner hotfix app.color green app.gone 1 app.same 1 app.untyped 5 app.workers 4")
+	after := p.run(cli.OK, "list", "app.>", "--json")
+	for _, form := range []string{`"app.gone","value":"1","type":"string"`, `"app.untyped","value":"5","revision"`, `"value":"4","type":"json"`} {
+		p.want(before, form)
+		p.want(after, form)
+	}
+}
+
+func TestDeployWaitsOnlyForAffectedConsumers(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{web: {port: 80}, worker: {threads: bad}}")
+	p.startHost("status.jobs.worker", "app.worker.>")
+	thaw := p.freeze(p.startHost("status.site.web", "app.web.>"))
+	deploy := p.start("{web: {port: 81}, worker: {threads: bad}}", "--rollout=status.jobs", "--rollout=status.site", "--expect=2")
+	deploy.AwaitStderr(waiting)
+	thaw()
+	p.finish(deploy, cli.OK, `\n1 of 1 is current\n`, `to undo this: .* --only`)
+
+	const same = "{web: {port: 81}, worker: {threads: bad}, unread: 1}"
+	p.finish(p.start(same), cli.OK, `no reporting consumer reads a changed key`)
+	p.finish(p.start(same, "--rollout=status", "--rollout=status.jobs"), cli.Failing, ` of 2 .*\nworker  failing`, `nothing to roll back`)
+	p.finish(p.start("{web: {port: 81}, worker: {threads: 1}}"), cli.OK, `1 of 1 is current`)
+}
+
+func TestDeployRollsBackIfAConsumerIsLateOrMissing(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{web: {port: 80}}")
+	p.freeze(p.startHost("status.web", "app.web.>"))
+	p.finish(p.start("{web: {port: 81}}", "--wait=100ms"), cli.Behind, `(?s)web  behind .*web  behind .*not waiting for`)
+	p.wantKeys("app.web.port 80")
+	p.finish(p.start("{web: {port: 80}, unread: 1}", "--wait=100ms", "--expect=2"), cli.Behind, `no report from 1 of the 2 expected`)
+	p.wantKeys("app.web.port 80")
+}
+
+func TestDeployReportsAnUnconfirmedRollback(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{a: 1, b: 1}")
+	thaw := p.freeze(p.startHost("status.web", "app.>"))
+	deploy := p.start("{a: bad, b: 1}")
+	deploy.AwaitStderr(waiting)
+	clitest.Put(t, p.n, "app.b", "bad")
+	thaw()
+	p.finish(deploy, cli.NoRollback, `app.b is bad`, `not all consumers have confirmed`)
+	p.wantKeys("app.a 1 app.b bad")
+}
+
+func TestDeployFollowsConsumersThatStopAndStart(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{k: 1}")
+	old := p.startHost("status.old", "app.>")
+	p.freeze(old)
+	deploy := p.start("{k: 2}")
+	deploy.AwaitStderr(waiting)
+	old.stop()
+	second := p.startHost("status.second", "app.>")
+	p.finish(deploy, cli.OK, `1 of 1 is current`)
+
+	p.freeze(second)
+	deploy = p.start("{k: bad}")
+	deploy.AwaitStderr(waiting)
+	third := p.startHost("status.third", "app.>")
+	p.finish(deploy, cli.Failing, `third +failing`)
+	p.wantKeys("app.k 2")
+	third.stop()
+
+	// Nobody is left to confirm this one.
+	deploy = p.start("{k: 3}", "--wait=2s")
+	deploy.AwaitStderr(waiting)
+	second.stop()
+	p.finish(deploy, cli.Behind)
+	p.wantKeys("app.k 2")
+}
+
+// A consumer that has not applied anything yet may be waiting for the first deploy.
+func TestDeployWaitsForAStartingConsumerOfItsKeys(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{k: 1}")
+	client, err := nats.Dial(wait.Bounded(t), p.n.NATSURL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	if _, err := client.NewReporter(nats.ReportOptions{Prefix: "status", Name: "web"}, "app.web.>"); err != nil {
+		t.Fatal(err)
+	}
+	p.awaitReport("status.web", "pending")
+	p.finish(p.start("{k: 2}"), cli.OK, `no reporting consumer`)
+	p.finish(p.start("{k: 2, web: {port: 80}}", "--wait=100ms"), cli.Behind, `web  behind  is starting`)
+}
+
+func TestDeployWritesNothingThatItCouldNotJudgeOrUndo(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, func(c *node.Config) {
+		c.Logger = slog.New(slog.DiscardHandler)
+		c.NATSConfig = clitest.TempFile(t, "users.conf", `authorization { timeout: 30, users = [
+			{user: ci, password: secret, keys: {write: [app, locks.app], read: status}} ] }`)
+	})
+	term := terminal{t, []string{"-s", n.NATSURL(), "--user=ci", "--password=secret"}}
+	clitest.Put(t, n, "status.web.a.1", `{"state": "ok", "digests": {"app.>": "0-00000000", "shared.>": "0-00000000"}}`)
+	clitest.Put(t, n, "status.dead.a.1", `{"state": "failing", "digests": {"app.>": "0-00000000"}, "exited": true}`)
+	clitest.Put(t, n, "status.jobs.a.1", `{"state": "ok", "digests": {"app.>": "0-00000000"}}`)
+	deploy := []string{"deploy", writeTree(t, "a.yaml", "k: 1"), "--prefix=app", "--rollout=status.jobs"}
+	term.want(term.run(cli.Failed, append(deploy, "--rollout=status.wbe")...), `nothing was written: no consumer reports under status.wbe`)
+	term.want(term.run(cli.Failed, append(deploy, "--rollout=status.dead")...), `no consumer reports under status.dead`)
+	term.want(term.run(cli.Failed, append(deploy, "--rollout=status.web")...), `nothing was written: cannot read shared.>: permission denied`)
+	for _, key := range []string{"app.large1", "app.large2"} {
+		clitest.Put(t, n, key, strings.Repeat("v", 600<<10))
+	}
+	term.want(term.run(cli.Usage, deploy...), `a rollback would not fit in one revision`)
+	term.want(term.run(cli.OK, "list", "--keys", "app.>"), `^app.large1\napp.large2\n$`)
+}
+
+func TestDeploysTakeTurnsAndAnInterruptedOnePrintsItsUndo(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{a: 1, b: 1}")
+	thaw := p.freeze(p.startHost("status.web", "app.>"))
+	first := p.start("{a: 2, b: 1}")
+	first.AwaitStderr(waiting)
+	second := p.start("{a: 2, b: 2}")
+	second.AwaitStderr("waiting for the lock locks.app.deploy, which is held by pid")
+	p.wantKeys("app.a 2 app.b 1")
+	first.Cancel()
+	interrupted := p.finish(first, cli.Failed, `interrupted; the tree is deployed`)
+	second.AwaitStderr(waiting)
+	thaw()
+	p.finish(second, cli.OK)
+	p.undo(interrupted)
+	p.wantKeys("app.a 1 app.b 2")
+}

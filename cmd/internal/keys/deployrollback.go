@@ -1,0 +1,128 @@
+package keys
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// rollback is the undo of a deploy. It comes from the deploy's plan, so it needs no history.
+type rollback struct {
+	steps    []nats.Reversion
+	kept     []string          // keys that somebody has changed since
+	needed   map[string]uint64 // for each of those, the revision that its consumers must reach
+	revision uint64            // of the write
+}
+
+// rollBack undoes the deploy's revision, and waits for the consumers. An error means that either has
+// failed.
+func (d *deployment) rollBack(ctx context.Context) error {
+	deployed := d.written.writtenAt
+	d.reporter.Printf("rolling back revision %d", deployed)
+	r, err := d.writeRollback(ctx)
+	if err != nil {
+		d.printUndo(ctx, err)
+		if errors.Is(err, nats.ErrUnknownOutcome) {
+			return fmt.Errorf("no node confirmed the rollback, so revision %d may still be deployed", deployed)
+		}
+		return fmt.Errorf("the rollback failed, so revision %d is still deployed: %s", deployed, connect.ErrorText(err))
+	}
+	if len(r.kept) > 0 {
+		d.reporter.Printf("keeping %s, which somebody has changed since", someKeys(r.kept))
+	}
+	if keys := unsealedBy(r.steps); len(keys) > 0 {
+		d.reporter.Printf("restored the clear text of %s, which this deploy had sealed", someKeys(keys))
+	}
+	change := d.change(d.written)
+	for key := range change.Keys {
+		change.Keys[key] = r.revision
+	}
+	for key, revision := range r.needed {
+		change.Keys[key] = revision
+	}
+	result, others, err := d.consumers.AwaitRollback(ctx, change)
+	if err != nil {
+		return fmt.Errorf("the keys are rolled back, but the consumers have not confirmed that: %s", connect.ErrorText(err))
+	}
+	if result.Awaited > 0 {
+		d.printResult(result.Text)
+	}
+	if others != "" {
+		d.reporter.Printf("not waiting for the consumers that were not current before the deploy, or have not reported on it")
+		d.printResult(others)
+	}
+	if result.Code != cli.OK {
+		return errors.New("the keys are rolled back, but not all consumers have confirmed that")
+	}
+	d.reporter.Printf("the deploy failed, and was rolled back")
+	return nil
+}
+
+func (d *deployment) writeRollback(ctx context.Context) (*rollback, error) {
+	if d.flags.Message != "" { // otherwise the cluster may not support messages yet
+		ctx = nats.WithMessage(ctx, fmt.Sprintf("rollback of revision %d", d.written.writtenAt))
+	}
+	r, err := d.planRollback(ctx)
+	if err != nil {
+		return nil, err
+	}
+	write := func(r *rollback) (err error) {
+		r.revision, err = d.importer.sendAsOne(ctx, d.client, rollbackOperations(r.steps))
+		return err
+	}
+	outdated := func(err error) bool { return vanished(err) || rejected(err, nats.ErrConflict) }
+	return writeOneRevision(r, write, outdated, func(*rollback) (*rollback, error) { return d.planRollback(ctx) })
+}
+
+// planRollback returns the steps for the keys that are still as the deploy left them.
+func (d *deployment) planRollback(ctx context.Context) (*rollback, error) {
+	stored := make(map[string]nats.Entry)
+	_, _, err := wholeLookup(d.client, fanout.SubjectForm(d.root)+".>").list(ctx, func(c nats.Change) error {
+		stored[c.Key] = nats.Entry{Value: c.Value, Revision: c.Revision, TTL: c.TTL, Form: c.Form}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	r, deployed := &rollback{needed: make(map[string]uint64)}, d.written.writtenAt
+	for _, step := range undoSteps(d.written.Changes, deployed) {
+		left, now := step.Current, stored[step.Key]
+		repeated := left.Revision != 0 && now.Revision != 0 && // a put of the same value is no change
+			bytes.Equal(now.Value, left.Value) && now.Form == left.Form && (now.TTL == 0) == (left.TTL == 0)
+		if now.Revision == left.Revision || repeated {
+			step.Current = now
+			r.steps = append(r.steps, step)
+		} else {
+			r.kept = append(r.kept, step.Key)
+			r.needed[step.Key] = max(now.Revision, deployed+1) // a list does not show the revision of a delete
+		}
+	}
+	return r, nil
+}
+
+// undoSteps returns the steps that undo changes which were written at a revision.
+func undoSteps(changes []Difference, revision uint64) []nats.Reversion {
+	steps := make([]nats.Reversion, len(changes))
+	for i, c := range changes {
+		steps[i] = nats.Reversion{Key: c.Key, Target: nats.Entry{Value: c.Old, Revision: c.oldRevision, TTL: c.OldTTL, Form: c.OldForm}}
+		if !c.Delete {
+			steps[i].Current = nats.Entry{Value: c.Value, Revision: revision, TTL: c.TTL, Form: c.newForm()}
+		}
+	}
+	return steps
+}
+
+// rollbackOperations also restores TTLs, which a revert from the history cannot.
+func rollbackOperations(steps []nats.Reversion) []nats.Operation {
+	operations := revertOperations(steps)
+	for i, step := range steps {
+		operations[i].TTL = step.Target.TTL
+	}
+	return operations
+}

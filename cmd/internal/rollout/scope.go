@@ -1,0 +1,91 @@
+package rollout
+
+import (
+	"slices"
+
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/protocol"
+)
+
+// Change is what the consumers of a deploy have to apply.
+type Change struct {
+	// Keys maps each changed key to the revision that its consumers must reach.
+	Keys map[string]uint64
+	// Prefix, in subject form, stands in for the keys if there are none.
+	Prefix string
+}
+
+// scope limits a fleet's summary to the consumers that a deploy waits for. fleet.mu guards it.
+type scope struct {
+	change  Change
+	effects map[string]effect // by pattern
+	counts  func(verdict) bool
+
+	// needsConfirmation is set once a consumer is known to be affected. It stays set if that one
+	// stops, because then nobody has tested the change.
+	needsConfirmation bool
+}
+
+// effect is what a change means for the consumers of a pattern.
+type effect struct {
+	affected bool
+	revision uint64
+}
+
+func newScope(change Change, counts func(verdict) bool) *scope {
+	return &scope{change: change, effects: make(map[string]effect), counts: counts}
+}
+
+func (s *scope) effectOn(pattern string) effect {
+	e, known := s.effects[pattern]
+	if known {
+		return e
+	}
+	e.affected = len(s.change.Keys) == 0 && protocol.CanMatchUnder(pattern, s.change.Prefix)
+	filter, _ := fanout.PatternFilter(pattern) // ParseReport has checked it
+	for key, revision := range s.change.Keys {
+		if filter.Match(key) {
+			e = effect{true, max(e.revision, revision)}
+		}
+	}
+	s.effects[pattern] = e
+	return e
+}
+
+// neededRevision returns the earliest revision whose keys a current consumer of pattern may have.
+// s may be nil.
+func (s *scope) neededRevision(pattern string) uint64 {
+	if s == nil {
+		return 0
+	}
+	return s.effectOn(pattern).revision
+}
+
+func (s *scope) affects(c *consumer) bool {
+	return slices.ContainsFunc(c.patterns, func(pattern string) bool { return s.effectOn(pattern).affected })
+}
+
+// narrow returns the verdicts that count, and how many of the expected processes must be among
+// them, given the others that report.
+func (s *scope) narrow(all []verdict, expect int) (counted []verdict, remaining int) {
+	others := make(map[process]bool)
+	for _, v := range all {
+		if s.counts(v) {
+			counted = append(counted, v)
+		} else if v.consumer.isAlive() {
+			others[v.process()] = true
+		}
+	}
+	for _, v := range counted {
+		delete(others, v.process())
+	}
+	return counted, max(expect-len(others), 0)
+}
+
+func (c *consumer) isAlive() bool { return c.invalid == nil && !c.expired && !c.Exited }
+
+// hidesPatterns reports whether a report does not show which keys its consumer reads. A pending one
+// need not.
+func (c *consumer) hidesPatterns() bool {
+	return len(c.patterns) == 0 && (c.invalid != nil || c.State == protocol.ReportPending)
+}
