@@ -23,7 +23,11 @@ func (r Rule) FlatName(key string, s form.Spelling) string {
 	if r != Typed || s != 0 || !strings.Contains(key, "%") {
 		return key
 	}
-	return FlatName(key)
+	tokens := strings.Split(key, ".")
+	for i, token := range tokens {
+		tokens[i] = nameOf(token)
+	}
+	return strings.Join(tokens, ".")
 }
 
 // nameEnd returns the length of the first name in the end of a key.
@@ -71,8 +75,8 @@ func Token(name string) string {
 	})
 }
 
-// Name is the inverse of [Token].
-func Name(token string) string {
+// nameOf is the inverse of [Token].
+func nameOf(token string) string {
 	switch {
 	case !strings.Contains(token, "%"):
 		return token
@@ -87,19 +91,7 @@ func Name(token string) string {
 	})
 }
 
-// Names returns the name of each token of a key.
-func Names(key string) []string {
-	names := strings.Split(key, ".")
-	for i, token := range names {
-		names[i] = Name(token)
-	}
-	return names
-}
-
-// FlatName returns a key for a reader without nesting, in which a dot in a name needs no escape.
-func FlatName(key string) string { return strings.Join(Names(key), ".") }
-
-// Key is the inverse of [Names].
+// Key returns the key without a spelling that [Typed] divides into these names.
 func Key(names []string) string {
 	tokens := make([]string, len(names))
 	for i, name := range names {

@@ -13,6 +13,19 @@ import (
 	"github.com/watchcast/watchcast/internal/jsonerr"
 )
 
+// Kind is the type of a value.
+type Kind string
+
+// The kinds, spelled as in messages.
+const (
+	Null   Kind = "null"
+	String Kind = "a string"
+	Number Kind = "a number"
+	Bool   Kind = "a boolean"
+	List   Kind = "a list"
+	Map    Kind = "a map"
+)
+
 // Value is what stored bytes mean.
 type Value struct {
 	Kind Kind
@@ -24,7 +37,9 @@ type Value struct {
 }
 
 // IsPlaceholder reports whether v is null or {}, which keys that are added under it replace.
-func (v Value) IsPlaceholder() bool { return v.Kind == Null || v.Kind == Map && IsPlaceholder(v.Data) }
+func (v Value) IsPlaceholder() bool {
+	return v.Kind == Null || v.Kind == Map && len(bytes.TrimSpace(v.Data[1:])) == 1
+}
 
 // Read returns the value that stored bytes of a type mean.
 func (r Rule) Read(stored []byte, t form.Type) Value {
@@ -51,7 +66,7 @@ func (r Rule) Read(stored []byte, t form.Type) Value {
 // are the stored bytes, except that [Typed] removes the quotes of a JSON string and empties null.
 func (r Rule) Text(stored []byte, t form.Type) []byte {
 	if r == Typed && (t == 0 || t == form.JSON) {
-		return Text(stored)
+		return unquote(stored)
 	}
 	return stored
 }
@@ -64,7 +79,7 @@ func readJSON(stored []byte) Value {
 	data := bytes.TrimSpace(stored)
 	switch data[0] {
 	case '"':
-		return Value{Kind: String, Data: Text(data)}
+		return Value{Kind: String, Data: unquote(data)}
 	case 'n':
 		return Value{Kind: Null, Data: data}
 	case 't', 'f':
@@ -127,28 +142,12 @@ func readLiteral(stored []byte) (v Value, ok bool) {
 	return Value{Kind: Number, Data: []byte(number + exponent)}, whole+fraction != ""
 }
 
-// Kind is the type of a value.
-type Kind string
-
-// The kinds, spelled as in messages.
-const (
-	Null   Kind = "null"
-	String Kind = "a string"
-	Number Kind = "a number"
-	Bool   Kind = "a boolean"
-	List   Kind = "a list"
-	Map    Kind = "a map"
-)
-
-// IsJSON reports whether a value means JSON, rather than being a bare string.
+// IsJSON reports whether a value is valid JSON.
 func IsJSON(value []byte) bool { return json.Valid(value) && utf8.Valid(value) }
 
-// KindOf returns the type of a value.
-func KindOf(value []byte) Kind { return readJSON(value).Kind }
-
-// Text returns a value for a reader that has only strings, such as an environment variable: a
-// string without its quotes, null as empty, and any other value as JSON.
-func Text(value []byte) []byte {
+// unquote returns a JSON string without its quotes, null as empty, and any other value as it is
+// spelled.
+func unquote(value []byte) []byte {
 	if !IsJSON(value) {
 		return value
 	}
@@ -159,8 +158,3 @@ func Text(value []byte) []byte {
 	}
 	return []byte(text)
 }
-
-// IsPlaceholder reports whether a value is null or {}, which keys that are added under it replace.
-func IsPlaceholder(value []byte) bool { return placeholder.Match(value) }
-
-var placeholder = regexp.MustCompile(`^[ \t\r\n]*(null|\{[ \t\r\n]*\})[ \t\r\n]*$`)
