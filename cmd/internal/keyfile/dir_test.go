@@ -30,7 +30,7 @@ func TestDirectoryRoundTrip(t *testing.T) {
 		slices.SortFunc(back, byKey)
 		slices.SortFunc(entries, byKey)
 		if err != nil || !slices.EqualFunc(back, entries, same) {
-			t.Fatalf("got %q, %v, want %q", back, err, entries)
+			t.Fatalf("got %q, %v, want %q", formatEntries(back), err, formatEntries(entries))
 		}
 	}
 	value, err := os.ReadFile(filepath.Join(dir, "nginx.conf"))
@@ -73,7 +73,7 @@ func TestReadDirSkipsOrRejectsNonKeys(t *testing.T) {
 	write(".hidden")
 	write("100%")
 	if entries, skipped, err := ReadDir(dir); err != nil || formatEntries(entries) != "100%=100%" || !slices.Equal(skipped, []string{".hidden"}) {
-		t.Errorf("got %q, skipped %q, %v", entries, skipped, err)
+		t.Errorf("got %q, skipped %q, %v", formatEntries(entries), skipped, err)
 	}
 	write("100%25")
 	if _, _, err := ReadDir(dir); err == nil || !strings.Contains(err.Error(), "are the same key") {
