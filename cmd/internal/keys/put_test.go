@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"bytes"
 	"strings"
 	"testing"
 	"time"
@@ -66,12 +67,23 @@ func TestPutSetsAndKeepsTypes(t *testing.T) {
 		{"8083", `"value":"8083","type":"string"`}, // only its quotes had made the key a string
 		{`"8084"`, `"value":"\\"8084\\"","revision"`},
 		{"8085 --retype", `"value":"8085","revision"`},
+		{"8086 --retype --type=string", `"value":"8086","type":"string"`},
+		{"8087 --retype", `"value":"8087","revision"`},
 	} {
 		term.run(cli.OK, append([]string{"put", "zip"}, strings.Fields(step.args)...)...)
 		term.want(term.run(cli.OK, "list", "zip", "--json"), step.want)
 	}
 	term.want(term.run(cli.Usage, "put", "zip", "1", "--type=int"), "use string, json or none")
 	term.want(term.run(cli.Usage, "put", "zip", "{a: 1}", "--type=json"), "not valid JSON")
+}
+
+// A leader of 0.20 rejects the header of a type as unknown, as this node does once it is misspelled.
+func TestPutOverQuotesBeforeTheClusterStoresForms(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "zip", `"8080"`)
+	term := observed(t, n, func(sent []byte) { copy(sent, bytes.ReplaceAll(sent, []byte("Kv-Type"), []byte("Kv-Typo"))) })
+	term.want(term.run(cli.Usage, "put", "zip", "8081"), "zip holds a quoted string, so include the quotes")
 }
 
 func TestPutThatSealsClearTextSuggestsAPurge(t *testing.T) {

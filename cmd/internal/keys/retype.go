@@ -134,9 +134,13 @@ func needingForms(root string, wanted map[string]keyfile.Entry) (keys []string) 
 	return keys
 }
 
-// rejectsForms reports whether err may mean that the cluster cannot store the forms in d, because a
-// member runs 0.20, or the store is an application's own.
+// mayLackForms reports whether err may mean that the cluster cannot store forms, because a member
+// runs 0.20, or the store is an application's own.
+func mayLackForms(err error) bool {
+	return rejected(err, &nats.Error{Code: nats.CodeOldMember}) || rejected(err, &nats.Error{Code: nats.CodeBadRequest})
+}
+
+// rejectsForms reports whether the forms in d may have caused err.
 func (d *Differences) rejectsForms(err error) bool {
-	return (rejected(err, &nats.Error{Code: nats.CodeOldMember}) || rejected(err, &nats.Error{Code: nats.CodeBadRequest})) &&
-		slices.ContainsFunc(d.Changes, func(c Difference) bool { return c.Form != form.Form{} })
+	return mayLackForms(err) && slices.ContainsFunc(d.Changes, func(c Difference) bool { return c.Form != form.Form{} })
 }
