@@ -2,6 +2,7 @@ package userdiff
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/ecdh"
 	"crypto/elliptic"
@@ -136,7 +137,7 @@ func (c *Comparer) exchange(ctx context.Context, member raft.Server, a *answer, 
 	for name, password := range stored {
 		asked[name] = blind(key, pointFor(name, password))
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.o.timeout, requestTimeout))
 	defer cancel()
 	var r response
 	if err := c.o.Client.Call(ctx, string(member.Address), http.MethodPost, Path, asked, &r); err != nil {

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -30,6 +31,8 @@ type Options struct {
 	Cluster func() string
 	Users   func() rights.Definitions // those in effect
 	Logger  *slog.Logger
+
+	timeout time.Duration // replaces requestTimeout in tests
 }
 
 // Node is what [Comparer.Run] needs from a running node.
@@ -70,8 +73,8 @@ type suspect struct {
 	learn    sync.Once
 }
 
-// Start compares the users with those of the voters among members, and waits for those that are
-// silent for 2 s. Call it before the node admits clients.
+// Start compares the users with those of the voters among members. It waits 2 s for silent ones, unless
+// the others confirm every user. Call it before the node admits clients.
 func Start(ctx context.Context, o Options, members []raft.Server) *Comparer {
 	c := &Comparer{o: o, members: members, suspects: make(map[string]*suspect), answers: make(map[raft.ServerID]*answer)}
 	c.result.Store(new(Result))
@@ -183,6 +186,9 @@ func (c *Comparer) askVoters(ctx context.Context, own rights.Definitions) {
 	c.judge(c.askAll(ctx, voters, own))
 }
 
+// stragglerTime is how long the remaining members have to answer once the users are confirmed.
+const stragglerTime = 250 * time.Millisecond
+
 // askAll returns the answers of the members that respond.
 func (c *Comparer) askAll(ctx context.Context, members []raft.Server, own rights.Definitions) map[raft.ServerID]*answer {
 	passwords := make(map[string]string)
@@ -191,15 +197,23 @@ func (c *Comparer) askAll(ctx context.Context, members []raft.Server, own rights
 			passwords[name] = *password
 		}
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	var mu sync.Mutex
 	var requests sync.WaitGroup
 	answers := make(map[raft.ServerID]*answer)
+	mayObject := func(id raft.ServerID) bool {
+		return string(id) != c.o.ID && (answers[id] == nil || len(answers[id].verdicts) > 0)
+	}
 	for _, m := range members {
 		requests.Go(func() {
 			if a, err := c.ask(ctx, m, own, passwords); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				answers[m.ID] = a
+				if !consensus.Majority(c.members, mayObject) { // a dead host must not delay a restart
+					time.AfterFunc(stragglerTime, cancel)
+				}
 			}
 		})
 	}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 	"golang.org/x/crypto/bcrypt"
@@ -24,6 +25,7 @@ import (
 // Nodes in place of a password for the user app.
 const (
 	down       = "is down"
+	silent     = "never responds"
 	previous   = "runs 0.20"
 	noUsers    = "has no users"
 	revoked    = "lacks the user"
@@ -74,6 +76,8 @@ func startFirst(t *testing.T, states ...string) *cluster {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if state := *m.state.Load(); state == down || state == previous {
 				http.NotFound(w, r)
+			} else if state == silent {
+				<-t.Context().Done()
 			} else {
 				peer.Serve(w, r)
 			}
@@ -84,7 +88,11 @@ func startFirst(t *testing.T, states ...string) *cluster {
 	o := options(0)
 	o.Client = transport.NewClient(nil, nil, nil, nil, transport.Budget{})
 	t.Cleanup(o.Client.Close)
-	c.Comparer = Start(t.Context(), o, c.servers)
+	o.timeout = time.Hour
+	ctx := wait.Bounded(t)
+	if c.Comparer = Start(ctx, o, c.servers); ctx.Err() != nil {
+		t.Fatalf("with %q, the start waits for a silent node", states)
+	}
 	return c
 }
 
@@ -128,6 +136,7 @@ func TestStartingNodeRefusesOnlyAgainstAMajority(t *testing.T) {
 		admitted bool
 	}{
 		{[]string{"old", "old", "old"}, true},
+		{[]string{"old", "old", silent}, true},
 		{[]string{"old", revoked, revoked}, false},
 		{[]string{"old", "new", "new"}, false},
 		{[]string{"old", restricted, revoked}, false},
