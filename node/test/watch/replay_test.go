@@ -186,7 +186,7 @@ func TestReplayForPlainClients(t *testing.T) {
 	}
 	for _, encoding := range []string{"", "binary"} {
 		m, got := request(natsgo.Header{protocol.HeaderSince: since, protocol.HeaderEncoding: {encoding}}), ""
-		for c, err := range protocol.Encoding(m.Header.Get(protocol.HeaderEncoding)).Decode(m.Data) {
+		for c, err := range (protocol.Chunk{Encoding: protocol.Encoding(m.Header.Get(protocol.HeaderEncoding))}).Decode(m.Data) {
 			if err != nil {
 				t.Fatal(err)
 			}
