@@ -39,7 +39,7 @@ func (n *Node) rejectedFile() string {
 	_, secretsErr := n.config.secrets()
 	_, tokenErr := n.config.httpToken()
 	switch {
-	case n.broker.RejectsUsers():
+	case n.broker.RejectsUsers() && !n.broker.AwaitsRestart():
 		return "users file"
 	case secretsErr != nil:
 		return "cluster secret file"
@@ -50,6 +50,8 @@ func (n *Node) rejectedFile() string {
 		return "HTTP token file"
 	case n.broker.RejectsCertificate(), n.web.RejectsCertificate(), n.config.raftTLS.Rejected(), n.config.sharedTLS.Rejected():
 		return "TLS files"
+	case n.broker.AwaitsRestart(): // last, because watchcast restart proceeds if the problem says this
+		return "verify_and_map setting and users"
 	}
 	return ""
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/certs"
 	"github.com/watchcast/watchcast/internal/errno"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -287,5 +289,13 @@ func TestRestartSparesANodeThatCannotStart(t *testing.T) {
 
 	clitest.WriteFile(t, users, validUsers)
 	awaitMetric(false)
+	restart(cli.Failed, "false: exit status 1")
+
+	// The node rejects this change too, but a restart is what it asks for.
+	dir := filepath.Join(t.TempDir(), "certs")
+	clitest.MustRun(t, nil, cli.OK, "certs", dir, "--peers=n1=127.0.0.1")
+	cert, key, ca := certs.Files(filepath.Join(dir, "n1"))
+	clitest.WriteFile(t, users, fmt.Sprintf("%s\ntls { cert_file: %q, key_file: %q, ca_file: %q, verify_and_map: true }", validUsers, cert, key, ca))
+	awaitMetric(true)
 	restart(cli.Failed, "false: exit status 1")
 }
