@@ -8,6 +8,7 @@ import (
 	"iter"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -160,8 +161,10 @@ func TestImportIsWholeDespiteMissingKeys(t *testing.T) {
 	put, gone := nats.Operation{Key: "a", Value: []byte("1")}, nats.Operation{Key: "gone", Delete: true}
 	put.Type = nats.TypeString
 	renewal := nats.Operation{Kind: nats.OpRenew, Key: "expired", TTL: time.Hour}
-	if written, err := c.Import(ctx, inTurn([]nats.Operation{put, renewal}), nil); written != 0 || !errors.Is(err, nats.ErrNotFound) {
-		t.Errorf("Import with a failing renewal = %d, %v; want 0 and ErrNotFound", written, err)
+	for _, operations := range [][]nats.Operation{{put, renewal}, {put, gone, renewal}} {
+		if written, err := c.Import(ctx, inTurn(operations), nil); written != 0 || !errors.Is(err, nats.ErrNotFound) || strings.Contains(err.Error(), "InParts") {
+			t.Errorf("Import with a failing renewal = %d, %v; want 0 and ErrNotFound, without advice to write in parts", written, err)
+		}
 	}
 	if _, err := c.Import(ctx, inTurn([]nats.Operation{put, gone}), nil); err != nil {
 		t.Fatal(err)
