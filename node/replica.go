@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/logging"
 	"github.com/watchcast/watchcast/internal/service"
 	"github.com/watchcast/watchcast/node/internal/health"
@@ -85,5 +86,7 @@ func (n *Node) serviceOptions() service.Options {
 		Pace:       n.pace,
 		Memory:     n.config.memory.total,
 		LinkIsFull: n.uplink.LinkIsFull,
+
+		StoresForms: func() bool { return n.machine.Format() >= fsm.FormFormat },
 	}
 }

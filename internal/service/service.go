@@ -34,15 +34,16 @@ const (
 // one leadership check for all that have arrived. Each list is sent by its own goroutine.
 type Service struct {
 	responder
-	changed   func(reply string, changes []protocol.Operation, revision uint64)
-	writes    chan write
-	ordered   atomic.Int64 // writes in flight that await a reply, and pass through the channel
-	delayed   atomic.Int64 // those that reply from their own goroutine, so that they hold up no other reply
-	unawaited *unawaited
-	reads     chan read
-	histories atomic.Int64 // history requests that wait for a turn
-	cancel    context.CancelFunc
-	wg        sync.WaitGroup
+	storesForms func() bool // may be nil
+	changed     func(reply string, changes []protocol.Operation, revision uint64)
+	writes      chan write
+	ordered     atomic.Int64 // writes in flight that await a reply, and pass through the channel
+	delayed     atomic.Int64 // those that reply from their own goroutine, so that they hold up no other reply
+	unawaited   *unawaited
+	reads       chan read
+	histories   atomic.Int64 // history requests that wait for a turn
+	cancel      context.CancelFunc
+	wg          sync.WaitGroup
 
 	listings *listings
 
@@ -76,7 +77,7 @@ func Start(store Store, o Options) (*Service, error) {
 		reads:     make(chan read, MaxReads),
 		cancel:    cancel,
 	}
-	s.clock = &clock{store: store}
+	s.clock, s.storesForms = &clock{store: store}, o.StoresForms
 	s.failed = s.unawaited.noteFailure
 	s.listings = newListings(&s.responder, o)
 	s.wg.Go(func() { s.replyToWrites(ctx) })
@@ -155,7 +156,13 @@ func (s *Service) get(req *nats.Msg) {
 	}
 }
 
-func (s *Service) list(req *nats.Msg) { s.listing(req, "list", true) }
+func (s *Service) list(req *nats.Msg) {
+	if req.Header.Get(protocol.HeaderProbe) == protocol.ProbeForms && s.storesForms != nil && s.storesForms() {
+		s.answer(callerOf(req), protocol.Entry{})
+		return
+	}
+	s.listing(req, "list", true)
+}
 
 func (s *Service) since(req *nats.Msg) { s.listing(req, "since", false) }
 

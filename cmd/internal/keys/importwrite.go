@@ -14,33 +14,9 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// write applies d, and reports whether any of it may have taken effect. If it has to plan again, as
-// for a cluster that cannot store forms, it updates d. If it succeeds without setting d.written, the
-// result needs [importFlags.verify].
+// write applies d, and reports whether any of it may have taken effect. If it has to plan again, it
+// updates d. If it succeeds without setting d.written, the result needs [importFlags.verify].
 func (f *importFlags) write(
-	ctx context.Context, c *nats.Client, d *Differences, p *progress, replan func() (*Differences, error),
-) (written bool, err error) {
-	if written, err = f.writePlan(ctx, c, d, p, replan); !d.rejectsForms(err) {
-		return written, err
-	}
-	if len(d.needForms) > 0 {
-		return written, &nats.Error{Code: nats.CodeOldMember, Description: fmt.Sprintf(
-			"the cluster cannot store types yet, and typed consumers would misread %s; finish the upgrade, or omit --typed", someKeys(d.needForms))}
-	}
-	f.withoutForms = true
-	next, err := replan()
-	if err != nil {
-		return written, err
-	}
-	if written { // parts without forms
-		next.revision = d.revision
-	}
-	*d = *next
-	wrote, err := f.writePlan(ctx, c, d, p, replan)
-	return written || wrote, err
-}
-
-func (f *importFlags) writePlan(
 	ctx context.Context, c *nats.Client, d *Differences, p *progress, replan func() (*Differences, error),
 ) (written bool, err error) {
 	if f.InParts && len(d.Changes) > 0 {
@@ -134,8 +110,8 @@ func (d *Differences) writeInBatches(ctx context.Context, c *nats.Client, p *pro
 	d.applied = n
 	written = mayHaveWritten(n, err)
 	switch {
-	case err == nil, d.rejectsForms(err):
-		return written, err
+	case err == nil:
+		return written, nil
 	case errors.Is(err, nats.ErrConflict):
 		return written, lateConflict(err, n, len(d.Changes))
 	case n == 0 && rejected(err, nats.ErrTooLarge):

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -56,12 +57,14 @@ func (f *importFlags) checkRetype(ctx context.Context, root string, wanted map[s
 				fanout.SubjectForm(old.Key), fanout.SubjectForm(key))
 		}
 		converted = append(converted, old.Key)
-		if !planned[old.Key] && !f.withoutForms {
+		if !planned[old.Key] {
 			d.Change(old, nats.Operation{Key: old.Key, Delete: true})
 		}
 	}
 	d.sort()
 	switch {
+	case len(converted) > 0 && f.withoutForms:
+		return misreadWithoutForms(converted)
 	case f.Retype:
 	case len(converted) > 0:
 		return connect.UsageErrorf("this would convert %s from the notation of 0.20's import --typed to plain text with a type, so nothing was written; "+
@@ -123,24 +126,36 @@ func (d *Differences) lookAround(ctx context.Context, s *connect.Session, keys, 
 	return err
 }
 
-// needingForms returns the wanted keys that a typed reader would misread without their forms.
-func needingForms(root string, wanted map[string]keyfile.Entry) (keys []string) {
-	for key, e := range wanted {
-		if legacyKey(root, e) != key || !bytes.Equal(e.LegacyValue(), e.Value) {
-			keys = append(keys, key)
+// checkTyped stops an import with --typed if the cluster cannot store the form of a key that a typed
+// reader would misread without it.
+func (f *importFlags) checkTyped(root string, wanted map[string]keyfile.Entry, d *Differences) error {
+	if !f.Typed || !f.withoutForms {
+		return nil
+	}
+	keys := slices.Sorted(maps.Keys(wanted))
+	if f.Missing {
+		keys = nil
+		for _, change := range d.Changes {
+			keys = append(keys, change.Key)
 		}
 	}
-	slices.Sort(keys)
-	return keys
+	keys = slices.DeleteFunc(keys, func(key string) bool {
+		e := wanted[key]
+		return legacyKey(root, e) == key && bytes.Equal(e.LegacyValue(), e.Value)
+	})
+	if len(keys) == 0 {
+		return nil
+	}
+	return misreadWithoutForms(keys)
+}
+
+func misreadWithoutForms(keys []string) error {
+	return &nats.Error{Code: nats.CodeOldMember, Description: fmt.Sprintf(
+		"the cluster cannot store types yet, and typed consumers would misread %s, so nothing was written; finish the upgrade, or import with watchcast 0.20 until then", someKeys(keys))}
 }
 
 // mayLackForms reports whether err may mean that the cluster cannot store forms, because a member
 // runs 0.20, or the store is an application's own.
 func mayLackForms(err error) bool {
 	return rejected(err, &nats.Error{Code: nats.CodeOldMember}) || rejected(err, &nats.Error{Code: nats.CodeBadRequest})
-}
-
-// rejectsForms reports whether the forms in d may have caused err.
-func (d *Differences) rejectsForms(err error) bool {
-	return mayLackForms(err) && slices.ContainsFunc(d.Changes, func(c Difference) bool { return c.Form != form.Form{} })
 }

@@ -1,7 +1,6 @@
 package keys
 
 import (
-	"bytes"
 	"strings"
 	"testing"
 
@@ -73,13 +72,15 @@ func TestPlansShowTypes(t *testing.T) {
 	}
 }
 
-// A leader of 0.20 rejects the header of a type as unknown, as this node does once it is misspelled.
+// A leader of 0.20 rejects a type and the question about forms, as this node does once they are misspelled.
 func TestImportBeforeTheClusterStoresForms(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	oldLeader := func(code int, document string, flags ...string) string {
 		t.Helper()
-		term := observed(t, n, func(sent []byte) { copy(sent, bytes.ReplaceAll(sent, []byte("Kv-Type"), []byte("Kv-Typo"))) })
+		term := observed(t, n, func(sent []byte) {
+			copy(sent, strings.NewReplacer("Kv-Type", "Kv-Typo", "Kv-Asking: forms", "Kv-Asking: farms").Replace(string(sent)))
+		})
 		return term.run(code, append([]string{"import", clitest.TempFile(t, "a.yaml", document), "--prefix=app"}, flags...)...)
 	}
 	term := terminal{t, []string{"-s", n.NATSURL()}}
@@ -87,9 +88,14 @@ func TestImportBeforeTheClusterStoresForms(t *testing.T) {
 	term.want(oldLeader(cli.OK, "port: 80", "--typed"), "rerun this command afterward\n1 key written")
 	term.want(oldLeader(cli.OK, "zip: '8080'"), "rerun this command afterward\n1 key written")
 	term.want(oldLeader(cli.OK, "zip: '8080'"), "\n0 keys written, 0 deleted, 1 unchanged\n$")
-	if got := values(t, n); got != "app.port=80 app.zip=8080 " {
+	term.want(oldLeader(cli.OK, "zip: '8080'", "--dry-run", "--exit-code"), "nothing would change")
+	term.want(oldLeader(cli.OK, "zip: '8080'", "--typed", "--missing"), "0 keys written")
+	clitest.Put(t, n, "app.code", `"1"`)
+	term.want(oldLeader(cli.Failed, "code: '1'", "--retype"), "typed consumers would misread app.code")
+	if got := values(t, n); got != `app.code="1" app.port=80 app.zip=8080 ` {
 		t.Errorf("the keys are %s, want those of a plain import by 0.20", got)
 	}
+	clitest.Delete(t, n, "app.code")
 	importJSON(t, n, cli.OK, `{"zip": "8080"}`)
 	term.want(term.run(cli.OK, "export", "app.>", "--format=yaml"), `^port: 80\nzip: "8080"\n$`)
 }
