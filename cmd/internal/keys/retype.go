@@ -2,6 +2,7 @@ package keys
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,12 +41,13 @@ func (f *importFlags) checkRetype(ctx context.Context, root string, wanted map[s
 	}
 	var converted, renamed []string
 	planned := make(map[string]bool)
-	for _, change := range d.Changes {
+	for i, change := range d.Changes {
 		planned[change.Key] = true
 		switch {
 		case change.Delete || !change.Exists:
 		case change.OldForm == form.Form{} && !bytes.Equal(change.Old, change.Value) && bytes.Equal(change.Old, wanted[change.Key].LegacyValue()):
 			converted = append(converted, change.Key)
+			d.Changes[i].Type = cmp.Or(change.Type, form.String) // a flat file has no types, and only the quotes made it a string
 		case keyfile.EnvName(change.Key, change.OldForm.Spelling) != keyfile.EnvName(change.Key, change.newForm().Spelling):
 			renamed = append(renamed, change.Key)
 		}

@@ -37,6 +37,17 @@ func TestRetypeConvertsTypedDataOf020(t *testing.T) {
 	}
 }
 
+func TestRetypeKeepsTheStringsOfAFlatFile(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term, file := terminal{t, []string{"-s", n.NATSURL()}}, clitest.TempFile(t, "a.properties", "a=null\nb=\"x\"\n")
+	clitest.Put(t, n, "app.a", `"null"`)
+	clitest.Put(t, n, "app.b", `"\"x\""`)
+	term.run(cli.OK, "import", file, "--prefix=app", "--retype")
+	term.want(term.run(cli.OK, "import", file, "--prefix=app"), "^0 keys written")
+	term.want(term.run(cli.OK, "export", "app.>", "--format=properties", "--typed"), `^a=null\nb="x"\n$`)
+}
+
 func TestImportStopsBeforeRenamingAVariable(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
