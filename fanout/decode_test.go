@@ -96,6 +96,15 @@ func TestDecode(t *testing.T) {
 	}
 }
 
+// TestDecodeEmptyName: the key "app." is the member "" of app, at any level.
+func TestDecodeEmptyName(t *testing.T) {
+	var got map[string]any
+	want := map[string]any{"": "a", "db": map[string]any{"": "b"}}
+	if err := stateWith(t, "app.=a", "app.db.=b").Decode("app", &got); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v, %v; want %v", got, err, want)
+	}
+}
+
 // client is a section that decodes itself, and refers to things that are not settings.
 type client struct {
 	Host   string

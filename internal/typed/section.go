@@ -18,15 +18,11 @@ type Section struct {
 	ignored func(*Section, ForeignTag) // see Checked; each section passes it on to its members
 }
 
-// Add adds a stored key to the root. name is the end of the key that is under the root, or "" for
-// the root's own value.
-func (s *Section) Add(e Entry, name string) {
-	if name == "" {
-		s.own = &item{Entry: &e}
-	} else {
-		s.under = append(s.under, item{Entry: &e, rest: name})
-	}
-}
+// Set gives the root a value of its own.
+func (s *Section) Set(e Entry) { s.own = &item{Entry: &e} }
+
+// Add adds a stored key under the root. name is the end of the key, and may be empty.
+func (s *Section) Add(e Entry, name string) { s.under = append(s.under, item{Entry: &e, rest: name}) }
 
 // Key returns the stored key of s, or the prefix of the first key under it.
 func (s *Section) Key() string {
