@@ -2,6 +2,7 @@ package keyfile
 
 import (
 	"bytes"
+	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/internal/form"
@@ -9,9 +10,10 @@ import (
 )
 
 // LegacyKey returns the key that 0.20's import --typed stored for a decoded entry, which has %2E for
-// each dot inside a name.
+// each dot inside a name, and % for an empty name.
 func (e Entry) LegacyKey() string {
-	if e.Spelling&form.Plain == 0 {
+	hasEmptyName := strings.Contains("."+e.Key+".", "..") // as in the property .level, which has no spelling
+	if e.Spelling&form.Plain == 0 && !hasEmptyName {
 		return e.Key
 	}
 	return typed.Key(typed.Plain.Names(e.Key, e.Spelling))

@@ -113,6 +113,7 @@ func TestLegacyNotation(t *testing.T) {
 		{YAML, "a: True\nb: 0x1F\nc: 1_000\nd: 2024-06-20\n", "a=true|b=31|c=1000|d=2024-06-20"},
 		{JSON, `{"prometheus.io/scrape": "true", "/a%2Fb": 1, "%2E": 2, "": 3}`, `prometheus%2Eio/scrape="true"|/a%2Fb=1|%252E=2|%=3`},
 		{Env, "A=1\nB='\"x\"'\nC=null\n", `A=1|B="\"x\""|C="null"`},
+		{Properties, ".level=INFO\na..b=1\nc%2Ed=2\n", "%.level=INFO|a.%.b=1|c%252Ed=2"},
 	} {
 		entries, err := Decode(c.format, []byte(c.text))
 		for i, e := range entries {
