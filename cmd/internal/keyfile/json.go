@@ -12,11 +12,14 @@ import (
 // maxIndented is the number of levels that are indented.
 const maxIndented = 33
 
-// inline reports whether n is written on one line: a scalar, an empty map or list, a wrapper, or
-// anything nested so deeply that indentation would dwarf it.
+// inline reports whether n is written on one line: a scalar, an empty map or list, a wrapper or a
+// short map that starts like one, or anything nested so deeply that indentation would dwarf it.
 func inline(n document.Node, indent string) bool {
-	return len(n.Children) == 0 || len(indent) > 2*maxIndented ||
-		indent != "" && isWrapper(n)
+	if len(n.Children) == 0 || len(indent) > 2*maxIndented {
+		return true
+	}
+	first := n.Children[0].Name
+	return indent != "" && (first == valueName || first == base64Name) && (len(n.Children) <= 2 || isWrapper(n))
 }
 
 // appendIndented appends n as JSON. newline includes the indentation of n.

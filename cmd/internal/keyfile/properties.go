@@ -20,7 +20,11 @@ func (c Codec) propertiesEntry(name string, e Entry) ([]byte, error) {
 	if !utf8.Valid(e.Value) {
 		return nil, notText(e, "a .properties file")
 	}
-	comment := c.keyComment(e, propertyKey(name) != e.Key)
+	implied := propertyKey(name)
+	if c.Typed && !c.Exact && e.Spelling == 0 {
+		implied = typed.Key(strings.Split(name, "."))
+	}
+	comment := c.keyComment(e, implied != e.Key)
 	return []byte(comment + escapeProperty(name, true) + "=" + escapeProperty(string(e.Value), false) + "\n"), nil
 }
 

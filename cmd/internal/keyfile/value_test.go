@@ -177,6 +177,8 @@ func TestTypedExport(t *testing.T) {
 		{Env, `ZIP="0100"|N=1`, "ZIP=0100\nN=1\n"},
 		{Env, "A=null|B=\"null\"|C=8\n|org%2Eexample=1", "A=\nB=null\nC=8\n# path: [\"org.example\"]\nORG_EXAMPLE=1\n"},
 		{Properties, "a=null|l.org%2Eexample=1|/a%2Fb=2", "a=\n# path: [\"l\",\"org.example\"]\nl.org.example=1\n/a%2Fb=2\n"},
+		{Properties, "%.level=INFO", ".level=INFO\n"},
+		{YAML, "red.$value=#f00", "red: {\"$value\": \"#f00\"}\n"},
 		{Properties, "a%2Eb=1|a.b=2", "error: the keys a%252Eb and a.b have the same name, a.b; omit or rename one of them"},
 		{YAML, "a=1e-05|b=[2E3,1.5e+3]|c=10", "a: 1.0e-05\nb:\n  - 2.0e+3\n  - 1.5e+3\nc: 10\n"},
 		{YAML, "a=1|a.b=2", "a: 1\na.b: 2\n"},
@@ -202,7 +204,7 @@ func TestTypedFlatFilesKeepTheirKeys(t *testing.T) {
 		{Key: "y%2F", Value: []byte("text")},
 	}
 	for _, format := range []Format{Env, Properties} {
-		c := Codec{Format: format, Typed: true}
+		c := Codec{Format: format, Typed: true, Exact: true}
 		data, err := c.Encode(entries)
 		if err != nil {
 			t.Fatal(err)
