@@ -63,8 +63,8 @@ func (f *importFlags) sendGuarded(ctx context.Context, c *nats.Client, d *Differ
 	return err
 }
 
-// guardRejections are the errors that a guard may cause. A node of 0.19 does not know a condition
-// on a prefix, and calls it a bad request.
+// guardRejections are the errors that a guard may cause. A store that does not support a condition
+// on a prefix calls it a bad request.
 var guardRejections = []error{nats.ErrTooLarge, nats.ErrRequestForbidden, &nats.Error{Code: nats.CodeOldMember}, &nats.Error{Code: nats.CodeBadRequest}}
 
 // guard returns the conditions under which the changes of d still make the keys equal the file. The

@@ -32,6 +32,11 @@ func legacyKey(root string, e keyfile.Entry) string {
 	return root + e.LegacyKey()
 }
 
+// convertsValue reports whether c replaces what 0.20's import --typed stored for e with other bytes.
+func (c Difference) convertsValue(e keyfile.Entry) bool {
+	return c.Exists && !c.Delete && c.OldForm == form.Form{} && !bytes.Equal(c.Old, c.Value) && bytes.Equal(c.Old, e.LegacyValue())
+}
+
 // checkRetype stops an import that would change what existing consumers read, although the file
 // means the same. With --retype, it instead deletes the keys that had %2E for a dot.
 func (f *importFlags) checkRetype(ctx context.Context, root string, wanted map[string]keyfile.Entry, d *Differences) error {
@@ -45,7 +50,7 @@ func (f *importFlags) checkRetype(ctx context.Context, root string, wanted map[s
 		planned[change.Key] = true
 		switch {
 		case change.Delete || !change.Exists:
-		case change.OldForm == form.Form{} && !bytes.Equal(change.Old, change.Value) && bytes.Equal(change.Old, wanted[change.Key].LegacyValue()):
+		case change.convertsValue(wanted[change.Key]):
 			converted = append(converted, change.Key)
 			d.Changes[i].Type = cmp.Or(change.Type, form.String) // a flat file has no types, and only the quotes made it a string
 		case keyfile.EnvName(change.Key, change.OldForm.Spelling) != keyfile.EnvName(change.Key, change.newForm().Spelling):

@@ -103,7 +103,9 @@ func TestImportBeforeTheClusterStoresForms(t *testing.T) {
 	term.want(oldLeader(cli.OK, "zip: '8080'", "--typed", "--missing"), "0 keys written")
 	clitest.Put(t, n, "app.code", `"1"`)
 	term.want(oldLeader(cli.Failed, "code: '1'", "--retype"), "typed consumers would misread app.code")
-	if got := values(t, n); got != `app.code="1" app.port=80 app.zip=8080 ` {
+	clitest.Put(t, n, "app.code", `"null"`)
+	term.want(oldLeader(cli.Failed, "code=null", "--format=properties", "--retype"), "typed consumers would misread app.code")
+	if got := values(t, n); got != `app.code="null" app.port=80 app.zip=8080 ` {
 		t.Errorf("the keys are %s, want those of a plain import by 0.20", got)
 	}
 	clitest.Delete(t, n, "app.code")
