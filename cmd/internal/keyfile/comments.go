@@ -1,6 +1,7 @@
 package keyfile
 
 import (
+	"bytes"
 	"encoding/json"
 	"strings"
 	"time"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/form"
 	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/typed"
 )
@@ -103,6 +105,9 @@ func (c *keyComments) add(line int32, e Entry) error {
 			e.Spelling = 0 // it was that of the name in the file
 		}
 		e.Key, e.TTL = k.key, k.ttl
+	}
+	if c.d.typed && !bytes.Equal(typed.Typed.Text(e.Value, 0), e.Value) { // quotes, and the word null, are content
+		e.Type = form.String
 	}
 	return c.d.add(line, e)
 }

@@ -26,7 +26,7 @@ type File struct {
 // Decode returns the entries of a file in their order. It rejects a file whose meaning is
 // ambiguous. The error is one line, with a line number where that helps.
 func (c Codec) Decode(data []byte) (File, error) {
-	d := &decoder{seen: make(map[string]place)}
+	d := &decoder{typed: c.Typed, seen: make(map[string]place)}
 	text, err := textfile.Decode(data)
 	if err != nil {
 		return File{}, document.Errorf(firstMalformedLine(data), "%w", err)
@@ -57,6 +57,7 @@ func (c Codec) Decode(data []byte) (File, error) {
 // decoder collects the entries of a file.
 type decoder struct {
 	File
+	typed    bool // see [Codec.Typed]
 	seen     map[string]place
 	size     int    // bytes in keys and values
 	document int32  // number of the current document

@@ -77,13 +77,17 @@ func (d *decoder) addForeignExport(root document.Node) error {
 			continue
 		}
 		e, names := Entry{Value: data}, pathNames(name)
-		if hasFolders { // otherwise dots already separate the levels
-			d.escapeFolders(names)
+		switch {
+		case !hasFolders: // dots already separate the levels
+			e.Key = strings.Join(names, ".")
+		case d.escapeFolders(names) && d.typed: // a typed reader decodes %2E only in a key without a spelling
+			e.Key = typed.Key(pathNames(name))
+		default:
+			e.Key = strings.Join(names, ".")
 			if e.Spelling, err = SpellingOf(names); err != nil {
 				return document.Errorf(key.Line, "%w", err)
 			}
 		}
-		e.Key = strings.Join(names, ".")
 		if err := d.add(key.Line, e); err != nil {
 			return err
 		}
@@ -95,13 +99,15 @@ func (d *decoder) addForeignExport(root document.Node) error {
 
 // escapeFolders replaces the dots in the folders of a path, and in a name at the top level. Patterns
 // treat every dot as a level, so shop.billing/ would otherwise be readable by the users of shop/.
-func (d *decoder) escapeFolders(names []string) {
+// It reports whether there were any.
+func (d *decoder) escapeFolders(names []string) (escaped bool) {
 	for i, name := range names[:max(len(names)-1, 1)] {
 		if strings.Contains(name, ".") {
-			names[i] = typed.Token(name)
+			names[i], escaped = typed.Token(name), true
 			d.Escaped = append(d.Escaped, strings.Join(names[:i+1], "."))
 		}
 	}
+	return escaped
 }
 
 func pathNames(path string) []string { return strings.Split(strings.TrimPrefix(path, "/"), "/") }

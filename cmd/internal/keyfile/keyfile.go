@@ -78,10 +78,11 @@ func FormatOf(fileName string) (Format, error) {
 	return "", fmt.Errorf("cannot determine the format of %q; end the name with .json, .yaml, .yml, .toml, .env or .properties", fileName)
 }
 
-// Codec reads and writes files in one format. The other fields only affect writing.
+// Codec reads and writes files in one format. The fields after Typed only affect writing.
 type Codec struct {
 	Format Format
-	// Typed reads keys without a form as 0.20's import --typed stored them.
+	// Typed reads keys without a form as 0.20's import --typed stored them. It decodes a file that has
+	// no types so that such a reader gets its values and names back.
 	Typed bool
 	// Strings writes every value as a string, unless Typed is set.
 	Strings bool

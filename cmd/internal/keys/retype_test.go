@@ -48,6 +48,22 @@ func TestRetypeKeepsTheStringsOfAFlatFile(t *testing.T) {
 	term.want(term.run(cli.OK, "export", "app.>", "--format=properties", "--typed"), `^a=null\nb="x"\n$`)
 }
 
+func TestTypedImportOfAFileWithoutTypes(t *testing.T) {
+	t.Parallel()
+	const consul = `[{"key": "example.org/a.b", "flags": 0, "value": "MQ=="}, {"key": "example.org/port", "flags": 0, "value": "Mg=="}]`
+	for _, c := range []struct{ name, text, format, want string }{
+		{"a.env", "A=null\nB='\"x\"'\n", "env", "A=null\nB='\"x\"'\n"},
+		{"a.properties", "a=null\nb=1\n", "yaml", "a: \"null\"\nb: 1\n"},
+		{"consul.json", consul, "yaml", "example.org:\n  a.b: 1\n  port: 2\n"},
+	} {
+		term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+		term.run(cli.OK, "import", clitest.TempFile(t, c.name, c.text), "--prefix=app", "--typed")
+		if got := term.run(cli.OK, "export", "app.>", "--typed", "--format="+c.format); got != c.want {
+			t.Errorf("%s came back as %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
 func TestImportStopsBeforeRenamingAVariable(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
