@@ -44,6 +44,22 @@ func TestRevertOnlyKeepsLaterChanges(t *testing.T) {
 	wantValues(t, n, "app.a=1 app.b=11 app.c=1 app.later=v app.new=v ")
 }
 
+func TestUndoOfARevertOfOneKeyKeepsLaterChanges(t *testing.T) {
+	t.Parallel()
+	for _, revert := range []string{"revert app.> --to BEFORE", "revert app.> --only WRONG", "revert app.a --only WRONG"} {
+		n := clitest.StartNode(t)
+		term := terminal{t, []string{"-s", n.NATSURL()}}
+		clitest.Put(t, n, "app.a", "1")
+		before := n.Revision()
+		clitest.Put(t, n, "app.a", "2")
+		reverted := term.run(cli.OK, strings.Fields(strings.NewReplacer("BEFORE", fmt.Sprint(before), "WRONG", fmt.Sprint(n.Revision())).Replace(revert))...)
+		term.want(reverted, fmt.Sprintf(`to undo this: .* --only %d\b`, n.Revision()))
+		clitest.Put(t, n, "app.later", "v")
+		term.undo(reverted)
+		wantValues(t, n, "app.a=2 app.later=v ")
+	}
+}
+
 func TestRevertOnlyIsAllOrNothing(t *testing.T) {
 	t.Parallel()
 	for name, later := range map[string][]string{
@@ -79,7 +95,7 @@ func TestRevertOnlyUndoesRevisionsInTurn(t *testing.T) {
 
 	term.want(term.run(cli.OK, "revert", "other.>", "--only", revision), `nothing to change`)
 	term.want(term.run(cli.Usage, "revert", "app.>", "--only", "0"), `--only is 0`)
-	term.want(term.run(cli.Usage, "revert", "app.>", "--only", "9999"), `future`)
+	term.want(term.run(cli.Usage, "revert", "app.>", "--only", "9999"), `9999 is in the future`)
 	term.want(term.run(cli.Usage, "revert", "app.>", "--only", revision, "--to", "1"), `--only and --to`)
 }
 
