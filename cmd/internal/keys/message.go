@@ -2,9 +2,11 @@ package keys
 
 import (
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/watchcast/watchcast/internal/authorname"
+	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -16,6 +18,13 @@ type messageFlag struct {
 // Validate rejects a message that a node would reject.
 func (f messageFlag) Validate() error {
 	return authorname.CheckMessage(strings.Join(strings.Fields(f.Message), " ")) // as WithMessage sends it
+}
+
+// explainMessageRejection rewords the error of a node of 0.20, which names a header instead of the flag.
+func explainMessageRejection(rejection *nats.Error) {
+	if rejection.Code == nats.CodeBadRequest && strings.Contains(rejection.Description, fmt.Sprintf("header %q is not supported", protocol.HeaderMessage)) {
+		rejection.Code, rejection.Description = nats.CodeOldMember, "the cluster cannot store messages yet, so nothing was changed; omit -m until all nodes run 0.21"
+	}
 }
 
 // withMessage returns the context for the command's writes.
