@@ -239,10 +239,10 @@ func (d *deployment) write(ctx context.Context, held *lock.Lock) (err error) {
 	written, err := f.write(d.flags.withMessage(ctx), d.client, d.written, p, func() (*Differences, error) {
 		return plan(connect.NewReporter("", io.Discard)) // without repeating the warnings
 	})
-	if err == nil && d.written.written == 0 {
-		err = f.verify(ctx, d.client, d.root, d.wanted, d.written, p)
-	}
 	if err == nil {
+		// Unlike an import, a deploy does not verify a write that had no guard. The lock excludes other
+		// deploys, and a simultaneous change by hand must not prevent the wait and the rollback.
+		d.written.written = cmp.Or(d.written.written, d.written.writtenAt)
 		if err := d.written.Summary(d.stdout, f.JSON, d.reporter.Printf); err != nil { // the consumers matter more
 			d.reporter.Printf("%v", connect.PrintError(err))
 		}

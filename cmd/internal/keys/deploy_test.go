@@ -1,11 +1,14 @@
 package keys
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
@@ -141,6 +144,27 @@ func TestDeployIsOneRevision(t *testing.T) {
 	wantValues(t, p.n, "app.db.main.host=db1 app.live=v app.web.port=81 apple.k=v ")
 	p.undo(out)
 	p.wantKeys("app.live v app.old 1 app.web.port 80")
+}
+
+// The largest batch has no room for a guard.
+func TestDeployWithoutAGuardToleratesALaterChange(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	var fixed atomic.Bool
+	term := observed(t, n, func(sent []byte) {
+		_, afterWrite, _ := bytes.Cut(sent, []byte("PUB kv.batch"))
+		if bytes.Contains(afterWrite, []byte("PUB kv.")) && !fixed.Swap(true) {
+			if _, err := n.Put(t.Context(), "app.hotfix", []byte("v")); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	out := term.run(cli.OK, "deploy", configFile(t, nats.MaxLargeOperations, "v"), "--prefix=app", "--json")
+	revision := regexp.MustCompile(`"revision":(\d+)`).FindStringSubmatch(out)[1]
+	term.want(out, `--only `+revision+`\b`)
+	if !fixed.Load() {
+		t.Error("no key was changed after the write")
+	}
 }
 
 func TestDeployRollsBackOnlyItself(t *testing.T) {
