@@ -13,7 +13,6 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/cmd/internal/rollout"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/authorname"
@@ -54,7 +53,7 @@ type deployment struct {
 	flags    *deployFlags
 	importer *importFlags
 	root     string
-	wanted   map[string]keyfile.Entry
+	tree     *tree
 	stdout   io.Writer
 	reporter *connect.Reporter
 
@@ -105,12 +104,15 @@ func (d *deployment) read(ctx context.Context) (err error) {
 	if d.root, err = d.importer.root(); err != nil {
 		return err
 	}
-	d.wanted, err = readTree(ctx, f.From, d.root, f.Raw)
+	d.tree, err = readTree(ctx, f.From, d.root, f.Raw)
 	if ctx.Err() != nil {
 		return errors.New("interrupted; nothing was written")
 	}
 	if err != nil {
 		return connect.UsageErrorf("%w", err)
+	}
+	for _, glob := range d.tree.unmatched {
+		d.reporter.Printf("--raw %s matches no file; pass a base name, or a path inside %s", cli.ShellQuote(glob), f.From)
 	}
 	return nil
 }
@@ -129,11 +131,12 @@ func withoutInParts(err error) error {
 func (d *deployment) dryRun(ctx context.Context) (code int, _ error) {
 	p := newProgress(d.reporter.Output)
 	defer p.end()
-	plan, err := d.importer.plan(ctx, d.client, d.root, d.wanted, p, d.reporter)
+	plan, err := d.importer.plan(ctx, d.client, d.root, d.tree.entries, p, d.reporter)
 	if err != nil {
 		return 0, err
 	}
-	err = cmp.Or(connect.PrintError(d.importer.printPlan(plan, d.stdout, d.reporter)), d.importer.checkPlan(ctx, plan, d.reporter), d.checkRollbackFits(plan))
+	err = connect.PrintError(d.importer.printPlan(plan, d.stdout, d.reporter))
+	err = cmp.Or(err, d.checkLargestValue(plan), d.importer.checkPlan(ctx, plan, d.reporter), d.checkRollbackFits(plan))
 	if err == nil && d.flags.ExitCode && len(plan.Changes) > 0 {
 		code = cli.Differs
 	}
@@ -216,11 +219,11 @@ func (d *deployment) write(ctx context.Context, held *lock.Lock) (err error) {
 	f, p := d.importer, newProgress(d.reporter.Output)
 	defer p.end()
 	plan := func(reporter *connect.Reporter) (*Differences, error) {
-		plan, err := f.plan(ctx, d.client, d.root, d.wanted, p, reporter)
+		plan, err := f.plan(ctx, d.client, d.root, d.tree.entries, p, reporter)
 		if err != nil {
 			return nil, err
 		}
-		if err := cmp.Or(f.checkRequest(ctx, plan.Batch()), d.checkRollbackFits(plan)); err != nil {
+		if err := cmp.Or(d.checkLargestValue(plan), f.checkRequest(ctx, plan.Batch()), d.checkRollbackFits(plan)); err != nil {
 			return nil, err
 		}
 		if d.consumers != nil {
@@ -250,6 +253,18 @@ func (d *deployment) write(ctx context.Context, held *lock.Lock) (err error) {
 		d.printUndo(ctx, err)
 	}
 	return err
+}
+
+// checkLargestValue names the file with a value that would not fit in a request even by itself.
+func (d *deployment) checkLargestValue(plan *Differences) error {
+	i, limit := plan.largest(), d.importer.maxPayload()
+	if i < 0 || len(plan.Changes[i].Value) <= limit {
+		return nil
+	}
+	c := plan.Changes[i]
+	return &nats.Error{Code: nats.CodeTooLarge, Description: fmt.Sprintf(
+		"%s: the value of %s is %d bytes, more than the NATS server accepts; nothing was written; remove it from the tree, or raise the nodes' --max-payload",
+		location(d.tree.files[c.Key], d.tree.entries[c.Key]), fanout.SubjectForm(c.Key), len(c.Value))}
 }
 
 // checkRollbackFits rejects a plan whose old values would not fit in one request.

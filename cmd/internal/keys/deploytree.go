@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
@@ -21,26 +23,30 @@ import (
 type tree struct {
 	root      string   // the prefix of all keys
 	raw       []string // globs of the files that are not parsed
+	unmatched []string // the globs that no file has matched
 	entries   map[string]keyfile.Entry
 	files     map[string]string // the file that gives each key
 	remaining int64             // how many bytes the unread files may have
 }
 
-// readTree returns the entries of a directory or a single file, by key.
-func readTree(ctx context.Context, from, root string, raw []string) (map[string]keyfile.Entry, error) {
+// readTree reads a directory or a single file.
+func readTree(ctx context.Context, from, root string, raw []string) (*tree, error) {
 	for _, glob := range raw {
 		if _, err := path.Match(glob, ""); err != nil {
 			return nil, fmt.Errorf("--raw is %q; pass a glob such as '*.yaml' or 'nginx/*'", glob)
 		}
 	}
-	t := &tree{root: root, raw: raw, entries: make(map[string]keyfile.Entry), files: make(map[string]string), remaining: keyfile.MaxBytes}
+	t := &tree{
+		root: root, raw: raw, unmatched: slices.Clone(raw),
+		entries: make(map[string]keyfile.Entry), files: make(map[string]string), remaining: keyfile.MaxBytes,
+	}
 	if err := t.add(ctx, from, nil, nil); err != nil {
 		return nil, err
 	}
 	if len(t.entries) == 0 {
 		return nil, fmt.Errorf("%s contains no keys, so all keys under %s would be deleted; to do that, run: watchcast delete --all '%[2]s.>'", from, fanout.SubjectForm(root))
 	}
-	return t.entries, nil
+	return t, nil
 }
 
 // add adds a file or a directory. names is its path in the tree, and parents are the directories
@@ -78,16 +84,19 @@ func (t *tree) addFile(file string, names []string) error {
 		return err
 	}
 	base := filepath.Base(file)
+	relative := cmp.Or(path.Join(names...), base)
 	format, err := keyfile.FormatOf(file)
-	if err != nil || t.isRaw(path.Join(names...), base) {
-		if len(names) == 0 {
-			names = []string{strings.TrimLeft(base, ".")}
+	if t.matchRaw(relative, base) || err != nil {
+		name, err := keyfile.KeyOfFile(strings.TrimLeft(base, ".")) // as import reads what export wrote to a directory
+		if err != nil {
+			return fmt.Errorf("%s: %w", file, err)
 		}
-		return t.addEntry(file, names, keyfile.Entry{Value: data, Form: form.Form{Type: form.String}})
+		folders := names[:max(len(names)-1, 0)]
+		return t.addEntry(file, append(folders, name), keyfile.Entry{Value: data, Form: form.Form{Type: form.String}})
 	}
 	decoded, err := keyfile.Codec{Format: format}.Decode(data)
 	if err != nil && !document.IsSyntaxError(err) {
-		err = fmt.Errorf("%w; to store the file as one key, pass --raw with its name", err)
+		err = fmt.Errorf("%w; to store the file as one key, pass --raw %s", err, cli.ShellQuote(relative))
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", file, err)
@@ -103,12 +112,15 @@ func (t *tree) addFile(file string, names []string) error {
 	return nil
 }
 
-func (t *tree) isRaw(relative, base string) bool {
-	return slices.ContainsFunc(t.raw, func(glob string) bool {
+// matchRaw reports whether --raw selects a file, and notes which globs do.
+func (t *tree) matchRaw(relative, base string) bool {
+	matches := func(glob string) bool {
 		byPath, _ := path.Match(glob, relative) // readTree has checked the glob
 		byName, _ := path.Match(glob, base)
 		return byPath || byName
-	})
+	}
+	t.unmatched = slices.DeleteFunc(t.unmatched, matches)
+	return slices.ContainsFunc(t.raw, matches)
 }
 
 // addEntry adds an entry under the names of a path. Its key is empty if it is a whole file. A dot in

@@ -39,16 +39,36 @@ func TestPathsBecomePrefixes(t *testing.T) {
 		filepath.Join(dir, "env/prod.yaml"):   "app.port=80 json plain; app.zip=01234 string plain",
 		filepath.Join(dir, "nginx/site.conf"): "app.site.conf=listen 80; string 1",
 	} {
-		entries, err := readTree(t.Context(), from, "app", []string{"raw.*", "other/*"})
+		files, err := readTree(t.Context(), from, "app", []string{"raw.*", "other/*"})
+		if err != nil {
+			t.Fatal(err)
+		}
 		var got []string
-		for _, key := range slices.Sorted(maps.Keys(entries)) {
-			e := entries[key]
+		for _, key := range slices.Sorted(maps.Keys(files.entries)) {
+			e := files.entries[key]
 			got = append(got, fmt.Sprintf("%s=%s %v %v", key, e.Value, e.Type, e.Spelling))
 		}
-		if text := strings.Join(got, "; "); err != nil || text != want {
-			t.Errorf("%s gives %s, %v\nwant %s", from, text, err, want)
+		if text := strings.Join(got, "; "); text != want {
+			t.Errorf("%s gives %s\nwant %s", from, text, want)
 		}
 	}
+}
+
+func TestDeployOfAnExportedDirectoryKeepsItsKeys(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term := terminal{t, []string{"-s", n.NATSURL()}}
+	for _, key := range []string{"app..htpasswd", "app.db:5432", "app.site.conf", "app.web.json"} {
+		clitest.Put(t, n, key, "v")
+	}
+	before, dir := values(t, n), t.TempDir()+"/"
+	term.run(cli.OK, "export", "app.>", dir)
+	out := term.run(cli.OK, "deploy", dir, "--prefix=app", "--raw=*.json", "--raw=*.conf", "--raw=config/web.json")
+	term.want(out, `--raw config/web.json matches no file`)
+	if strings.Count(out, "matches no file") != 1 {
+		t.Errorf("a glob that matches is named:\n%s", out)
+	}
+	wantValues(t, n, before)
 }
 
 func TestDeployRejectsABadTreeWhole(t *testing.T) {
@@ -63,7 +83,8 @@ func TestDeployRejectsABadTreeWhole(t *testing.T) {
 	for dir, want := range map[string]string{
 		writeTree(t, "a.yaml", "k: 1", "z.yaml", "a: 1\nb: ["):                      `z.yaml: .*line \d`,
 		writeTree(t, "env/prod.yaml", "a: 1\nb: 1", "env.yaml", "\n\nprod: {b: 1}"): `env.yaml, line 3: app.env.prod.b is also set by \S+prod.yaml, line 2;`,
-		writeTree(t, "hosts.json", "[1]"):                                           `hosts.json: .*pass --raw`,
+		writeTree(t, "hosts.json", "[1]"):                                           `hosts.json: .*pass --raw hosts.json;`,
+		writeTree(t, "a.yaml", "k: 1", "logo.png", strings.Repeat("v", 2<<20)):      `logo.png: the value of app.logo.png is 2097152 bytes`,
 		writeTree(t, ".hidden", "x", "empty.yaml", ""):                              `contains no keys`,
 		loop:                           `self links to a directory that contains it`,
 		filepath.Join(loop, "missing"): `missing`,
