@@ -7,18 +7,22 @@ import (
 	"path/filepath"
 
 	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/clusterid"
 )
 
 // claim makes one running sync the writer of a target, so that two cannot undo each other's files
 // forever. It is a lock on a side file, which therefore ends with its process. A nil claim, that of
 // --once, neither takes the lock nor yields to it.
 type claim struct {
-	source string // what this process renders, such as its patterns and template
+	arguments string // that decide the content, such as the patterns and the template
+	source    string // what this process renders: the arguments, and the cluster if it is known
 
 	file *os.File // locked; nil unless this process is the writer
 	dir  string
 	name string
 }
+
+func newClaim(arguments string) *claim { return &claim{arguments: arguments, source: arguments} }
 
 const maxSourceBytes = 64 << 10
 
@@ -27,6 +31,25 @@ type rivalError struct{ path, source string }
 
 func (e rivalError) Error() string {
 	return fmt.Sprintf("another watchcast sync (%s) writes %s; stop one of them, or give each its own target", e.source, e.path)
+}
+
+// isTwin reports whether a rival writes the same content, as in an overlapping restart.
+func (c *claim) isTwin(rival *rivalError) bool { return rival.source == c.source }
+
+// setCluster records where the keys come from. Call it just before take, which writes the side file
+// again if that has changed.
+func (c *claim) setCluster(id string) {
+	if c == nil {
+		return
+	}
+	source := c.arguments
+	if id != "" {
+		source += ", from cluster " + clusterid.At(0, id).Cluster
+	}
+	if source != c.source {
+		c.release()
+		c.source = source
+	}
 }
 
 // take makes this process the writer of file, or of dir if file is empty. If another one is, it

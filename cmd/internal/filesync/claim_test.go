@@ -24,7 +24,7 @@ func TestSecondSyncOfAFileYields(t *testing.T) {
 	blue := startSync(t, n.NATSURL(), "blue.>", file, "--report", "blue-status")
 	(&repairTest{Command: blue, node: n}).awaitReportUnder(t, "blue-status", "1 of 1")
 	green := &repairTest{Command: startSync(t, n.NATSURL(), "green.>", file, "--report", "status"), node: n}
-	green.awaitReport(t, "another watchcast sync (blue.>) writes")
+	green.awaitReport(t, "another watchcast sync (blue.>, from cluster "+n.ClusterID()[:8]+") writes")
 	if !holds("db1")() || strings.Contains(green.Stderr.String(), "written") {
 		t.Fatalf("the second sync wrote the file: %s", green.Stderr)
 	}
@@ -52,6 +52,31 @@ func TestTwinSyncsShareAFile(t *testing.T) {
 	second.AwaitStderr("written")
 	second.Stop()
 	first.Stop()
+}
+
+func TestSyncFromAnotherClusterIsNoTwin(t *testing.T) {
+	t.Parallel()
+	production, staging, file := clitest.StartNode(t), clitest.StartNode(t), filepath.Join(t.TempDir(), "app.env")
+	clitest.Put(t, production, "app.db", "production")
+	clitest.Put(t, staging, "app.db", "staging")
+	first := startSync(t, production.NATSURL(), "app.>", file)
+	first.AwaitStderr("written")
+	second := startSync(t, staging.NATSURL(), "app.>", file)
+	second.AwaitStderr("another watchcast sync")
+	if strings.Contains(second.Stderr.String(), "written") {
+		t.Errorf("the second sync wrote the file: %s", second.Stderr)
+	}
+	second.Stop()
+	first.Stop()
+}
+
+func TestTemplatesOfOneNameAreDifferentSources(t *testing.T) {
+	f := &syncFlags{Template: "app.tmpl"}
+	first := f.source()
+	t.Chdir(t.TempDir())
+	if f.source() == first {
+		t.Errorf("the source is %q in both directories", first)
+	}
 }
 
 // The list in a directory accepts the same layers in another order.
