@@ -64,6 +64,27 @@ func TestEditKeepsOrSetsTheType(t *testing.T) {
 	awaitType(t, ctx, "")
 }
 
+// TestOverwriteKeepsTheirType: unless the user has chosen one.
+func TestOverwriteKeepsTheirType(t *testing.T) {
+	n, ctx := open(t)
+	c := clientOf(t, n)
+	for key, edit := range map[string]struct {
+		choice string
+		want   form.Type
+	}{"a.kept": {"", form.String}, "a.chosen": {"json", form.JSON}} {
+		putBy(t, n, key, "1", "ann")
+		opens(t, ctx, key, "1")
+		fill(t, ctx, "#value", "8081")
+		fill(t, ctx, "#type", edit.choice)
+		importInParts(t, n, []nats.Operation{{Key: key, Value: []byte("2"), Form: form.Form{Type: form.String}}})
+		awaitText(t, ctx, "#theirs-facts", fmt.Sprintf("at revision %d,", n.Revision()))
+		next := n.Revision() + 1
+		do(t, ctx, click("#put"))
+		answers(t, ctx, fmt.Sprintf("Saved at revision %d.", next))
+		wantForm(t, c, key, "8081", form.Form{Type: edit.want})
+	}
+}
+
 // TestUndoRestoresTheForm: exactly, also if the version had none, and if only the form has changed.
 func TestUndoRestoresTheForm(t *testing.T) {
 	n, ctx := open(t)

@@ -185,6 +185,10 @@ function compare() {
   $("theirs").hidden = !theirs;
   if (!theirs) return;
   const exists = theirs.revision > 0;
+  if (exists && $("type").value === entry.type) { // the user has not chosen one, so an overwrite keeps their type
+    entry = { ...entry, type: theirs.type };
+    $("type").value = theirs.type;
+  }
   $("theirs-title").textContent = exists ? "Someone else changed this key" : "Someone else deleted this key, or it expired";
   $("theirs-facts").textContent = exists ? `at revision ${theirs.revision}, ${ago(theirs.time)}${theirs.type && ", with the type " + theirs.type}` : "";
   $("theirs-value").hidden = !exists;
