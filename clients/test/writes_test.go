@@ -459,13 +459,15 @@ func TestHoldLeavesAPermanentKey(t *testing.T) {
 	})
 }
 
-// keepTTL: a put can keep the deadline of its key, and leaves any other key permanent.
+// keepTTL: a put can keep the deadline of its key, and leaves a permanent key so, but creates none.
 func keepTTL(t *testing.T, _ cluster, drivers []*driver) {
 	for _, d := range drivers[1:] { // package nats tests the Go client
 		for _, how := range []string{"put", "batch"} {
 			session, permanent := d.key("session."+how), d.key("permanent."+how)
 			d.do("put", session, "old", longTTL)
-			for _, key := range []string{session, permanent, permanent} {
+			d.fails("NotFound", "keep", permanent, "new", how)
+			d.do("put", permanent, "old")
+			for _, key := range []string{session, permanent} {
 				d.do("keep", key, "new", how)
 				if e := result[entry](d, "get", key); e.Value != "new" || (e.TTL > 0) != (key == session) || e.TTL > longTTL+1 {
 					t.Errorf("%s: after a %s that keeps the TTL, the key is %+v", d.language, how, e)
