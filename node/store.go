@@ -24,14 +24,16 @@ type store struct {
 	estimatesTTL bool // reports TTLs without a term, from the time of the last applied command
 }
 
-func (s store) Propose(w service.Write) service.Pending {
+func (s store) Propose(w service.Write, started func(service.Pending, error)) {
 	c := commandFor(w)
 	if err := s.term.proposer.SetWindow(&c, w.Window); err != nil {
-		// The client retries immediately, so the reply must not wait behind the writes in flight.
-		return service.Delayed(func() (uint64, error) { return 0, errs.ToProtocol(err) })
+		started(nil, errs.ToProtocol(err))
+		return
 	}
-	return s.term.proposer.Start(c, w.AwaitRoom)
+	s.term.proposer.Start(w.Sender, c, started)
 }
+
+func (s store) Publishes() (waiting, many bool) { return s.term.proposer.Publishes() }
 
 // Apply needs no term, because it waits for a leader. A follower returns [kvapi.ErrElsewhere].
 func (s store) Apply(ctx context.Context, w service.Write) (uint64, error) {
@@ -43,7 +45,7 @@ func (s store) Apply(ctx context.Context, w service.Write) (uint64, error) {
 	if err := t.proposer.SetWindow(&c, w.Window); err != nil {
 		return 0, errs.ToProtocol(err)
 	}
-	revision, err := t.proposer.Write(ctx, c)
+	revision, err := t.proposer.Write(ctx, w.Sender, c)
 	if errors.Is(err, fsm.ErrRequestReused) {
 		return 0, errors.Join(errs.ToProtocol(err), kvapi.ErrReused)
 	}

@@ -58,8 +58,8 @@ func TestLargestEntries(t *testing.T) {
 	errstest.OneLine(t, err, fsm.ErrValueTooLarge, fmt.Sprint(raftstore.MaxCommandBytes+1), fmt.Sprint(raftstore.MaxCommandBytes), "send several")
 	ops[0].Value = ops[0].Value[1:] // exactly the limit, without a request id
 	var codedWrite *nats.Error
-	if _, err := (store{node: n, term: e}).Propose(service.Write{Batch: ops, RequestID: id}).Wait(); !errors.As(err, &codedWrite) || codedWrite.Code != nats.CodeTooLarge {
-		t.Errorf("a batch over NATS that exceeds the limit with its request ID: %v; want code %d", err, nats.CodeTooLarge)
+	if _, err := (store{node: n, term: e}).Apply(t.Context(), service.Write{Batch: ops, RequestID: id}); !errors.As(err, &codedWrite) || codedWrite.Code != nats.CodeTooLarge {
+		t.Errorf("a client's batch that exceeds the limit with its request ID: %v; want code %d", err, nats.CodeTooLarge)
 	}
 	if keys := n.Status().Keys; keys != 0 {
 		t.Errorf("the rejected batches wrote %d keys; want none", keys)
@@ -67,7 +67,7 @@ func TestLargestEntries(t *testing.T) {
 	if !longtest.On() {
 		return
 	}
-	all, err := store{node: n, term: e}.Propose(service.Write{Batch: ops}).Wait()
+	all, err := store{node: n, term: e}.Apply(t.Context(), service.Write{Batch: ops})
 	if err != nil {
 		t.Fatalf("the largest batch: %v", err)
 	}

@@ -99,9 +99,9 @@ func changes(next func() (entry, bool)) func() (protocol.Change, bool) {
 
 // The remaining methods are unsupported.
 
-func (store) Propose(service.Write) service.Pending {
-	return service.Delayed(func() (uint64, error) { return 0, errWrite })
-}
+func (store) Propose(_ service.Write, started func(service.Pending, error)) { started(nil, errWrite) }
+
+func (store) Publishes() (waiting, many bool) { return false, false }
 
 func (store) Apply(context.Context, service.Write) (uint64, error) { return 0, errWrite }
 

@@ -14,14 +14,8 @@ import (
 
 // Limits of a [Service].
 const (
-	MaxWrites = 4096 // writes in flight that await a reply; further ones get CodeBusy
-	MaxReads  = 4096 // the same for reads
-
-	// Renewals may exceed MaxWrites by this reserve, so that a flood of puts cannot make a lock
-	// expire. Retries are rejected once only this many slots remain.
-	reserve = MaxWrites / 4
-
-	writers = 16 // upper bound for the goroutines that propose: one for each endpoint that writes
+	MaxWrites = 8192 // writes in progress; see [Store.Propose]
+	MaxReads  = 4096 // reads in progress; further ones get CodeBusy
 )
 
 // Service serves requests while its node is the leader. A node starts a new Service in each term
@@ -29,17 +23,18 @@ const (
 // an old leader is gone could choose it, and the request would be lost.
 //
 // Handlers run on the goroutine of their subscription, so requests from one client to one endpoint
-// reach the store in order. Handlers wait only if there is no room for a write without a reply
-// subject. One goroutine waits for the results of writes and replies. Another serves reads, with
-// one leadership check for all that have arrived. Each list is sent by its own goroutine.
+// reach the store in order. No handler waits, because a subscription carries everybody's requests.
+// One goroutine waits for the results of writes and replies. Another serves reads, with one
+// leadership check for all that have arrived. Each list is sent by its own goroutine.
 type Service struct {
 	responder
 	storesForms func() bool // may be nil
 	changed     func(reply string, changes []protocol.Operation, revision uint64)
-	writes      chan write
-	ordered     atomic.Int64 // writes in flight that await a reply, and pass through the channel
-	delayed     atomic.Int64 // those that reply from their own goroutine, so that they hold up no other reply
-	unawaited   *unawaited
+	flooded     func() // may be nil
+	arrivals    arrivals
+	dropped     *atomic.Int64
+	unstarted   sync.WaitGroup // writes that wait for their turn
+	writes      chan *write
 	reads       chan read
 	histories   atomic.Int64 // history requests that wait for a turn
 	cancel      context.CancelFunc
@@ -72,15 +67,16 @@ func Start(store Store, o Options) (*Service, error) {
 	s := &Service{
 		responder: r,
 		changed:   o.Changed,
-		writes:    make(chan write, 2*MaxWrites+reserve+writers), // awaited and unawaited ones, so no send blocks
-		unawaited: newUnawaited(&r, cmp.Or(o.DroppedWrites, new(atomic.Int64)), ctx.Done()),
+		flooded:   o.Flooded,
+		dropped:   cmp.Or(o.DroppedWrites, new(atomic.Int64)),
+		writes:    make(chan *write, MaxWrites),
 		reads:     make(chan read, MaxReads),
 		cancel:    cancel,
 	}
 	s.clock, s.storesForms = &clock{store: store}, o.StoresForms
-	s.failed = s.unawaited.noteFailure
+	s.failed = s.noteFailure
 	s.listings = newListings(&s.responder, o)
-	s.wg.Go(func() { s.replyToWrites(ctx) })
+	s.wg.Go(s.replyToWrites)
 	s.wg.Go(func() { s.serveReads(ctx) })
 	if err := s.subscribe(); err != nil {
 		s.Stop()
@@ -117,14 +113,19 @@ func (s *Service) subscribe() error {
 	return s.conn.Flush()
 }
 
-// Stop ends the service and waits for its goroutines. Writes that were already proposed get
-// their results, for which Stop waits. All other requests get CodeUnavailable.
+// Stop ends the service and waits for its goroutines. Writes that the store already has get their
+// results, for which Stop waits. All other requests get CodeUnavailable.
 func (s *Service) Stop() {
 	s.unsubscribe()
 	s.mu.Lock()
+	first := !s.stopped
 	s.stopped = true
 	s.mu.Unlock()
 	s.cancel()
+	if first {
+		s.unstarted.Wait()
+		close(s.writes)
+	}
 	s.wg.Wait()
 	s.listings.dropKept()
 }

@@ -14,10 +14,15 @@ import (
 // Any goroutine may call its methods. Reads return the local state, as it is at the time of the
 // call. Errors should be of type [*protocol.Error]; any other error is reported as CodeInternal.
 type Store interface {
-	// Propose starts a write, and returns without waiting for its result. Writes take effect in the
-	// order of the calls.
-	Propose(w Write) Pending
-	// Apply is Propose for a caller that can block: it waits for room, and then for the result.
+	// Propose starts a write, now or in its sender's turn, and does not wait for either. It calls
+	// started once, possibly from another goroutine, with the write in progress or the reason that it
+	// was rejected. A sender's writes take effect in the order of the calls, and so do those to one
+	// key. At most [MaxWrites] are in progress, apart from those of type [Delayed] and [Retry].
+	Propose(w Write, started func(Pending, error))
+	// Publishes reports whether any writes of [Publishers] wait for their turn, and whether so many
+	// do that their senders should slow down.
+	Publishes() (waiting, many bool)
+	// Apply is Propose for a caller that can block: it waits for its turn, and then for the result.
 	Apply(ctx context.Context, w Write) (revision uint64, err error)
 	// CheckWritable returns an error if the store rejects every write.
 	CheckWritable() error
@@ -76,35 +81,34 @@ type Write struct {
 	// Window limits when the write may take effect. Outside it, the result is a
 	// [*protocol.LateError]. A store without a clock ignores it.
 	Window protocol.Window
-	// AwaitRoom makes Propose block until the store has the memory for the write. Otherwise such a
-	// write fails with CodeBusy.
-	AwaitRoom bool
+	// Sender identifies who sent the write. Senders take turns.
+	Sender string
 }
+
+// Publishers is the one sender of all NATS writes without a reply subject.
+const Publishers = "publishers"
 
 // Pending is a write in progress.
 type Pending interface {
-	// Wait blocks until the write has taken effect or failed, and returns its revision.
+	// Wait blocks until the write has taken effect or failed, and returns its revision. It must be
+	// called once.
 	Wait() (revision uint64, err error)
-	// IsDelayed reports whether the write is not in the order of the others, for example because
-	// only Wait proposes it. The [Service] then calls Wait immediately, in a separate goroutine, and
-	// replies to later writes without waiting for it.
-	IsDelayed() bool
-	// IsRetry reports whether the write shares an earlier attempt. The store counts only the values
-	// of that attempt toward its memory, so the service drops those of the retry.
-	IsRetry() bool
 }
 
-// Delayed is a [Pending] whose Wait calls the function.
+// Delayed is a [Pending] write that is not in the order of the others, for example because only
+// Wait proposes it. The [Service] calls Wait immediately, in a separate goroutine, and replies to
+// later writes without waiting for it.
 type Delayed func() (revision uint64, err error)
 
 // Wait implements [Pending].
 func (d Delayed) Wait() (uint64, error) { return d() }
 
-// IsDelayed implements [Pending].
-func (Delayed) IsDelayed() bool { return true }
+// Retry is like [Delayed], for a write that shares an earlier attempt. The store counts only the
+// values of that attempt toward its memory, so the service drops those of the retry.
+type Retry func() (revision uint64, err error)
 
-// IsRetry implements [Pending].
-func (Delayed) IsRetry() bool { return false }
+// Wait implements [Pending].
+func (r Retry) Wait() (uint64, error) { return r() }
 
 // Listing is a read of many keys, which is consumed entry by entry. It may keep a state in memory
 // for as long as it is referenced.

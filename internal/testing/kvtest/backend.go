@@ -54,21 +54,24 @@ func (p mapPending) Wait() (uint64, error) {
 	return p.revision, p.err
 }
 
-func (mapPending) IsDelayed() bool { return false }
+// Propose starts the write at once.
+func (b *Backend) Propose(w service.Write, started func(service.Pending, error)) {
+	started(b.start(w), nil)
+}
 
-func (mapPending) IsRetry() bool { return false }
-
-// Propose calls Write or Batch.
-func (b *Backend) Propose(w service.Write) service.Pending {
+func (b *Backend) start(w service.Write) service.Pending {
 	if w.Batch != nil {
 		return b.Batch(w.Batch, w.RequestID)
 	}
 	return b.Write(w.Operation, w.RequestID)
 }
 
-// Apply waits for the result of Propose.
+// Publishes reports that none is waiting.
+func (b *Backend) Publishes() (waiting, many bool) { return false, false }
+
+// Apply starts the write, and waits for its result.
 func (b *Backend) Apply(_ context.Context, w service.Write) (uint64, error) {
-	return b.Propose(w).Wait()
+	return b.start(w).Wait()
 }
 
 // CheckWritable returns nil.

@@ -22,9 +22,8 @@ func New(limit int64) *Budget {
 	return &Budget{limit: limit, turn: make(chan struct{}, 1), freed: make(chan struct{}, 1)}
 }
 
-// TryTake takes n bytes if they fit now, and 0 always does. It may overtake callers of
-// [Budget.Take], which would otherwise shut out everyone who cannot wait.
-func (b *Budget) TryTake(n int64) bool {
+// tryTake takes n bytes if they fit now, and 0 always does.
+func (b *Budget) tryTake(n int64) bool {
 	for n > 0 {
 		used := b.used.Load()
 		if used > 0 && used+n > b.limit {
@@ -44,7 +43,7 @@ func (b *Budget) Take(ctx context.Context, n int64) bool {
 	}
 	defer func() { <-b.turn }()
 	for ctx.Err() == nil {
-		if b.TryTake(n) {
+		if b.tryTake(n) {
 			return true
 		}
 		select {

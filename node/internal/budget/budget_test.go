@@ -13,8 +13,8 @@ func TestTryTake(t *testing.T) {
 		want          bool
 	}{{0, 50, true}, {0, 1, false}, {0, 0, true}, {44, 4, true}, {0, 1, false}, {10, 10, true}} {
 		b.Release(step.release)
-		if used := b.Used(); b.TryTake(step.take) != step.want {
-			t.Errorf("with %d of 10 bytes used, TryTake(%d) = %v", used, step.take, !step.want)
+		if used := b.Used(); b.tryTake(step.take) != step.want {
+			t.Errorf("with %d of 10 bytes used, tryTake(%d) = %v", used, step.take, !step.want)
 		}
 	}
 }
@@ -24,7 +24,7 @@ func TestTryTake(t *testing.T) {
 func TestWaitersAreServedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := New(10)
-		b.TryTake(8)
+		b.tryTake(8)
 		impatient, giveUp := context.WithCancel(t.Context())
 		for _, w := range []struct {
 			ctx context.Context

@@ -6,12 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptrace"
+	"net/url"
 
 	"github.com/watchcast/watchcast/internal/kverr"
 	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/stall"
+	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
 // Forward sends a request to the leader and returns its response. It fails if there is no leader,
@@ -23,6 +26,21 @@ const requestIDHeader = "Idempotency-Key"
 
 // unappliedHeader marks a 421 whose request has had no effect.
 const unappliedHeader = "Watchcast-Unapplied"
+
+// senderHeader tells the leader who sent a write. It is ignored in requests from clients.
+const senderHeader = "Watchcast-Sender"
+
+// senderOf returns the [service.Write.Sender] of a request: its user, or else its client's host.
+func (h *Handler) senderOf(r *http.Request) string {
+	if user := rights.Of(r.Context()); user != nil && user.Name != "" {
+		return "user " + url.PathEscape(user.Name)
+	}
+	if sender := r.Header.Get(senderHeader); sender != "" && h.forward == nil {
+		return sender
+	}
+	host, _, _ := net.SplitHostPort(r.RemoteAddr)
+	return "host " + host
+}
 
 // relayedHeaders are the headers that a follower copies from the leader's response.
 var relayedHeaders = []string{
@@ -87,6 +105,7 @@ func (h *Handler) forwardToLeader(ctx context.Context, w http.ResponseWriter, r 
 		request.Header.Del(name)
 	}
 	h.forwardAuthor(r, request.Header)
+	request.Header.Set(senderHeader, h.senderOf(r))
 	if requestID != "" {
 		request.Header.Set(requestIDHeader, requestID)
 	}

@@ -123,9 +123,8 @@ func TestClockNeverGoesBackWithinAnEra(t *testing.T) {
 // TestWriteExpiresWhileItWaitsForRoom: the leader has accepted its window by then.
 func TestWriteExpiresWhileItWaitsForRoom(t *testing.T) {
 	withLeader(t, func(t *testing.T, l *leader) {
-		l.o.Memory.Overdraw(testMemory)
-		time.AfterFunc(2*time.Second, func() { l.o.Memory.Release(testMemory) })
-		wantError(t, "the put", l.write(l.within(time.Second, putOf("k", testMemory))), writewindow.ErrLate)
+		time.AfterFunc(2*time.Second, l.fill("caller"))
+		wantError(t, "the put", l.write(l.within(time.Second, putOf("k", largeValue))), writewindow.ErrLate)
 	})
 }
 
@@ -151,7 +150,9 @@ func TestCanceledWriteStaysAheadOfLaterOnes(t *testing.T) {
 	withStalledLeader(t, func(t *testing.T, l *leader) {
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
-		l.wantEntries(1, func() { wantError(t, "the canceled put", errorOf(l.Write(ctx, putOf("k", 1))), errs.ErrUnknownOutcome) })
+		l.wantEntries(1, func() {
+			wantError(t, "the canceled put", errorOf(l.Write(ctx, "caller", putOf("k", 1))), errs.ErrUnknownOutcome)
+		})
 		l.resume()
 		wantError(t, "the later put", l.write(putOf("k", 2)), nil)
 

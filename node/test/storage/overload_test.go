@@ -15,6 +15,7 @@ import (
 	"time"
 
 	natsgo "github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/protocol"
@@ -26,7 +27,7 @@ import (
 
 var megabyte = bytes.Repeat([]byte("v"), 1_000_000)
 
-// roomForTwo leaves a node memory for two values of a megabyte in flight, and as many HTTP bodies.
+// roomForTwo leaves a node memory for two values of a megabyte that wait for their turn, and as many HTTP bodies.
 func roomForTwo(c *node.Config) {
 	clustertest.Tuning(c).Memory = 16 << 20
 	c.MaxDataBytes, c.MaxLogBytes = 64<<20, 64<<20
@@ -44,14 +45,19 @@ func hangDisk(t *testing.T, n *node.Node) (resume func()) {
 
 // sender sends NATS requests without waiting for their replies.
 type sender struct {
-	t    *testing.T
-	conn *natsgo.Conn
+	t     *testing.T
+	conn  *natsgo.Conn
+	inbox string
+}
+
+func newSender(t *testing.T, n *node.Node) sender {
+	return sender{t, clustertest.Connect(t, n.NATSURL()), natsgo.NewInbox()}
 }
 
 // send returns a function that waits for the reply.
 func (s sender) send(subject string, value []byte, header natsgo.Header) (reply func() (uint64, error)) {
 	s.t.Helper()
-	replies, err := s.conn.SubscribeSync(natsgo.NewInbox())
+	replies, err := s.conn.SubscribeSync(s.inbox + "." + nuid.Next())
 	if err == nil {
 		err = s.conn.PublishMsg(&natsgo.Msg{Subject: subject, Reply: replies.Subject, Header: header, Data: value})
 	}
@@ -73,16 +79,19 @@ func (s sender) send(subject string, value []byte, header natsgo.Header) (reply 
 
 func withID(id string) natsgo.Header { return natsgo.Header{protocol.HeaderRequestID: {id}} }
 
-func awaitInFlight(t *testing.T, n *node.Node, writes, bodies int) {
+// awaitHeld waits until a node has these numbers of writes waiting for their turn, and of megabytes
+// in flight and in HTTP bodies.
+func awaitHeld(t *testing.T, n *node.Node, waiting, inFlight, bodies int) {
 	t.Helper()
 	parts := clustertest.Inside(n)
-	wait.Eventually(t, fmt.Sprintf("%s counts %d large writes and %d bodies", n.ID(), writes, bodies), func() bool {
-		return parts.Writes.Used() == int64(writes*len(megabyte)) && parts.Bodies.Used() == int64(bodies*len(megabyte))
+	wait.Eventually(t, fmt.Sprintf("%s has %d writes waiting, %d MB in flight and %d bodies", n.ID(), waiting, inFlight, bodies), func() bool {
+		queued, weight := parts.Writes()
+		return queued == waiting && int(weight)/len(megabyte) == inFlight && (weight > 0) == (inFlight > 0) && parts.Bodies.Used() == int64(bodies*len(megabyte))
 	})
 }
 
-// TestLargeWritesAreBoundedByMemory: behind a hung disk, the excess gets 429 over NATS without
-// waiting for the disk, and otherwise waits. Small writes and renewals are still accepted.
+// TestLargeWritesAreBoundedByMemory: behind a hung disk, a sender's excess gets 429 over NATS without
+// waiting for the disk. The writes of others are still accepted.
 func TestLargeWritesAreBoundedByMemory(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Single(t)
@@ -91,56 +100,26 @@ func TestLargeWritesAreBoundedByMemory(t *testing.T) {
 	if _, err := n.Put(wait.Bounded(t), "held", nil, node.TTL(time.Hour)); err != nil {
 		t.Fatal(err)
 	}
-	s, resume := sender{t, clustertest.Connect(t, n.NATSURL())}, hangDisk(t, n)
-	accepted := []func() (uint64, error){s.send("kv.put.a", megabyte, nil), s.send("kv.put.b", megabyte, nil)}
-	awaitInFlight(t, n, 2, 0)
-	accepted = append(accepted, s.send("kv.put.rest", make([]byte, 2<<20-2*len(megabyte)), nil)) // fills the share exactly
-	accepted = append(accepted, s.send("kv.put.small", make([]byte, 4<<10), nil), s.send("kv.renew.held", nil, natsgo.Header{protocol.HeaderTTL: {"1h"}}))
+	s, other, resume := newSender(t, n), newSender(t, n), hangDisk(t, n)
+	var accepted []func() (uint64, error)
+	for i := range 10 {
+		accepted = append(accepted, s.send(fmt.Sprint("kv.put.", i), megabyte, nil))
+	}
+	awaitHeld(t, n, 1, 9, 0)
 	_, err := s.send("kv.put.c", megabyte, nil)()
-	clustertest.WantCode(t, "a third large put", err, nats.CodeBusy)
-	_, err = s.send("kv.batch", fmt.Appendf(nil, `[{"op":"put","key":"c","value":"%s"}]`, megabyte[:500_000]), nil)()
+	clustertest.WantCode(t, "one more large put", err, nats.CodeBusy)
+	_, err = s.send("kv.batch", fmt.Appendf(nil, `[{"op":"put","key":"c","value":"%s"}]`, megabyte), nil)()
 	clustertest.WantCode(t, "a large batch", err, nats.CodeBusy)
 
-	client, waited := clientOf(t, n), make(chan error, 2)
-	go func() { _, err := n.Put(wait.Bounded(t), "in-process", megabyte); waited <- err }()
-	go func() { _, err := client.Put(wait.Bounded(t), "go-client", megabyte); waited <- err }()
+	accepted = append(accepted, other.send("kv.put.other", megabyte, nil), s.send("kv.renew.held", nil, natsgo.Header{protocol.HeaderTTL: {"1h"}}))
+	awaitHeld(t, n, 1, 10, 0)
 	resume()
 	for i, reply := range accepted {
 		if _, err := reply(); err != nil {
 			t.Errorf("write %d: %v; want it accepted", i, err)
 		}
 	}
-	if err := errors.Join(<-waited, <-waited); err != nil {
-		t.Errorf("a caller that can wait or retry failed: %v", err)
-	}
-	awaitInFlight(t, n, 0, 0)
-}
-
-// TestPutWithoutReplyIsNotRejected: its publisher would not see a 429, so it waits, and keeps its
-// place.
-func TestPutWithoutReplyIsNotRejected(t *testing.T) {
-	t.Parallel()
-	c := clustertest.Single(t)
-	roomForTwo(&c)
-	n := clustertest.StartReady(t, c)
-	before := clustertest.Put(t, n, "k", "")
-	s, resume := sender{t, clustertest.Connect(t, n.NATSURL())}, hangDisk(t, n)
-	for range 5 {
-		if err := s.conn.Publish("kv.put.k", megabyte); err != nil {
-			t.Fatal(err)
-		}
-	}
-	last := s.send("kv.put.k", nil, nil)
-	if err := s.conn.FlushTimeout(wait.Timeout); err != nil {
-		t.Fatal(err)
-	}
-	_, err := s.send("kv.batch", nil, nil)() // on another subscription; once it is rejected, the node has received the puts
-	clustertest.WantCode(t, "an empty batch", err, nats.CodeBadRequest)
-	awaitInFlight(t, n, 2, 0)
-	resume()
-	if revision, err := last(); err != nil || revision != before+6 {
-		t.Errorf("the put after 5 without a reply got revision %d, %v; want %d", revision, err, before+6)
-	}
+	awaitHeld(t, n, 0, 0, 0)
 }
 
 // TestRetrySharesItsAttempt: retries over NATS and HTTP get the first attempt's revision, and take
@@ -151,14 +130,13 @@ func TestRetrySharesItsAttempt(t *testing.T) {
 	roomForTwo(&c)
 	n := clustertest.StartReady(t, c)
 	before := clustertest.Put(t, n, "k", "")
-	s, resume := sender{t, clustertest.Connect(t, n.NATSURL())}, hangDisk(t, n)
+	s, resume := newSender(t, n), hangDisk(t, n)
 	var replies []func() (uint64, error)
 	for range 5 {
 		replies = append(replies, s.send("kv.put.k", megabyte, withID("one")))
 	}
 	other := s.send("kv.put.k", bytes.ToUpper(megabyte), withID("one"))
-	awaitInFlight(t, n, 2, 0)
-	// Without memory left, this either shares the attempt, or waits until its context ends.
+	awaitHeld(t, n, 0, 2, 0)
 	timed, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if _, err := n.Put(timed, "k", megabyte, node.RequestID("one")); errors.Is(err, node.ErrBusy) {
@@ -196,17 +174,19 @@ func TestMemoryCountersReturnToZero(t *testing.T) {
 		t.Errorf("a malformed batch: %d %s; want 400", got.Code, got.Body)
 	}
 	for _, n := range nodes {
-		awaitInFlight(t, n, 0, 0)
+		awaitHeld(t, n, 0, 0, 0)
 	}
 
 	resume := []func(){hangDisk(t, others[0]), hangDisk(t, others[1])}
-	reply := sender{t, clustertest.Connect(t, leader.NATSURL())}.send("kv.put.k0", megabyte, withID("one"))
+	reply := newSender(t, leader).send("kv.put.k0", megabyte, withID("one"))
+	awaitHeld(t, leader, 0, 1, 0)
 	var abandoned sync.WaitGroup
 	ctx, giveUp := context.WithCancel(t.Context())
-	for range 4 { // one is proposed, one waits for the leader's memory, and two wait to be read
+	for range 4 { // two get as far as the queue, and two wait to be read
 		abandoned.Go(func() { putOver(ctx, http.DefaultClient, leader.HTTPURL()+"/v1/kv/k1") })
 	}
-	awaitInFlight(t, leader, 2, 2)
+	parts := clustertest.Inside(leader)
+	wait.Eventually(t, "two bodies are read", func() bool { return parts.Bodies.Used() == int64(2*len(megabyte)) })
 	giveUp()
 	abandoned.Wait()
 	clustertest.Impersonate(t, others[0]).Depose(leader, clustertest.LastEntry(t, leader).Index)
@@ -217,7 +197,7 @@ func TestMemoryCountersReturnToZero(t *testing.T) {
 		f()
 	}
 	for _, n := range nodes {
-		awaitInFlight(t, n, 0, 0)
+		awaitHeld(t, n, 0, 0, 0)
 	}
 }
 
