@@ -99,13 +99,15 @@ func (w *Watch) reply(revision uint64, changes ...Change) {
 }
 
 // eventMessage returns the message of a put, unless e has another operation. links is its
-// Watch-After header, and then its Watch-Link header after a semicolon. Either may be missing.
+// headers Watch-After, Watch-Link and Watch-Shapes, separated by semicolons. Any may be missing.
 func eventMessage(e fanout.Event, links string) *natsgo.Msg {
 	e.Op = cmp.Or(e.Op, fanout.Put)
 	m := Subjects{}.EncodeEvent(&e)
 	after, link, _ := strings.Cut(links, ";")
 	m.Header.Set(protocol.HeaderAfterRev, after)
+	link, shapes, _ := strings.Cut(link, ";")
 	m.Header.Set(protocol.HeaderLink, link)
+	m.Header.Set(protocol.HeaderShapes, shapes)
 	return m
 }
 

@@ -11,7 +11,8 @@ import (
 // MaxTokens is the length of the longest prefix that has a link.
 const MaxTokens = 4
 
-// Link is the place of an event among the changes under one prefix, or with one ending. The zero Link is unknown.
+// Link is the place of an event among the changes under one prefix, with one ending, or in one
+// group of a [Shape]. The zero Link is unknown.
 type Link struct {
 	// After is below the event's revision, and no key under the prefix has changed between the two.
 	// It may be higher than the last such change.

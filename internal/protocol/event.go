@@ -31,6 +31,9 @@ const (
 	// HeaderAfterRev: for the keys with the same number of tokens and the same last token. It is
 	// omitted along with that header. The two share a header because subscribers pay for each one.
 	HeaderLink = "Watch-Link"
+	// HeaderShapes has such a field for each [chain.Shape] of the key. It is omitted if they add
+	// nothing to HeaderAfterRev.
+	HeaderShapes = "Watch-Shapes"
 
 	// HeaderMsgID is <revision>.<position in the batch>. A change that is published again has the
 	// same ID, so a JetStream stream that captures the events stores the change once.

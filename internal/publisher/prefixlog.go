@@ -15,7 +15,7 @@ const (
 )
 
 // prefixLog remembers when the keys under each prefix last changed, for [chain.Link.After], and
-// likewise the keys with each ending. It must record every event in order, with or without a
+// likewise the keys with each ending or shape. It must record every event in order, with or without a
 // subscriber. Each session has its own, because it may republish events.
 //
 // A revision that is too high is safe, and at worst costs a watch a catch-up. The log therefore
@@ -26,6 +26,7 @@ type prefixLog struct {
 	reset  uint64                       // the store was last restored at or before this revision
 	levels [chain.MaxTokens]prefixLevel // for prefixes of one token, two tokens, and so on
 	ends   prefixLevel                  // by [prefixLog.ending]
+	groups prefixLevel                  // see [chain.Groups]
 }
 
 // prefixLevel holds the revisions of the prefixes of one length in two generations, by hash.
@@ -68,6 +69,9 @@ func (l *prefixLog) record(e *fanout.Event) {
 	l.newest = e.Revision
 	form := fanout.SubjectForm(e.Key)
 	l.ends.record(l.ending(form), e.Revision)
+	for _, group := range chain.Groups(l.seed, form) {
+		l.groups.record(group, e.Revision)
+	}
 	for tokens, prefix := range prefixes(form) {
 		if tokens > 0 {
 			l.levels[tokens-1].record(maphash.String(l.seed, prefix), e.Revision)
@@ -78,6 +82,7 @@ func (l *prefixLog) record(e *fanout.Event) {
 func (l *prefixLog) changeAll(revision uint64) {
 	l.newest, l.reset = revision, revision
 	l.ends = prefixLevel{olderUntil: revision, forgotten: revision}
+	l.groups = l.ends
 	for i := range l.levels {
 		l.levels[i] = l.ends
 	}

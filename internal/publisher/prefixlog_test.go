@@ -241,3 +241,24 @@ func TestEventsLinkToTheirEnding(t *testing.T) {
 		t.Errorf("the bundle is %+v, %v; want %s at the end of its subject", m, err, epoch)
 	}
 }
+
+// TestEventsLinkToTheirGroups: the links pass over keys of other groups, and count the events of a
+// batch in each. An event has them only if they add something.
+func TestEventsLinkToTheirGroups(t *testing.T) {
+	t.Parallel()
+	b, client := interested(t, Options{})
+	events, err := client.SubscribeSync("watch.app.*.eu.>")
+	if err := errors.Join(err, client.Flush()); err != nil {
+		t.Fatal(err)
+	}
+	for _, keys := range [][]string{{"app.a.eu.x"}, {"app.a.eu.y"}, {"app.a.us.x"}, {"app.b.eu.x", "app.b.us.x", "db.b.eu.x"}} {
+		b.commit(keys)
+	}
+	b.ring.Flush()
+	b.run()
+	for _, want := range []string{"", "", "0/1 0 2/1"} {
+		if m, err := events.NextMsgWithContext(b.ctx); err != nil || m.Header.Get(protocol.HeaderShapes) != want {
+			t.Fatalf("the next event is %+v, %v; want the links %q", m, err, want)
+		}
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -36,6 +37,7 @@ type session struct {
 	revision    []*fanout.Event    // the events of the current revision
 	matching    map[string]uint32  // how many of those events are under each key prefix; nil until needed
 	endings     map[uint64]uint32  // the same for each [prefixLog.ending]
+	groups      map[uint64]uint32  // and for each of [chain.Groups]
 }
 
 // alive reports whether the connection on which the session began is still open.
@@ -119,7 +121,8 @@ func (s *session) publishAll(ctx context.Context, events []*fanout.Event) error 
 		for n < len(events) && events[n].Revision == events[0].Revision { // a cursor returns whole revisions
 			n++
 		}
-		s.revision, s.matching, s.endings, events = events[:n], nil, nil, events[n:]
+		s.revision, events = events[:n], events[n:]
+		s.matching, s.endings, s.groups = nil, nil, nil
 		for i, e := range s.revision {
 			if err := s.publish(e); err != nil {
 				return err
@@ -255,16 +258,26 @@ func (s *session) publish(e *fanout.Event) error {
 // addLinks adds the links of an event of the current revision to its header. Form is the subject
 // form of its key.
 func (s *session) addLinks(header nats.Header, e *fanout.Event, form string) {
-	text, after := make([]byte, 0, 160), s.changed.lastChanges(form)
+	text, after := make([]byte, 0, 256), s.changed.lastChanges(form)
+	var byPrefix [chain.MaxTokens + 1]chain.Link
 	for tokens, prefix := range prefixes(form) {
-		text = chain.Link{After: after[tokens], Events: s.countMatching(prefix)}.Append(text, e.BatchSize)
+		byPrefix[tokens] = chain.Link{After: after[tokens], Events: s.countMatching(prefix)}
+		text = byPrefix[tokens].Append(text, e.BatchSize)
 	}
 	split, ending := len(text), s.changed.ending(form)
 	text = append(text, s.p.epoch...)
 	text = chain.Link{After: s.changed.ends.lastChange(ending), Events: max(1, s.endings[ending])}.Append(text, e.BatchSize)
-	both := string(text)
-	values := []string{both[:split], both[split:]}
-	header[protocol.HeaderAfterRev], header[protocol.HeaderLink] = values[:1:1], values[1:]
+	end, tokens, useful := len(text), strings.Count(form, ".")+1, false
+	for shape, group := range chain.Groups(s.changed.seed, form) {
+		l, wider := chain.Link{After: s.changed.groups.lastChange(group), Events: max(1, s.groups[group])}, byPrefix[shape.Prefix(tokens)]
+		text, useful = l.Append(text, e.BatchSize), useful || l.After < wider.After || l.Events < wider.Events
+	}
+	all := string(text)
+	values := []string{all[:split], all[split:end], all[end+1:]}
+	header[protocol.HeaderAfterRev], header[protocol.HeaderLink] = values[:1:1], values[1:2:2]
+	if useful {
+		header[protocol.HeaderShapes] = values[2:]
+	}
 }
 
 // publishLinked publishes an event with its links, or without them if only that fits in a message.
@@ -273,6 +286,7 @@ func (s *session) publishLinked(m *nats.Msg) error {
 	if errors.Is(err, nats.ErrMaxPayload) {
 		delete(m.Header, protocol.HeaderAfterRev)
 		delete(m.Header, protocol.HeaderLink)
+		delete(m.Header, protocol.HeaderShapes)
 		delete(m.Header, protocol.HeaderMaybeRestored) // an event without links proves nothing anyway
 		return s.p.o.Conn.PublishMsg(m)
 	}
@@ -280,16 +294,19 @@ func (s *session) publishLinked(m *nats.Msg) error {
 }
 
 // countMatching returns how many events of the current revision are under the prefix of one of
-// their keys, including any that cannot be published. It also fills in endings.
+// their keys, including any that cannot be published. It also fills in endings and groups.
 func (s *session) countMatching(prefix string) uint32 {
 	if len(s.revision) == 1 {
 		return 1
 	}
 	if s.matching == nil {
-		s.matching, s.endings = make(map[string]uint32), make(map[uint64]uint32)
+		s.matching, s.endings, s.groups = make(map[string]uint32), make(map[uint64]uint32), make(map[uint64]uint32)
 		for _, e := range s.revision {
 			form := fanout.SubjectForm(e.Key)
 			s.endings[s.changed.ending(form)]++
+			for _, group := range chain.Groups(s.changed.seed, form) {
+				s.groups[group]++
+			}
 			for _, prefix := range prefixes(form) {
 				s.matching[prefix]++
 			}
