@@ -3,6 +3,7 @@ package access_test
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"net/http"
 	"strings"
@@ -35,13 +36,17 @@ func clientAs(t *testing.T, n *node.Node, user string) *nats.Client {
 }
 
 func importKeys(t *testing.T, c *nats.Client, keys ...string) (int, error) {
-	return c.Import(wait.Bounded(t), func(yield func(nats.Operation, error) bool) {
+	return c.Import(wait.Bounded(t), putsOf(keys...), nil)
+}
+
+func putsOf(keys ...string) iter.Seq2[nats.Operation, error] {
+	return func(yield func(nats.Operation, error) bool) {
 		for _, key := range keys {
 			if !yield(nats.Operation{Key: key, Value: []byte("imported")}, nil) {
 				return
 			}
 		}
-	}, nil)
+	}
 }
 
 // TestOneLineUser: a user with keys can use the whole client within its prefixes, without options
@@ -195,8 +200,12 @@ func TestWritesStayInScope(t *testing.T) {
 func TestImportWithoutBatchPermission(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithUsers(t, `{user: app, password: p, permissions: {publish: "kv.put.app.>", subscribe: "_INBOX_app.>"}}`)
-	if written, err := importKeys(t, clientAs(t, n, "app"), "app.a", "app.b"); written != 2 || err != nil {
-		t.Errorf("import = %d, %v; want 2 keys written", written, err)
+	c := clientAs(t, n, "app")
+	if written, err := importKeys(t, c, "app.a", "app.b"); written != 0 || !errors.Is(err, nats.ErrRequestForbidden) {
+		t.Errorf("import = %d, %v; want nothing written", written, err)
+	}
+	if written, err := c.Import(wait.Bounded(t), putsOf("app.a", "app.b"), nil, nats.InParts()); written != 2 || err != nil {
+		t.Errorf("import in parts = %d, %v; want 2 keys written", written, err)
 	}
 	clustertest.WantEntry(t, n, "app.b", "imported")
 }
