@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"fmt"
 	"math"
@@ -142,28 +141,14 @@ func (f *fleet) close() {
 // startWriter starts [serveWriter]. It is a separate process, so that it does not wait for the
 // other clients' goroutines.
 func (s *store) startWriter(url, write string) (stop func() (longest time.Duration, err error), err error) {
-	writer, stderr := serverCommand("writer", s.name, url, write), &tail{}
-	writer.Stderr, writer.Env = stderr, append(os.Environ(), caVariable+"="+trustedCA())
-	if _, err := writer.StdinPipe(); err != nil { // see serve
-		return nil, err
-	}
-	stdout, err := writer.StdoutPipe()
-	if err == nil {
-		err = writer.Start()
-	}
-	if err != nil {
-		return nil, err
-	}
-	lines := bufio.NewScanner(stdout)
-	lines.Scan() // if the writer has failed, stop reports that
+	last, err := startHelper("writer", s.name, url, write)
 	return func() (time.Duration, error) {
-		writer.Process.Signal(os.Interrupt)
-		lines.Scan()
-		if err := writer.Wait(); err != nil {
-			return 0, fmt.Errorf("the writer failed (%w); its last output was %q", err, stderr)
+		line, err := last()
+		if err != nil {
+			return 0, err
 		}
-		return time.ParseDuration(lines.Text())
-	}, nil
+		return time.ParseDuration(line)
+	}, err
 }
 
 // serveWriter writes every 10 ms until it is interrupted. Its arguments are the name of a store, a

@@ -36,6 +36,7 @@ var measures = append([]*measure{
 	rollout,
 	deploy,
 	largeBatch,
+	floods,
 	wildcards,
 	millionKeys,
 	growth,

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"flag"
 	"fmt"
 	"io"
@@ -39,8 +40,8 @@ var programs = map[string]func(args []string) int{
 	},
 }
 
-// The writer refers to the stores, whose servers refer to programs.
-func init() { programs["writer"] = serveWriter }
+// These refer to the stores, whose servers refer to programs.
+func init() { programs["writer"], programs["flood"] = serveWriter, serveFlood }
 
 // startNATSServer starts a NATS server in this process, with the arguments of its program.
 func startNATSServer(args []string) (*server.Server, error) {
@@ -113,4 +114,31 @@ func serverCommand(program string, args ...string) *exec.Cmd {
 func withTimerSlack(path string, args ...string) *exec.Cmd {
 	const script = `echo 1000000 >/proc/self/timerslack_ns && exec "$0" "$@"`
 	return exec.Command("sh", append([]string{"-c", script, path}, args...)...)
+}
+
+// startHelper starts one of [programs] that prints a line when it is ready, and another when it is
+// interrupted. stop interrupts it, and returns the second line.
+func startHelper(program string, args ...string) (stop func() (string, error), err error) {
+	helper, stderr := serverCommand(program, args...), &tail{}
+	helper.Stderr, helper.Env = stderr, append(os.Environ(), caVariable+"="+trustedCA())
+	if _, err := helper.StdinPipe(); err != nil { // see serve
+		return nil, err
+	}
+	stdout, err := helper.StdoutPipe()
+	if err == nil {
+		err = helper.Start()
+	}
+	if err != nil {
+		return nil, err
+	}
+	lines := bufio.NewScanner(stdout)
+	lines.Scan() // if the program has failed, stop reports that
+	return func() (string, error) {
+		helper.Process.Signal(os.Interrupt)
+		lines.Scan()
+		if err := helper.Wait(); err != nil {
+			return "", fmt.Errorf("the %s failed (%w); its last output was %q", program, err, stderr)
+		}
+		return lines.Text(), nil
+	}, nil
 }
