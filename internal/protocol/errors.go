@@ -28,7 +28,7 @@ const (
 	CodeLate        Code = 428 // the attempt is outside its window; clients retry, so no caller sees this
 	CodeBusy        Code = 429 // too many requests are in flight; retry later
 	CodeInternal    Code = 500 // a defect; the node's log has details
-	CodeOldMember   Code = 501 // a leader of 0.19 runs in a log format that lacks the request; upgrade all nodes
+	CodeOldMember   Code = 501 // the cluster's log format lacks the request; upgrade all nodes
 	CodeUnavailable Code = 503 // this node is not the leader, or there is none; retry
 	CodeUnknown     Code = 504 // leadership was lost during the write, or a disk failed; read to learn whether it took effect
 
