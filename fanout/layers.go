@@ -99,7 +99,7 @@ func (m *merger) load(i int, keys *State, merged *keytree.Tree[*Event]) {
 			block = make([]Event, 16)
 		}
 		renamed := &block[0]
-		*renamed, block = *e.owned(), block[1:]
+		*renamed, block = *e, block[1:]
 		renamed.Key, renamed.layer = key[len(m.layers[i].prefix):], uint8(i)
 		if overridden := merged.Set(renamed.Key, e.Revision, renamed); overridden != nil {
 			renamed.Form = e.Over(overridden.Form, e.Value)

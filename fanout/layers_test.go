@@ -451,18 +451,3 @@ func (h *layerHistory) explains(s *fanout.State) bool {
 	}
 	return false
 }
-
-// TestLayersReloadBorrowedValues: a layer may hold values that point into a bundle, which the merged
-// mirror does not account for.
-func TestLayersReloadBorrowedValues(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l, borrowed := newLayered(t), eventOf("a.x=1", 2, 0)
-		hooks.MarkBorrowed(borrowed)
-		l.commit("a", "", 9, 0, borrowed)
-		l.commit("a", "", 3, 3) // a rollback
-		l.commit("b", "", 3, 0)
-		l.commit("c", "", 3, 0)
-		l.write("a.x=2", 4, 0)
-		l.shows(t, "a.x=2", false)
-	})
-}

@@ -5,7 +5,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/keytree"
 	"github.com/watchcast/watchcast/internal/timing"
 )
 
@@ -39,17 +38,4 @@ func TestMirrorIgnoresStaleSignal(t *testing.T) {
 			time.AfterFunc(time.Second, func() { b.Put("k", nil) })
 		}
 	})
-}
-
-// TestCompactNeedsWaste: after the delete of a key that was loaded from a layer, each change would
-// otherwise visit all keys.
-func TestCompactNeedsWaste(t *testing.T) {
-	var b borrowedValues
-	var entries keytree.Tree[*Event]
-	kept := &Event{Key: "a", Revision: 1, Value: []byte("v"), borrowed: true}
-	entries.Set(kept.Key, kept.Revision, kept)
-	b.remove(&Event{Key: "loaded", Revision: 1})
-	if b.compact(&entries); entries.Get(kept.Key) != kept {
-		t.Error("the entries were copied although no memory was wasted")
-	}
 }

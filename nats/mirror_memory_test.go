@@ -70,8 +70,8 @@ func (m *bundledMirror) retained() (bytes int) {
 	return bytes
 }
 
-// TestMirrorReleasesReplacedBatches leaves one key of each batch. The bundles that stay in memory must
-// not exceed twice the mirror's size, even if a loop over Changes keeps every event.
+// TestMirrorReleasesReplacedBatches leaves one key of each batch. No bundle may stay in memory,
+// even if a loop over Changes keeps every event.
 func TestMirrorReleasesReplacedBatches(t *testing.T) {
 	t.Parallel()
 	const size, batches = 64, 60
@@ -95,19 +95,15 @@ func TestMirrorReleasesReplacedBatches(t *testing.T) {
 					break
 				}
 				step(m, i)
-				if i++; i == 1 && m.retained() == 0 {
-					t.Fatal("the mirror has copied the values of a large batch, want them shared")
-				}
+				i++
 			}
-			live := 0
 			for key, want := range m.want {
 				if got, _ := m.Get(key); string(got) != want {
 					t.Fatalf("Get(%q) = %.20q, want %.20q", key, got, want)
 				}
-				live += eventBytes(m.State().Entry(key))
 			}
-			if got := m.retained(); got > 2*live || m.State().Len() != len(m.want) {
-				t.Errorf("%d keys keep %d bytes of bundles, want %d keys and at most %d bytes", m.State().Len(), got, len(m.want), 2*live)
+			if got := m.retained(); got > 0 || m.State().Len() != len(m.want) {
+				t.Errorf("%d keys keep %d bytes of bundles, want %d keys and no bundle", m.State().Len(), got, len(m.want))
 			}
 			runtime.KeepAlive(kept)
 		})

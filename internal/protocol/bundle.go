@@ -81,33 +81,15 @@ func AppendEvent(b []byte, e *fanout.Event) []byte {
 // copied.
 func DecodeBundle(m *nats.Msg) iter.Seq2[*fanout.Event, error] {
 	return func(yield func(*fanout.Event, error) bool) {
-		for e, err := range BorrowBundle(m) {
-			if err == nil {
-				Detach(e, m)
-			}
-			if !yield(e, err) {
-				return
-			}
-		}
-	}
-}
-
-// Detach turns an event from [BorrowBundle] into one like those from [DecodeBundle].
-func Detach(e *fanout.Event, m *nats.Msg) {
-	if e.Op == fanout.Put {
-		e.Value = detach(e.Value, len(m.Data))
-	}
-}
-
-// BorrowBundle is like [DecodeBundle], but all values share the memory of m.Data.
-func BorrowBundle(m *nats.Msg) iter.Seq2[*fanout.Event, error] {
-	return func(yield func(*fanout.Event, error) bool) {
 		r := newReader(m.Data, m.Header.Get(HeaderForms))
 		for n := 1; len(r.rest) > 0; n++ {
 			e := r.event()
 			if r.err != nil {
 				yield(nil, fmt.Errorf("nats: message on %q is not a bundle: event %d: %w", m.Subject, n, r.err))
 				return
+			}
+			if e.Op == fanout.Put {
+				e.Value = detach(e.Value, len(m.Data))
 			}
 			if !yield(e, nil) {
 				return
