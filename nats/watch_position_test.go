@@ -67,7 +67,7 @@ func TestWhichLinksProve(t *testing.T) {
 		{"a.*.c.d.e.f", "19 19 10 10 10; 10", noReason},
 		{"a.*.c.d.e.f", "19 10 10 10 10; 19", noReason},
 		{"a.*.c.d.e.f", "19 19 10 10 10; 19", otherKeysChanged},
-		{"*.b.c.d.e.f", "19 10 10 10 10", otherKeysChanged}, // from a leader of 0.19
+		{"*.b.c.d.e.f", "19 10 10 10 10", otherKeysChanged}, // no link for the ending
 	} {
 		t.Run(c.pattern+" "+c.links, func(t *testing.T) {
 			w := mirrorKind.synced(t, c.pattern)

@@ -16,7 +16,7 @@ import (
 )
 
 // oldestFormat is the oldest log format in which a leader serves. A node applies the older ones
-// only while it replays a log, or follows a leader of the previous release. See ADR 28.
+// only while it replays an old log. See ADR 28.
 const oldestFormat = fsm.LargeBatchFormat
 
 // checkUpgrade rejects a rolling upgrade from a release that does not support oldestFormat. It runs
@@ -48,7 +48,7 @@ func (t *leaderTerm) awaitFormat(ctx context.Context) (format int, ok bool) {
 	}
 	defer n.leadership.obstacle.Store(nil)
 	for {
-		format, err := t.queryFormat(ctx)
+		format, err := n.members.CommonFormat(ctx)
 		if err == nil {
 			return format, ctx.Err() == nil // canceled queries look like members that are down
 		}
@@ -60,19 +60,6 @@ func (t *leaderTerm) awaitFormat(ctx context.Context) (format int, ok bool) {
 			return 0, false
 		}
 	}
-}
-
-// queryFormat returns the newest format that all members support. A cluster that 0.19 started has
-// old data, so its first failover comes here, with clients waiting and the lost leader perhaps silent.
-// The members then get only as long as Raft waits for a leader.
-func (t *leaderTerm) queryFormat(ctx context.Context) (int, error) {
-	n := t.node
-	if _, hasData := n.machine.Cluster(); hasData {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, n.config.ElectionTimeout)
-		defer cancel()
-	}
-	return n.members.CommonFormat(ctx)
 }
 
 // raiseFormat moves the cluster to a log format, unless it has it already. That takes a log entry,

@@ -102,7 +102,7 @@ type timedNode struct {
 	url     string
 	value   atomic.Value
 	jump    atomic.Int64 // of the node's clock
-	noTimes atomic.Bool  // it behaves like 0.19
+	noTimes atomic.Bool  // as if a proxy dropped comments
 	watches atomic.Int64
 }
 

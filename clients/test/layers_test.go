@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -390,22 +389,5 @@ func TestMergedKeys(t *testing.T) {
 			batch(t, n, node.OpDelete("a b.x"), node.OpDelete("app.x"))
 			expect([]string{"x"}, values{"db.x": "a b.db.x=4"})
 		}
-	})
-}
-
-// TestLayersSkipAnOldNode: in a rolling upgrade, a node of 0.19 rejects a watch of several patterns.
-func TestLayersSkipAnOldNode(t *testing.T) {
-	each(t, func(t *testing.T, l language) {
-		n, layers := nodetest.Start(t), []string{"shared.>", "shop.>"}
-		put(t, n, "shop.a", "1")
-		released := intercept(t, n, func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
-			http.Error(w, `{"code":"bad_request","error":"the parameter match appears twice; pass it once"}`, http.StatusBadRequest)
-		})
-		d := startDriver(t, l, nil, released)
-		d.do("mirror", layers, options{"wait": false})
-		d.awaitStale("too old for several patterns")
-		d.do("connect", []string{released, n.HTTPURL()}, options{})
-		d.do("mirror", layers)
-		d.awaitState(values{"a": "1"})
 	})
 }

@@ -71,7 +71,7 @@ func TestUnconfirmedCreationOverwritesNothing(t *testing.T) {
 // cannot keep a TTL, the save sets the one that it has read.
 func TestSaveUndoesNoRenewal(t *testing.T) {
 	t.Parallel()
-	for rejection, want := range map[int]time.Duration{0: 9 * time.Hour, 400: time.Hour, 501: time.Hour} {
+	for rejection, want := range map[int]time.Duration{0: 9 * time.Hour, 501: time.Hour} {
 		n := start(t, "127.0.0.1:0")
 		if _, err := n.Put(t.Context(), "k", []byte("old"), node.TTL(time.Hour)); err != nil {
 			t.Fatal(err)
@@ -83,7 +83,7 @@ func TestSaveUndoesNoRenewal(t *testing.T) {
 				}
 			}
 			if rejection != 0 && bytes.Contains(body, []byte("keep_ttl")) {
-				http.Error(w, `{"code":"rejected","error":"keep_ttl is unknown"}`, rejection)
+				http.Error(w, `{"code":"old_member","error":"keeping a TTL needs log format 6"}`, rejection)
 				return
 			}
 			node.ServeHTTP(w, r)

@@ -31,7 +31,7 @@ func TestBundleSubjects(t *testing.T) {
 		t.Errorf("Bundle with a custom root = %q, want _my.events_bundles.app.06b9df6f", got)
 	}
 	if got := BundleEpoch("_watch_bundles.app.all"); got != "" {
-		t.Errorf("the epoch in a subject of 0.19 is %q, want none", got)
+		t.Errorf("the epoch in a subject that names no cluster is %q, want none", got)
 	}
 }
 

@@ -15,7 +15,6 @@ const maxDrain = 1000; // for reads of data that has already arrived; a busy pro
 const lateTimeout = 1000; // a timeout that is this late shows that the process was not running
 const longRead = 1000; // a read that takes this long has not found its data waiting
 const frozen = "this process was frozen, and is catching up";
-const noLayers = "the node is too old for several patterns; upgrade it to 0.20";
 export const arriving = "values are still arriving";
 export const late = "this process is too far behind the node";
 
@@ -327,9 +326,7 @@ export class Stream {
       "Accept-Encoding": "identity",
       ...(this.#position && { "Last-Event-ID": this.#position }),
     };
-    const response = await this.#nodes.send(node, this.#path, { headers }, attempt).catch(error => {
-      throw error.status && error.message.includes("match appears twice") ? new Error(noLayers) : error; // another may be newer
-    });
+    const response = await this.#nodes.send(node, this.#path, { headers }, attempt);
     const silence = attempt.maxSilence = 1000 * Number(response.headers.get("Watch-Silence")) || defaultSilence;
     /** @type {Change[]} */
     let changes = [];

@@ -25,7 +25,6 @@ LONG_READ = 1.0  # a read that takes this long has not found its data waiting
 ARRIVING = "values are still arriving"
 FROZEN = "this process was frozen, and is catching up"
 LATE = "this process is too far behind the node"
-NO_LAYERS = "the node is too old for several patterns; upgrade it to 0.20"
 
 
 @dataclass
@@ -264,8 +263,7 @@ class Stream:
         self._clock = NodeClock()
         response = connection.request("GET", self._path, headers)
         if response.status != 200:
-            error = self._nodes.login.error(url, response.status, response.read(4096))
-            raise ConnectionError(NO_LAYERS) if "match appears twice" in str(error) else error  # another may be newer
+            raise self._nodes.login.error(url, response.status, response.read(4096))
         connection.max_silence = float(response.headers.get("Watch-Silence", MAX_SILENCE))
         return self._parse(connection, response, started)
 

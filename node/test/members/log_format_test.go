@@ -14,7 +14,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
@@ -140,12 +139,7 @@ func fakeNode(t *testing.T, address, id, release, cluster string, format int) *h
 		fmt.Fprintf(w, `{"leader":%q,"members":[{"id":%[1]q,"raft":%q,"voter":true}],"format":%d}`, id, address, format)
 	})
 	mux.HandleFunc("POST /v1/members", func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "{}") })
-	return listenAt(t, address, mux)
-}
-
-func listenAt(t *testing.T, address string, handler http.Handler) *httptest.Server {
-	t.Helper()
-	s := &httptest.Server{Config: &http.Server{Handler: handler}}
+	s := &httptest.Server{Config: &http.Server{Handler: mux}}
 	wait.Eventually(t, address+" is free", func() bool {
 		var err error
 		s.Listener, err = net.Listen("tcp", address)
@@ -228,7 +222,7 @@ func TestHarmlessUpgradeStarts(t *testing.T) {
 		release, cluster string // of n3
 		format           int    // of the cluster, according to n2
 	}{
-		"the previous release":         {"0.19", cluster, 1},
+		"a release with format 5":      {"0.19", cluster, 1},
 		"a node of another cluster":    {"0.13", "other", 1},
 		"the format is raised already": {"0.13", cluster, 5},
 	} {
@@ -283,29 +277,6 @@ func TestLeaderSparesRunningOldMember(t *testing.T) {
 	old.Close()
 	if format := clustertest.AwaitLeader(t, nodes).Status().Format; format < 5 {
 		t.Errorf("the leader serves in format %d", format)
-	}
-}
-
-// TestFrozenMemberDoesNotDelayTheLeader: a new leader with old data does not wait for its frozen
-// predecessor. That thaws after each query, well within the timeout of other queries, and its response
-// would keep a leader that had waited from ever serving.
-func TestFrozenMemberDoesNotDelayTheLeader(t *testing.T) {
-	t.Parallel()
-	configs, cluster := oldCluster(t)
-	listenAt(t, configs[2].Raft, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		select {
-		case <-time.After(3 * node.DefaultElectionTimeout):
-			fmt.Fprintf(w, `{"id":"n3","cluster":%q,"founded":true%s}`, cluster, laterFields["0.13"])
-		case <-r.Context().Done():
-		}
-	}))
-	var nodes []*node.Node
-	for _, c := range configs[:2] {
-		c.ElectionTimeout = node.DefaultElectionTimeout
-		nodes = append(nodes, clustertest.Start(t, c))
-	}
-	if format := clustertest.AwaitLeader(t, nodes).Status().Format; format != fsm.LargeBatchFormat {
-		t.Errorf("the leader serves in format %d, want %d", format, fsm.LargeBatchFormat)
 	}
 }
 

@@ -243,7 +243,7 @@ function change(operation, send = ready => write([ready])) {
 
 // keepingTTL writes a put that cannot undo a renewal. Only if the cluster's format lacks that does it set the TTL that was read.
 const keepingTTL = put => write([{ ...put, ttl: undefined, keep_ttl: true }]).catch(e => {
-  if (e.status !== 400 && e.status !== 501) throw e;
+  if (e.status !== 501) throw e;
   return write([put]);
 });
 
