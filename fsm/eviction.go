@@ -128,7 +128,6 @@ func (h *history) linkAfter(older, v *version) {
 	h.queues.insertAfter(h.queues.byPrefix[h.queueOf(v.entry.Key)], older, v)
 	h.recent.grow(h.recent.indexOf(v.added), size)
 	h.bytes += size
-	h.index(v.entry, nil)
 }
 
 // unlink is the reverse of link, for any version.
@@ -137,5 +136,4 @@ func (h *history) unlink(v *version) {
 	h.queues.remove(h.queueOf(v.entry.Key), v)
 	h.recent.remove(v.added, size)
 	h.bytes -= size
-	h.unindex(v.entry)
 }

@@ -63,7 +63,6 @@ func (r *snapshotReader) readAll() (*store, error) {
 	switch {
 	case err == nil:
 		r.store.history = r.history.rebuild(r.store.format)
-		r.store.history.reindex(&r.store.entries.tree)
 		return r.store, nil
 	case isNewer:
 		return nil, newer

@@ -212,3 +212,29 @@ func TestRevisionAtInsideAGap(t *testing.T) {
 		t.Errorf("RevisionAt(the oldest version) = %d, %v, want %d", got, err, kept)
 	}
 }
+
+// A search pauses after a fixed number of rejected or skipped keys, so the pauses count its steps.
+func TestHistorySinceSkipsOtherKeys(t *testing.T) {
+	m := withHistory(t, 10, 1<<30)
+	m.must(t, put("t.a.flags", "1"), put("t.b.flags", "1"), del("t.b.flags"))
+	const others = 10 * keysPerTurn
+	for i := range others {
+		m.must(t, put(fmt.Sprint("t.a.item.", i), "1").ttl(time.Hour).when(time.Second))
+	}
+	for pattern, scans := range map[string]bool{"t.*.flags": false, "*.*.flags": false, "t.>": true} {
+		filter, _ := fanout.PatternFilter(pattern)
+		changes, err := m.HistorySince(filter, 0)
+		var keys []string
+		pauses := 0
+		for c, ok := changes.Next(); ok; c, ok = changes.Next() {
+			if c.Key == "" {
+				pauses++
+			} else {
+				keys = append(keys, c.Key)
+			}
+		}
+		if err != nil || !slices.Equal(keys, []string{"t.a.flags", "t.b.flags"}) || scans != (pauses >= others/keysPerTurn) {
+			t.Errorf("%s: %q, %v with %d pauses; want both flags, and many pauses only in a scan", pattern, keys, err, pauses)
+		}
+	}
+}

@@ -35,14 +35,10 @@ func (s store) Timeline(q service.TimelineRequest, turn func(work func()) error)
 	for _, k := range truncated {
 		page.Gaps = append(page.Gaps, protocol.TimelineGap{Key: fanout.SubjectForm(k.Key), Before: k.Revision})
 	}
-	continued, err := findContinued(t, revisions, q.Before, turn)
-	if err != nil {
-		return page, err
-	}
 	err = turn(func() {
 		for i, versions := range revisions {
 			r := timelineRevision(versions)
-			r.NoUndo, r.Continued = noUndo[i], continued[i]
+			r.NoUndo = noUndo[i]
 			page.Revisions = append(page.Revisions, r)
 		}
 	})

@@ -52,13 +52,15 @@ func TestUndoABadImport(t *testing.T) {
 	putBy(t, n, "other.k", "later", "bob")
 
 	visit(t, ctx, "#history/shop.new.>") // matches only a part of the first batch
-	awaitText(t, ctx, "#timeline article", "and 190 more")
+	awaitText(t, ctx, "#timeline article:nth-child(2)", "and 115 more")
 	visit(t, ctx, "#keys/shop.")
 	do(t, ctx, click(`nav a[href="#history"]`))
-	awaitText(t, ctx, "#timeline article", "putshop.a-good\n+"+markup+"\ndeleteshop.b-good\n")
-	awaitText(t, ctx, "#timeline article", "and 193 more")
-	awaitText(t, ctx, "#timeline article", "may include an import that ended just before")
-	do(t, ctx, click("#timeline article:first-child .revert"))
+	const firstPart = "#timeline article:nth-child(2)"
+	awaitText(t, ctx, firstPart, "putshop.a-good\n+"+markup+"\ndeleteshop.b-good\n")
+	awaitText(t, ctx, firstPart, "and 118 more")
+	awaitText(t, ctx, "#timeline article", "and 65 more")
+	awaitText(t, ctx, "#timeline-parts", "To undo all parts, revert to before the first")
+	do(t, ctx, click(firstPart+" .revert"))
 	awaitText(t, ctx, "#plan-diff", "restore shop.a\n-"+markup+"\n+good\nrestore shop.b\n+good\ndelete shop.new.0\n-bad\n")
 	awaitText(t, ctx, "#plan-note", "not restored: shop.secret")
 	wantStored(t, n, "shop.a", markup)
@@ -131,16 +133,6 @@ func TestPrefixRevertSkipsKeysWithATTL(t *testing.T) {
 	awaitText(t, ctx, "#timeline-note", "Reverted 1 key")
 	awaitText(t, ctx, "#timeline-note", "Cannot revert shop.notice, ")
 	wantStored(t, n, "shop.a", "good")
-}
-
-func TestLargePutsAreSeparateWrites(t *testing.T) {
-	n, ctx := open(t)
-	for _, key := range []string{"shop.a", "shop.b"} {
-		putBy(t, n, key, strings.Repeat("v", 200<<10), "ann")
-	}
-	visit(t, ctx, "#history/shop.>")
-	awaitText(t, ctx, "#timeline article:first-child", "may be part of one import")
-	awaitText(t, ctx, "#timeline article:nth-child(2)", "shop.a")
 }
 
 func TestPrefixRevertChangesNothingItHasNotShown(t *testing.T) {

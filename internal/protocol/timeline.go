@@ -109,11 +109,8 @@ type TimelineRevision struct {
 	// NoUndo means that the matching keys cannot be reverted to the revision before this one,
 	// because a version is gone.
 	NoUndo bool `json:"no_undo,omitempty"`
-	// Continued reports whether this revision and the next newer one, or [TimelineQuery].Before for
-	// the first of a page, appear to be batches of one large write: "yes", "no", or "maybe" if
-	// separate writes of large values would look the same. It is empty if the node has no evidence
-	// either way. A client can then assume "yes" for [MaxOperations] changes by the same author
-	// within 2 s.
+	// Continued is set only by nodes of 0.20. It is their guess whether this revision and the next
+	// newer one are parts of one write: "yes", "no" or "maybe". The log does not record that.
 	Continued string `json:"continued,omitempty"`
 }
 

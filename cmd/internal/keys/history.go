@@ -28,7 +28,7 @@ const historyText = `Prints the last versions of a key, or the recent changes un
     watchcast history 'app.>'            # all keys under app., grouped by revision
     watchcast history --purge app.token  # drop the older versions, and keep the key
 
-For a pattern, it shows up to 20 keys of each write, with the first changed lines of each large value, and the flag with which revert undoes it: --only for that write alone, or --to if later ones must be undone with it. It marks where changes are missing from the history. --json lists every key.
+For a pattern, it shows up to 20 keys of each revision, with the first changed lines of each large value, and the flag with which revert undoes it: --only for that revision alone, or --to if later ones must be undone with it. A write with --in-parts has a revision for each part. It marks where changes are missing from the history. --json lists every key.
 
 The author is the client's claim, unless it is marked as verified. Keys with a TTL have no history.
 
@@ -38,7 +38,7 @@ Exit codes: 0 done; 1 failed or history is off; 2 usage error; 3 there are no ve
 
 type historyFlags struct {
 	Diff   bool   `env:"-" help:"Print each change as a diff against the version before it."`
-	Limit  int    `env:"-" placeholder:"N" default:"20" help:"For a pattern, print at most this many writes (default: ${default})."`
+	Limit  int    `env:"-" placeholder:"N" default:"20" help:"For a pattern, print at most this many revisions (default: ${default})."`
 	Before uint64 `env:"-" placeholder:"REVISION" help:"For a pattern, print only changes before this revision."`
 	Stale  bool   `help:"Read from any node, even while there is no leader."`
 	Purge  bool   `env:"-" help:"Drop all versions of the key except the current one."`

@@ -15,10 +15,8 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/batches"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/proctest"
-	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -122,10 +120,8 @@ func TestSuggestedCommandsUndo(t *testing.T) {
 		}
 		badImport := []string{"import", clitest.TempFile(t, "bad.yaml", text.String()), "--prefix=" + prefix, "--delete", "--in-parts"}
 
-		term.run(cli.OK, badImport...)
-		found := term.run(cli.OK, "history", "--", prefix+".>")
-		term.want(found, `^revisions \d+ to \d+  \S+Z  \S+@\S+  \(undo with --to \d+\)\n(  put  \S+ \(string\) +bad\n){20}  and 2981 more\nrevision \d+ `)
-		term.undo(found)
+		term.run(cli.OK, "put", "--", prefix+".k1", "bad")
+		term.undo(term.run(cli.OK, "history", "--", prefix+".>"))
 		restored("what history found")
 
 		imported := term.run(cli.OK, badImport...)
@@ -176,147 +172,6 @@ func yamlSections(t *testing.T, count int, sections ...string) string {
 		}
 	}
 	return clitest.TempFile(t, "keys.yaml", text.String())
-}
-
-// TestHistoryUndoesAWholeImport: the pattern matches only some keys of each batch, and a good
-// import comes just before.
-func TestHistoryUndoesAWholeImport(t *testing.T) {
-	t.Parallel()
-	for _, c := range []struct {
-		name  string
-		count int
-		limit string // a low one spreads the batches over two pages
-	}{
-		{"two batches", 100, "20"},
-		{"batches without a match", 1000, "1"}, // a route is the largest value, which is written first
-		{"only full batches", 192, "20"},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			wait.InTime(t, "the imports", batches.MaxPause, func() (time.Duration, error) {
-				n := clitest.StartNode(t)
-				term := terminal{t, []string{"-s", n.NATSURL()}}
-				began := time.Now()
-				for _, value := range []string{"good", "bad"} {
-					term.run(cli.OK, "import", yamlSections(t, c.count, "flags", value, "routes", value+"-route"), "--prefix", "gw", "--in-parts")
-				}
-				took := time.Since(began)
-				term.undo(term.run(cli.OK, "history", "gw.routes.>", "--limit", c.limit))
-				if good := strings.Count(values(t, n), "good-route"); good != c.count {
-					return took, fmt.Errorf("%d of %d routes are good again", good, c.count)
-				}
-				return took, nil
-			})
-		})
-	}
-}
-
-// The import's last batch does not match the pattern, but shows that the put is another write.
-func TestHistorySeparatesAPutFromAnImport(t *testing.T) {
-	t.Parallel()
-	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
-	term.run(cli.OK, "import", yamlSections(t, 100, "flags", "v", "routes", "v"), "--prefix", "gw", "--in-parts")
-	term.run(cli.OK, "put", "gw.flags.new", "v")
-	term.want(term.run(cli.OK, "history", "gw.flags.>"), `^revision \d+ .*\n  put  gw.flags.new  v\nrevision `)
-}
-
-// TestHistoryDoesNotJoinLargePuts: the undo of the newest write leaves the earlier ones alone.
-func TestHistoryDoesNotJoinLargePuts(t *testing.T) {
-	t.Parallel()
-	put := func(key string, size int) []string { return []string{"put", key, strings.Repeat("v", size)} }
-	for name, writes := range map[string][][]string{
-		"two puts":                 {put("gw.a", 200<<10), put("gw.last", 200<<10)},
-		"a small put after a huge": {put("gw.a", 300<<10), put("gw.last", 1)},
-		"a huge put in between":    {put("gw.a", 1), put("other", 300<<10), put("gw.last", 1)},
-		"two imports": {
-			{"import", yamlSections(t, 2, "a", strings.Repeat("v", 90_000)), "--prefix", "gw"},
-			{"import", clitest.TempFile(t, "last.yaml", "last: "+strings.Repeat("v", 90_000)), "--prefix", "gw"},
-		},
-		"a put after an import": {{"import", yamlSections(t, 20, "a", strings.Repeat("v", 10<<10)), "--prefix", "gw"}, put("gw.last", 100<<10)},
-	} {
-		t.Run(name, func(t *testing.T) {
-			term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
-			for _, args := range writes {
-				term.run(cli.OK, args...)
-			}
-			term.want(term.undo(term.run(cli.OK, "history", "gw.>")), `^deleted gw.last\nwatchcast revert: `)
-		})
-	}
-}
-
-// TestHistoryWarnsOfAnImportThatLooksLikePuts: it also suggests an undo for all of them, which
-// spares the import before.
-func TestHistoryWarnsOfAnImportThatLooksLikePuts(t *testing.T) {
-	t.Parallel()
-	wait.InTime(t, "the imports", batches.MaxPause, func() (time.Duration, error) {
-		n := clitest.StartNode(t)
-		term := terminal{t, []string{"-s", n.NATSURL()}}
-		began := time.Now()
-		for _, value := range []string{"good", "evil"} {
-			term.run(cli.OK, "import", yamlSections(t, 3, "routes", strings.Repeat("v", 200<<10)+value), "--prefix", "gw", "--in-parts")
-		}
-		took := time.Since(began)
-		out := term.run(cli.OK, "history", "gw.>")
-		if strings.Count(out, "may start earlier") != 4 {
-			return took, fmt.Errorf("history printed:\n%s", out)
-		}
-		_, all, _ := strings.Cut(out, "may be one import")
-		short := term.run(cli.OK, "history", "gw.>", "--limit", "2")
-		if strings.Count(short, "(undo with") != 2 || !strings.Contains(short, "--before") || !strings.HasSuffix(short, all) {
-			t.Errorf("want two writes, and the same undo for the whole import; history --limit 2 printed:\n%s", short)
-		}
-		term.undo(all)
-		if good := strings.Count(values(t, n), "good"); good != 3 {
-			t.Errorf("%d of 3 routes are good again", good)
-		}
-		return took, nil
-	})
-}
-
-// If the first import ends with a full batch and the second writes other keys, they look exactly
-// like one import.
-func TestHistoryWarnsThatAnUndoMayCoverTwoImports(t *testing.T) {
-	t.Parallel()
-	wait.InTime(t, "the imports", batches.MaxPause, func() (time.Duration, error) {
-		term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
-		began := time.Now()
-		for _, section := range []string{"flags", "routes"} {
-			term.run(cli.OK, "import", yamlSections(t, 128, section, "v"), "--prefix", "gw", "--in-parts")
-		}
-		took := time.Since(began)
-		for pattern, want := range map[string]bool{"gw.>": true, "gw.routes.>": false} {
-			if out := term.run(cli.OK, "history", pattern); strings.Contains(out, "may also cover an earlier import") != want {
-				return took, fmt.Errorf("want a warning: %v; history %s printed:\n%s", want, pattern, out)
-			}
-		}
-		return took, nil
-	})
-}
-
-// The batches are full only by their bytes, and the pattern matches only some keys of each.
-func TestHistorySuggestsAnUndoForAllLargeBatches(t *testing.T) {
-	t.Parallel()
-	for count, size := range map[int]int{20: 10_000, 3: 33_000} {
-		wait.InTime(t, "the imports", batches.MaxPause, func() (time.Duration, error) {
-			n := clitest.StartNode(t)
-			term := terminal{t, []string{"-s", n.NATSURL()}}
-			began := time.Now()
-			for _, value := range []string{"good", "bad"} {
-				value = strings.Repeat(value, size)
-				term.run(cli.OK, "import", yamlSections(t, count, "flags", value, "routes", value+"-route"), "--prefix", "gw", "--in-parts")
-			}
-			took := time.Since(began)
-			out := term.run(cli.OK, "history", "gw.routes.>")
-			_, all, found := strings.Cut(out, "may be one import")
-			if !found {
-				return took, fmt.Errorf("history printed:\n%s", out)
-			}
-			term.undo(all)
-			if good := strings.Count(values(t, n), "good-route"); good != count {
-				return took, fmt.Errorf("%d of %d routes are good again", good, count)
-			}
-			return took, nil
-		})
-	}
 }
 
 func TestWritesSayThatTheyAreTooLargeToUndo(t *testing.T) {

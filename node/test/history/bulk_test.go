@@ -41,8 +41,8 @@ func TestRevertReadsOldValuesInOneStream(t *testing.T) {
 	wantKeys(t, n, want)
 }
 
-// TestLargeDeleteIsOneWriteInTheHistory: its batches have two lengths. It reads no values.
-func TestLargeDeleteIsOneWriteInTheHistory(t *testing.T) {
+// TestLargeDeleteHasTwoBatchLengths: the history command of 0.20 recognizes those. It reads no values.
+func TestLargeDeleteHasTwoBatchLengths(t *testing.T) {
 	t.Parallel()
 	const keys, size = 4*batches.LongPart + nats.MaxOperations + 5, 500
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -57,16 +57,16 @@ func TestLargeDeleteIsOneWriteInTheHistory(t *testing.T) {
 		t.Errorf("the client received %d bytes; want only the keys", received)
 	}
 
-	var got []string
+	var got []int
 	for next := uint64(0); next == 0 || next > written; {
 		for _, r := range must(c.Timeline(ctx, "k.>", nats.TimelineQuery{Limit: 2, Before: next}))(t).Revisions {
 			if next = r.Revision; next > written {
-				got = append(got, fmt.Sprint(len(r.Changes), r.Continued == batches.Continued))
+				got = append(got, len(r.Changes))
 			}
 		}
 	}
 	slices.Sort(got) // full batches may overtake each other
-	if want := append(slices.Repeat([]string{"1152 true"}, 4), "128 true", "5 false"); !slices.Equal(got, want) {
-		t.Errorf("the revisions have these lengths and links: %q; want %q", got, want)
+	if want := []int{5, 128, 1152, 1152, 1152, 1152}; !slices.Equal(got, want) {
+		t.Errorf("the revisions have these lengths: %v; want %v", got, want)
 	}
 }
