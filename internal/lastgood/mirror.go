@@ -34,9 +34,6 @@ const (
 
 var hooks = fanout.Internal(private.Key{})
 
-// Waiting is logged if no node responds at the start, and there are no saved keys.
-const Waiting = "waiting for a node to respond"
-
 var (
 	// ErrNoNode is the reason to use the saved keys during an outage.
 	ErrNoNode = errors.New("no node responds")
@@ -98,6 +95,8 @@ type Source struct {
 	// no limit.
 	Wait time.Duration
 	Log  func(level slog.Level, text string)
+	// Address returns where the source looks for a node, for the log.
+	Address func() string
 }
 
 // Mirror is a mirror that can start without a node, outlives the errors of its source, and logs
@@ -231,7 +230,11 @@ func (m *Mirror) start(ctx context.Context, stop context.CancelCauseFunc, w *fan
 			stop(expired)
 		case logged == m.why.Error():
 		case m.why == ErrNoNode:
-			m.source.Log(slog.LevelWarn, Waiting)
+			text := "waiting for a node to respond"
+			if m.source.Address != nil {
+				text += " at " + m.source.Address()
+			}
+			m.source.Log(slog.LevelWarn, text)
 		default:
 			m.source.Log(slog.LevelWarn, m.why.Error())
 		}
