@@ -1,10 +1,12 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -17,11 +19,12 @@ import (
 
 const (
 	// A client counts as flooding if, during sampleTime, it sends over twice as many messages as it
-	// receives, and at least minFlood. Its bytes count as a message for every bytesPerMessage.
+	// receives, and at least minFlood. For that, every bytesPerMessage count as another message.
 	sampleTime      = 10 * time.Millisecond
 	minFlood        = 20
 	bytesPerMessage = 2 << 10
-	searchPause     = 50 * time.Millisecond // at least, between two searches for such clients
+	searchPause     = 50 * time.Millisecond  // at least, between two searches for such clients
+	warnAfter       = 200 * time.Millisecond // by when a client that only awaits replies has them
 
 	readTime    = 500 * time.Microsecond // for which the server reads from one, between two questions
 	askPause    = 2 * time.Millisecond   // before the next question, while the leader is behind
@@ -37,6 +40,9 @@ const (
 // clients that send much more than they receive, and reads from them in short slices. After each
 // slice it asks the leader whether that has caught up. The question travels behind the slice, so the
 // rate adapts to the routes, the CPU and the disks.
+//
+// A client that awaits its replies looks the same until they arrive. It therefore also gets its next
+// slice once it has them, or another client's flood could stop it entirely.
 type brake struct {
 	broker *Broker
 	slowed sync.Map // the IDs of the clients that have a goroutine
@@ -93,43 +99,74 @@ func (b *Broker) startBrake() (err error) {
 	return nil
 }
 
+// traffic counts the messages that a client has sent and received.
+type traffic struct{ sent, received int64 }
+
+func (t traffic) since(before traffic) traffic {
+	return traffic{t.sent - before.sent, t.received - before.received}
+}
+
+func (t traffic) isOneSided() bool { return t.sent > 2*t.received }
+
+// trafficOf returns the totals of a client, or zeros if it is gone.
+//
+// WORKAROUND(nats-io/nats-server): remove when Connz describes one client without copying the list of
+// all. TestBrakeHoldsAClientUntilItHasReplies pins the fields.
+func (k *brake) trafficOf(id uint64) traffic {
+	client := natsServer(k.broker).GetClient(id)
+	mu, sent, received := privateField[sync.RWMutex](client, "mu"), privateField[int64](client, "inMsgs"), privateField[int64](client, "outMsgs")
+	if mu == nil || sent == nil || received == nil {
+		return traffic{}
+	}
+	mu.RLock()
+	defer mu.RUnlock()
+	return traffic{atomic.LoadInt64(sent), *received}
+}
+
 // search slows down the clients that are flooding.
 func (k *brake) search(ctx context.Context) {
 	const perClient = 200 * time.Microsecond // listing one takes a few
-	type traffic struct{ sent, received int64 }
-	trafficOf := func(c *server.ConnInfo) traffic {
-		return traffic{c.InMsgs + c.InBytes/bytesPerMessage, c.OutMsgs}
-	}
-	before := make(map[uint64]traffic)
+	before := make(map[uint64]*server.ConnInfo)
 	for _, c := range listConnections(k.broker, server.ConnzOptions{}) {
-		before[c.Cid] = trafficOf(c)
+		before[c.Cid] = c
 	}
 	timing.Sleep(ctx, sampleTime)
 	for _, c := range listConnections(k.broker, server.ConnzOptions{}) {
-		now := trafficOf(c)
-		if sent := now.sent - before[c.Cid].sent; sent < minFlood || sent <= 2*(now.received-before[c.Cid].received) {
+		earlier := cmp.Or(before[c.Cid], &server.ConnInfo{})
+		first := traffic{earlier.InMsgs, earlier.OutMsgs}
+		sample := traffic{c.InMsgs, c.OutMsgs}.since(first)
+		if !sample.isOneSided() || sample.sent+(c.InBytes-earlier.InBytes)/bytesPerMessage < minFlood {
 			continue
 		}
 		socket, ok := k.broker.ClientSocket(c.Cid).(syscall.Conn) // in-process clients have none
 		if !ok {
 			continue
 		}
-		if _, known := k.slowed.LoadOrStore(c.Cid, nil); !known {
-			k.broker.log.Warn("slowing down a client that sends writes faster than the cluster commits them", "client", c.Name, "address", addressOf(c))
-			k.broker.braking.Go(func() {
-				defer k.slowed.Delete(c.Cid)
-				k.slow(ctx, socket)
-			})
+		if _, known := k.slowed.LoadOrStore(c.Cid, nil); known {
+			continue
 		}
+		k.broker.braking.Go(func() {
+			defer k.slowed.Delete(c.Cid)
+			warning := time.AfterFunc(warnAfter, func() {
+				if k.trafficOf(c.Cid).since(first).isOneSided() {
+					k.broker.log.Warn("slowing down a client that sends writes faster than the cluster commits them", "client", c.Name, "address", addressOf(c))
+				}
+			})
+			defer warning.Stop()
+			k.slow(ctx, c.Cid, socket)
+		})
 	}
 	timing.Sleep(ctx, max(searchPause, time.Duration(len(before))*perClient))
 }
 
-// slow lets the server read from a socket only while the leader keeps up. It returns once that has
-// been so for releaseTime, or the leader does not reply, or the socket is closed.
-func (k *brake) slow(ctx context.Context, socket syscall.Conn) {
+// slow lets the server read another slice from a client only if the leader has caught up, or if the
+// client has since received as many messages as it has sent. It returns once the client has not had
+// to wait for releaseTime, or the leader does not reply, or the socket is closed.
+func (k *brake) slow(ctx context.Context, id uint64, socket syscall.Conn) {
 	raw, err := socket.SyscallConn()
+	before := k.trafficOf(id)
 	for lastBehind := time.Now(); err == nil && time.Since(lastBehind) < releaseTime; {
+		timing.Sleep(ctx, readTime)
 		var askErr error
 		caughtUp := make(chan struct{})
 		go func() {
@@ -137,6 +174,10 @@ func (k *brake) slow(ctx context.Context, socket syscall.Conn) {
 			for {
 				var behind bool
 				if behind, askErr = k.ask(ctx); !behind {
+					before = k.trafficOf(id)
+					return
+				}
+				if recent := k.trafficOf(id).since(before); recent.received >= recent.sent {
 					return
 				}
 				lastBehind = time.Now()
@@ -148,7 +189,6 @@ func (k *brake) slow(ctx context.Context, socket syscall.Conn) {
 		if askErr != nil {
 			return
 		}
-		timing.Sleep(ctx, readTime)
 	}
 }
 
