@@ -56,6 +56,7 @@ func TestIdleClientIsPinged(t *testing.T) {
 		go io.WriteString(conn, "CONNECT {\"verbose\":false}\r\nSUB watch.quiet 1\r\n")
 
 		const replies = 3
+		connected := time.Now()
 		var pings []time.Time
 		for lines := bufio.NewScanner(conn); lines.Scan(); {
 			if lines.Text() != "PING" {
@@ -67,6 +68,9 @@ func TestIdleClientIsPinged(t *testing.T) {
 		}
 		if len(pings) <= replies {
 			t.Fatalf("the connection was closed after %d pings", len(pings))
+		}
+		if first := pings[0].Sub(connected); first < 30*time.Second { // it would reset the connection of a short job with unread writes
+			t.Errorf("the first ping came after %v; want at least 30s", first)
 		}
 		for i, ping := range pings[1:] {
 			if silence := ping.Sub(pings[i]); silence != 30*time.Second {
