@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bytes"
 	"fmt"
 	"slices"
 	"testing"
@@ -43,9 +42,9 @@ func (s *scriptedStore) apply(c fsm.Command) {
 	}
 }
 
-// write sets keys in full batches, to values of a size that differ from all earlier ones.
-func (s *scriptedStore) write(author string, size int, keys ...string) {
-	value := bytes.Repeat([]byte{byte(s.last)}, size)
+// write sets keys in full batches, to values that differ from all earlier ones.
+func (s *scriptedStore) write(author string, keys ...string) {
+	value := []byte{byte(s.last)}
 	for some := range slices.Chunk(keys, fsm.MaxBatch) {
 		c := fsm.Command{Op: fsm.CommandBatch, Author: fsm.Author{Name: author}}
 		for _, key := range some {
@@ -105,11 +104,11 @@ func TestHistoryCostIsIndependentOfOtherKeys(t *testing.T) {
 	t.Parallel()
 	measure := func(others int) (turns []int) {
 		s := newScriptedStore(t)
-		s.write("ann", 1, "app.a.url")
-		s.write("ann", 1, slices.Concat([]string{"app.b.url"}, numbered("app.c.item.", 300), []string{"app.d.url"})...)
-		s.write("bob", 1, numbered("other.x.item.", others)...)
-		s.write("bob", 1, numbered("other.x.item.", others)...)
-		s.write("ann", 1, "app.a.url")
+		s.write("ann", "app.a.url")
+		s.write("ann", slices.Concat([]string{"app.b.url"}, numbered("app.c.item.", 300), []string{"app.d.url"})...)
+		s.write("bob", numbered("other.x.item.", others)...)
+		s.write("bob", numbered("other.x.item.", others)...)
+		s.write("ann", "app.a.url")
 		for range 2 {
 			for _, pattern := range []string{"app.>", "app.*.url", "*.*.url", "app.a.url"} {
 				turns = append(turns, s.turnsFor(pattern, 0))

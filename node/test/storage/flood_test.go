@@ -72,7 +72,7 @@ func TestWritePassesAnotherSendersBacklog(t *testing.T) {
 		if err := <-done; err != nil {
 			t.Fatalf("the put from %s: %v", name, err)
 		}
-		awaitHeld(t, n, 0, 0, 0)
+		awaitHeld(t, n, 0, 0)
 		clustertest.WantValue(t, n, "k", "acknowledged", before+backlog-uint64(waiting)+1)
 		clustertest.WantValue(t, n, "flood", string(megabyte), before+backlog+1)
 	}
@@ -92,7 +92,7 @@ func TestPutStaysBehindPublishesOfItsKey(t *testing.T) {
 		if err := <-done; err != nil {
 			t.Fatalf("the put from %s: %v", name, err)
 		}
-		awaitHeld(t, n, 0, 0, 0)
+		awaitHeld(t, n, 0, 0)
 		clustertest.WantValue(t, n, "flood", "acknowledged", before+backlog+1)
 	}
 }

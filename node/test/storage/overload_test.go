@@ -80,13 +80,13 @@ func (s sender) send(subject string, value []byte, header natsgo.Header) (reply 
 func withID(id string) natsgo.Header { return natsgo.Header{protocol.HeaderRequestID: {id}} }
 
 // awaitHeld waits until a node has these numbers of writes waiting for their turn, and of megabytes
-// in flight and in HTTP bodies.
-func awaitHeld(t *testing.T, n *node.Node, waiting, inFlight, bodies int) {
+// in flight, and holds no HTTP body.
+func awaitHeld(t *testing.T, n *node.Node, waiting, inFlight int) {
 	t.Helper()
 	parts := clustertest.Inside(n)
-	wait.Eventually(t, fmt.Sprintf("%s has %d writes waiting, %d MB in flight and %d bodies", n.ID(), waiting, inFlight, bodies), func() bool {
+	wait.Eventually(t, fmt.Sprintf("%s has %d writes waiting and %d MB in flight", n.ID(), waiting, inFlight), func() bool {
 		queued, weight := parts.Writes()
-		return queued == waiting && int(weight)/len(megabyte) == inFlight && (weight > 0) == (inFlight > 0) && parts.Bodies.Used() == int64(bodies*len(megabyte))
+		return queued == waiting && int(weight)/len(megabyte) == inFlight && (weight > 0) == (inFlight > 0) && parts.Bodies.Used() == 0
 	})
 }
 
@@ -105,21 +105,21 @@ func TestLargeWritesAreBoundedByMemory(t *testing.T) {
 	for i := range 10 {
 		accepted = append(accepted, s.send(fmt.Sprint("kv.put.", i), megabyte, nil))
 	}
-	awaitHeld(t, n, 1, 9, 0)
+	awaitHeld(t, n, 1, 9)
 	_, err := s.send("kv.put.c", megabyte, nil)()
 	clustertest.WantCode(t, "one more large put", err, nats.CodeBusy)
 	_, err = s.send("kv.batch", fmt.Appendf(nil, `[{"op":"put","key":"c","value":"%s"}]`, megabyte), nil)()
 	clustertest.WantCode(t, "a large batch", err, nats.CodeBusy)
 
 	accepted = append(accepted, other.send("kv.put.other", megabyte, nil), s.send("kv.renew.held", nil, natsgo.Header{protocol.HeaderTTL: {"1h"}}))
-	awaitHeld(t, n, 1, 10, 0)
+	awaitHeld(t, n, 1, 10)
 	resume()
 	for i, reply := range accepted {
 		if _, err := reply(); err != nil {
 			t.Errorf("write %d: %v; want it accepted", i, err)
 		}
 	}
-	awaitHeld(t, n, 0, 0, 0)
+	awaitHeld(t, n, 0, 0)
 }
 
 // TestRetrySharesItsAttempt: retries over NATS and HTTP get the first attempt's revision, and take
@@ -136,7 +136,7 @@ func TestRetrySharesItsAttempt(t *testing.T) {
 		replies = append(replies, s.send("kv.put.k", megabyte, withID("one")))
 	}
 	other := s.send("kv.put.k", bytes.ToUpper(megabyte), withID("one"))
-	awaitHeld(t, n, 0, 2, 0)
+	awaitHeld(t, n, 0, 2)
 	timed, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if _, err := n.Put(timed, "k", megabyte, node.RequestID("one")); errors.Is(err, node.ErrBusy) {
@@ -174,12 +174,12 @@ func TestMemoryCountersReturnToZero(t *testing.T) {
 		t.Errorf("a malformed batch: %d %s; want 400", got.Code, got.Body)
 	}
 	for _, n := range nodes {
-		awaitHeld(t, n, 0, 0, 0)
+		awaitHeld(t, n, 0, 0)
 	}
 
 	resume := []func(){hangDisk(t, others[0]), hangDisk(t, others[1])}
 	reply := newSender(t, leader).send("kv.put.k0", megabyte, withID("one"))
-	awaitHeld(t, leader, 0, 1, 0)
+	awaitHeld(t, leader, 0, 1)
 	var abandoned sync.WaitGroup
 	ctx, giveUp := context.WithCancel(t.Context())
 	for range 4 { // two get as far as the queue, and two wait to be read
@@ -197,7 +197,7 @@ func TestMemoryCountersReturnToZero(t *testing.T) {
 		f()
 	}
 	for _, n := range nodes {
-		awaitHeld(t, n, 0, 0, 0)
+		awaitHeld(t, n, 0, 0)
 	}
 }
 
