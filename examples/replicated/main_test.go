@@ -146,8 +146,8 @@ func TestReplicated(t *testing.T) {
 	c.await("GET", "/readyz", "", "200 OK")
 	c.set("5")
 
-	a.await("PUT", "/settings/limit.x", "1", "were rejected")   // no other value for either key can correct this
-	a.await("DELETE", "/settings/limit.x", "", "404 Not Found") // deletes it, and then finds it gone
+	a.await("PUT", "/settings/limit", "many", "were rejected")
+	a.await("DELETE", "/settings/limit", "", "404 Not Found") // deletes it, and then finds it gone
 	a.set("6")
 }
 
