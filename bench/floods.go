@@ -84,7 +84,11 @@ func (f flood) run(ctx context.Context, s *store, members []*member, size size) 
 	}
 	quiet := timeCalls(size.duration/5, putOf(peerValueBytes), &failed)
 	quietLarge := timeCalls(size.duration/5, putOf(f.size), &failed)
-	termBefore, err := s.term(ctx, leader)
+	termAt := s.term
+	if s == etcd {
+		termAt = etcdTerm
+	}
+	termBefore, err := termAt(ctx, leader)
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +115,7 @@ func (f flood) run(ctx context.Context, s *store, members []*member, size size) 
 	}
 	// The next trial must not start behind this one's backlog.
 	err = cmp.Or(err, putUntilDone(ctx, c, "flood.0", nil, putTimeout))
-	term, termErr := s.term(ctx, leader)
+	term, termErr := termAt(ctx, leader)
 	allowed := 5*median(quiet) + 2*median(quietLarge)
 	return []float64{
 		median(puts), median(puts) / allowed, max(quantile(puts, 0.99), quantile(gets, 0.99)), float64(failed.Load()) + float64(term-termBefore), rate,
