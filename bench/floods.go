@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"os"
 	"os/signal"
@@ -53,8 +54,8 @@ var floods = func() *measure {
 	}
 	m := c.measure()
 	m.group = ""
-	m.full = size{samples: 3, watchers: 2000, duration: 5 * time.Second} // watchers caps the flood's writers
-	m.tiny = size{samples: 1, watchers: 2, duration: 50 * time.Millisecond}
+	m.full = size{samples: 3, count: math.MaxInt, duration: 5 * time.Second} // count caps the flood's writes
+	m.tiny = size{samples: 1, count: 2, duration: 50 * time.Millisecond}
 	return m
 }()
 
@@ -97,7 +98,7 @@ func (f flood) run(ctx context.Context, s *store, members []*member, size size) 
 	if f.atFollower {
 		target = members[(slices.Index(members, leader)+1)%len(members)]
 	}
-	stop, err := f.start(s, target, size.watchers)
+	stop, err := f.start(s, target, size.count)
 	if err != nil {
 		return nil, err
 	}
@@ -146,7 +147,7 @@ func timeCalls(d time.Duration, call func() error, failed *atomic.Int64) []float
 
 // start starts [serveFlood]. It is a separate process, so that the other client does not wait for its
 // goroutines.
-func (f flood) start(s *store, at *member, maxWriters int) (stop func() (rate float64, err error), err error) {
+func (f flood) start(s *store, at *member, maxWrites int) (stop func() (rate float64, err error), err error) {
 	how, url := f.how, at.url
 	switch {
 	case s == etcd && how != "batch":
@@ -154,7 +155,7 @@ func (f flood) start(s *store, at *member, maxWriters int) (stop func() (rate fl
 	case how == "http":
 		url = strings.TrimSuffix(at.health, "/readyz")
 	}
-	last, err := startHelper("flood", s.name, url, how, strconv.Itoa(min(f.writers, maxWriters)), strconv.Itoa(f.size))
+	last, err := startHelper("flood", s.name, url, how, strconv.Itoa(min(f.writers, maxWrites)), strconv.Itoa(f.size), strconv.Itoa(maxWrites))
 	return func() (float64, error) {
 		line, err := last()
 		if err != nil {
@@ -164,14 +165,15 @@ func (f flood) start(s *store, at *member, maxWriters int) (stop func() (rate fl
 	}, err
 }
 
-// serveFlood writes until it is interrupted. Its arguments are the name of a store, a URL, and a
-// flood's how, writers and size. It prints a line after its first write, and finally its writes per
-// second.
+// serveFlood writes until it is interrupted. Its arguments are the name of a store, a URL, a
+// flood's how, writers and size, and a limit on its writes. It prints a line after its first write,
+// and finally its writes per second.
 func serveFlood(args []string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	writers, _ := strconv.Atoi(args[3])
 	size, _ := strconv.Atoi(args[4])
+	limit, _ := strconv.ParseInt(args[5], 10, 64)
 	write, err := floodWrite(ctx, args[0], args[1], args[2], make([]byte, size))
 	if err == nil {
 		err = write(0)
@@ -187,7 +189,7 @@ func serveFlood(args []string) int {
 	began := time.Now()
 	for i := range writers {
 		go func() {
-			for ctx.Err() == nil {
+			for ctx.Err() == nil && written.Load() < limit {
 				if write(i) == nil {
 					written.Add(1)
 				}
