@@ -22,7 +22,7 @@ import (
 	"google.golang.org/grpc/resolver"
 
 	"github.com/watchcast/watchcast/integrations/grpcresolver"
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/nats"
 )
 

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
 	"github.com/watchcast/watchcast/nats"
 )
 

@@ -23,7 +23,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/prometheus/procfs"
 
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node"
 )
 

@@ -15,7 +15,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/network/certs"
 )
 
 // The users of a secure cluster. Fleets have their own, so that the nodes have not seen their

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/kv/kverr"
 )
 
 func ExampleBus() {

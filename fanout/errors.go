@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/kv/kverr"
 )
 
 // Errors to compare with [errors.Is]. Every error of this package wraps one of them or a

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"weak"
 
-	"github.com/watchcast/watchcast/internal/private"
+	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/watchcast/watchcast/internal/form"
-	"github.com/watchcast/watchcast/internal/keytree"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/internal/kv/keytree"
+	"github.com/watchcast/watchcast/internal/kv/typed"
 )
 
 // layer is one of several patterns whose keys a mirror merges. A key's name is what follows the

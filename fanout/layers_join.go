@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/clusterid"
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 )
 
 const (

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/clusterid"
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 )
 
 // A mirror shows the states that its writer commits, but one that does not continue the shown state

@@ -11,8 +11,8 @@ import (
 	"testing/synctest"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/clusterid"
-	"github.com/watchcast/watchcast/internal/private"
+	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 

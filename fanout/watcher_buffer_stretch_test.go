@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/sizes"
+	"github.com/watchcast/watchcast/internal/kv/sizes"
 )
 
 // TestLargeBatchStretchesTheBuffer: the stretch is bounded, applies only to a cluster's large

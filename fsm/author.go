@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/watchcast/watchcast/internal/authorname"
-	"github.com/watchcast/watchcast/internal/keyhistory"
+	"github.com/watchcast/watchcast/internal/kv/authorname"
+	"github.com/watchcast/watchcast/internal/kv/keyhistory"
 )
 
 // ErrBadAuthor rejects an author whose name or message is too long or is not printable text.

@@ -1,6 +1,6 @@
 // Package fsm is the replicated key-value state machine. It defines the commands in the Raft log,
 // the store that they change, and the snapshots of the store. Each change becomes an event in a
-// [fanout.Ring], from which package fanout delivers it in-process, and internal/publisher over NATS.
+// [fanout.Ring], from which package fanout delivers it in-process, and internal/server/publisher over NATS.
 //
 // Applications need only [Wrap], and the types and errors that the methods of package node take and
 // return. The rest is exported for the node, and may change in any release.

@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/watchcast/watchcast/internal/keytree"
+	"github.com/watchcast/watchcast/internal/kv/keytree"
 )
 
 // prefixOf returns the unit among which the history's budget is shared: the key's first token with

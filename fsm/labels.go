@@ -6,8 +6,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/watchcast/watchcast/internal/authorname"
-	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/kv/authorname"
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // labels are the author and the form of an [Entry]. Many entries have the same ones, so they are

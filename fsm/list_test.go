@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/sizes"
+	"github.com/watchcast/watchcast/internal/kv/sizes"
 )
 
 // entriesOf reads the rest of a state.

@@ -3,7 +3,7 @@ package fsm
 import (
 	"iter"
 
-	"github.com/watchcast/watchcast/internal/keytree"
+	"github.com/watchcast/watchcast/internal/kv/keytree"
 )
 
 // Outline is the keys at one revision, arranged as a tree by their tokens. Any goroutine may use

@@ -9,9 +9,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/census"
-	"github.com/watchcast/watchcast/internal/kverr"
-	"github.com/watchcast/watchcast/internal/sizes"
+	"github.com/watchcast/watchcast/internal/kv/kverr"
+	"github.com/watchcast/watchcast/internal/kv/sizes"
 )
 
 // Small keys with a short TTL may exceed a prefix's quota by a margin. Otherwise the owner of a
@@ -56,14 +55,14 @@ func (q *Quota) limitPrefixes(limits map[string]int64) {
 
 // Prefixes returns the prefixes that have a quota, in order. It omits writes in flight, and never
 // blocks.
-func (q *Quota) Prefixes() (all []census.Quota) {
+func (q *Quota) Prefixes() (all []sizes.Quota) {
 	if q.prefixes == nil {
 		return nil
 	}
 	for _, p := range q.prefixes.byPrefix {
-		all = append(all, census.Quota{Prefix: fanout.SubjectForm(p.prefix), Bytes: p.stored.Load(), Limit: p.limit})
+		all = append(all, sizes.Quota{Prefix: fanout.SubjectForm(p.prefix), Bytes: p.stored.Load(), Limit: p.limit})
 	}
-	slices.SortFunc(all, func(a, b census.Quota) int { return cmp.Compare(a.Prefix, b.Prefix) })
+	slices.SortFunc(all, func(a, b sizes.Quota) int { return cmp.Compare(a.Prefix, b.Prefix) })
 	return all
 }
 

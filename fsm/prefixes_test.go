@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/kv/kverr"
 )
 
 func TestFullPrefixAdmitsLocksAndOtherPrefixes(t *testing.T) {

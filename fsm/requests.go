@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/writewindow"
+	"github.com/watchcast/watchcast/internal/kv/writewindow"
 )
 
 const (

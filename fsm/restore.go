@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/authorname"
-	"github.com/watchcast/watchcast/internal/form"
-	"github.com/watchcast/watchcast/internal/writewindow"
+	"github.com/watchcast/watchcast/internal/kv/authorname"
+	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/internal/kv/writewindow"
 )
 
 // readSnapshot reads and validates a whole snapshot. The error wraps [ErrCorruptSnapshot] or the

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/writewindow"
+	"github.com/watchcast/watchcast/internal/kv/writewindow"
 )
 
 // checkWindow rejects an attempt with an unknown request ID, or none, that is outside its window.

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/kverr"
-	"github.com/watchcast/watchcast/internal/writewindow"
+	"github.com/watchcast/watchcast/internal/kv/kverr"
+	"github.com/watchcast/watchcast/internal/kv/writewindow"
 )
 
 func (c Command) within(first, until time.Duration) Command {

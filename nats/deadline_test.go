@@ -8,8 +8,8 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/micro"
 
-	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // TestForgottenWriteIsDatedAgain: the first attempt is lost, and the leader has dropped the requests

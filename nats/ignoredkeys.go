@@ -14,7 +14,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/kv/typed"
 )
 
 const (

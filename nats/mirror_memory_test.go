@@ -11,7 +11,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // bundledMirror is a mirror that gets each batch as one bundle from the test.

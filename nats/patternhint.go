@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/hint"
-	"github.com/watchcast/watchcast/internal/lastgood"
-	"github.com/watchcast/watchcast/internal/private"
+	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/network/hint"
 )
 
 // suggestPattern warns if the pattern of an empty mirror looks like a prefix, which is what

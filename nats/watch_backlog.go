@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 )
 
 // itemOverhead is the approximate memory that an update takes in addition to its key and value,

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats/internal/congestion"
 )
 

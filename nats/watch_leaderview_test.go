@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // replay is a client's deciding parts on a clock that the test sets. Times are milliseconds since

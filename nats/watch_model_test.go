@@ -12,8 +12,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/chain"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/chain"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // modelStore is a store that remembers everything, and computes links by searching its history.

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/clusterid"
-	"github.com/watchcast/watchcast/internal/private"
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/base/timing"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 )
 
 // This file is the way from a watch to its consumer: the backlog, and the notices that accompany

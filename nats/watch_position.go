@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/keysummary"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/keysummary"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // This file holds the rule of all watches and mirrors:

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/clusterid"
-	"github.com/watchcast/watchcast/internal/private"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // TestNextEventRevealsLoss: revision 12 is lost, and no later event changes its key. One reply

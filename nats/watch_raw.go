@@ -2,7 +2,7 @@ package nats
 
 import (
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/chain"
+	"github.com/watchcast/watchcast/internal/wire/chain"
 )
 
 // keptDeleted is how many deleted keys a raw watch remembers, the same as the store.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // TestRawWatchReportsEachLoss: a link shows a loss under a prefix, and for any pattern, the previous

@@ -9,8 +9,8 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/clusterid"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // WatchFrom starts a watch that returns every change after a position once, in revision order. The

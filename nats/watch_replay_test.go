@@ -10,10 +10,10 @@ import (
 	"github.com/nats-io/nats.go/micro"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/clusterid"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // TestWatchFromOfOneKey: although siblings change, it needs no request if the key's previous revision

@@ -1,6 +1,6 @@
 package node
 
-import "github.com/watchcast/watchcast/internal/protocol"
+import "github.com/watchcast/watchcast/internal/wire/protocol"
 
 // Clock implements [service.Store].
 func (s store) Clock() (protocol.Reading, bool) {

@@ -1,6 +1,6 @@
 package node
 
-import "github.com/watchcast/watchcast/internal/workdir"
+import "github.com/watchcast/watchcast/internal/base/workdir"
 
 // paths returns the fields that name a file or a directory.
 func (c *Config) paths() []*string {

@@ -7,9 +7,9 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/watchcast/watchcast/internal/errno"
-	"github.com/watchcast/watchcast/internal/logging"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/base/errno"
+	"github.com/watchcast/watchcast/internal/base/logging"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 

@@ -4,9 +4,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/watchcast/watchcast/internal/certs"
-	"github.com/watchcast/watchcast/internal/localtoken"
-	"github.com/watchcast/watchcast/internal/workdir"
+	"github.com/watchcast/watchcast/internal/admin/localtoken"
+	"github.com/watchcast/watchcast/internal/base/workdir"
+	"github.com/watchcast/watchcast/internal/network/certs"
 	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/httpapi"

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/logging"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/base/logging"
+	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/node/internal/health"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )

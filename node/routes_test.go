@@ -7,11 +7,11 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/publisher"
+	"github.com/watchcast/watchcast/internal/server/publisher"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/clustertest"

@@ -5,8 +5,8 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 

@@ -7,9 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/keyhistory"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/kv/keyhistory"
+	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // store implements [service.Store] with the index. It supports only the leader's reads of the

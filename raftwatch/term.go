@@ -9,10 +9,10 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/logging"
-	"github.com/watchcast/watchcast/internal/publisher"
-	"github.com/watchcast/watchcast/internal/service"
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/logging"
+	"github.com/watchcast/watchcast/internal/base/timing"
+	"github.com/watchcast/watchcast/internal/server/publisher"
+	"github.com/watchcast/watchcast/internal/server/service"
 )
 
 // retryPause is the delay before retrying an operation that normally succeeds immediately.

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
@@ -29,7 +29,7 @@ import (
 )
 
 const (
-	goldenCache = "../../internal/lastgood/testdata/format1.json"
+	goldenCache = "../../internal/client/lastgood/testdata/format1.json"
 	startedLog  = "; starting with the keys of revision "
 )
 

@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/lastgood"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node"
 )
 

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/internal/timing"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 

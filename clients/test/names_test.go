@@ -11,7 +11,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/census"
+	"github.com/watchcast/watchcast/internal/admin/census"
 )
 
 // TestClientsListsEveryLanguage: watchcast clients finds each client's watches, before and after

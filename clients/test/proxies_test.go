@@ -19,10 +19,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/base/textfile"
+	"github.com/watchcast/watchcast/internal/network/certs"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/internal/textfile"
 )
 
 // proxyKind describes how to run a proxy from Debian with its configuration in docs/proxies.md. The

@@ -13,8 +13,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/internal/certs"
-	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/base/textfile"
+	"github.com/watchcast/watchcast/internal/network/certs"
 )
 
 // TestCertsCommand: the command generates a CA and a directory for each node. It can add nodes

@@ -15,7 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/network/certs"
 )
 
 // expired writes an expired certificate and its key into one file.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/internal/archive"
+	"github.com/watchcast/watchcast/internal/admin/archive"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"

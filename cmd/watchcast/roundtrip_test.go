@@ -17,7 +17,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"

@@ -16,9 +16,9 @@ import (
 
 	"golang.org/x/net/websocket"
 
+	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/internal/timing"
 )
 
 // TestFirefox repeats tests in Firefox. To save time, it takes those that depend on streams and

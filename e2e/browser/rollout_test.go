@@ -11,7 +11,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/watchcast/watchcast/internal/testing/reportcases"
+	"github.com/watchcast/watchcast/e2e/reportcases"
 )
 
 func awaitSummary(t *testing.T, ctx context.Context, want string) {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 )

@@ -17,7 +17,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/integrations/flagprovider"
-	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/nodetest"

@@ -9,7 +9,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 
-	"github.com/watchcast/watchcast/internal/localtoken"
+	"github.com/watchcast/watchcast/internal/admin/localtoken"
 )
 
 // sendWithLocalToken sends a request. If it has no login, and a node on this host requires one, it

@@ -7,8 +7,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/watchcast/watchcast/internal/certs"
-	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/base/textfile"
+	"github.com/watchcast/watchcast/internal/network/certs"
 )
 
 var errOtherCertificate = errors.New("its certificate does not match --http-tls-cert")

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
-	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/network/certs"
 )
 
 const certsText = `Generates certificates for the nodes of a cluster. Creates a CA in DIR if there is none, and a subdirectory for each node. Copy each subdirectory to its node, and start the node with --certs.

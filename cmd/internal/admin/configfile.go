@@ -15,8 +15,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/document"
-	"github.com/watchcast/watchcast/internal/redact"
-	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/base/redact"
+	"github.com/watchcast/watchcast/internal/base/textfile"
 )
 
 // ConfigFile holds a YAML file's values by flag name. The environment takes precedence over the

@@ -5,7 +5,7 @@ import (
 	"net/url"
 	"strings"
 
-	"github.com/watchcast/watchcast/internal/hostport"
+	"github.com/watchcast/watchcast/internal/network/hostport"
 )
 
 // HTTPAddress converts a value of --http to host:port. The value may be host:port, a host, a bare

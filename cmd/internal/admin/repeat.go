@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
 )
 
 const (

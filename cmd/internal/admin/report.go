@@ -12,7 +12,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	"github.com/watchcast/watchcast/internal/jsonline"
+	"github.com/watchcast/watchcast/internal/base/jsonline"
 )
 
 const (

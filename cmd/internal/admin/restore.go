@@ -9,7 +9,7 @@ import (
 	"net/http"
 
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/internal/base/jsonerr"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )

@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/keys"
-	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/network/certs"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"

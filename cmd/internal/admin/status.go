@@ -15,7 +15,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
-	"github.com/watchcast/watchcast/internal/jsonline"
+	"github.com/watchcast/watchcast/internal/base/jsonline"
 	"github.com/watchcast/watchcast/node"
 )
 

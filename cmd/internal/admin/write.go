@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 const (

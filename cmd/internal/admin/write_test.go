@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )

@@ -19,8 +19,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/logging"
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/logging"
+	"github.com/watchcast/watchcast/internal/base/timing"
 )
 
 const (

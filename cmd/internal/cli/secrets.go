@@ -11,7 +11,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/watchcast/watchcast/internal/redact"
+	"github.com/watchcast/watchcast/internal/base/redact"
 )
 
 // WORKAROUND(alecthomas/kong): remove the matching of messages when its errors have types.

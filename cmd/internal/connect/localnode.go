@@ -7,8 +7,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/document"
-	"github.com/watchcast/watchcast/internal/hostport"
-	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/base/textfile"
+	"github.com/watchcast/watchcast/internal/network/hostport"
 )
 
 // localNodeURL returns the local node's URL, from its environment or its config file. Without

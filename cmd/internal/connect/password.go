@@ -11,8 +11,8 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
-	"github.com/watchcast/watchcast/internal/redact"
-	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/base/redact"
+	"github.com/watchcast/watchcast/internal/base/textfile"
 )
 
 // pipedPasswords holds the passwords that came from pipes, by path, because a pipe can be read only

@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/base/logging"
 	"github.com/watchcast/watchcast/nats"
 )
 

@@ -9,8 +9,8 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/kverr"
-	"github.com/watchcast/watchcast/internal/natserr"
+	"github.com/watchcast/watchcast/internal/kv/kverr"
+	"github.com/watchcast/watchcast/internal/network/natserr"
 )
 
 // rightsTimeout limits the request for the user's rights, to which external NATS does not reply.

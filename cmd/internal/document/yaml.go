@@ -14,7 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
-	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/base/textfile"
 )
 
 // ParseYAML returns the documents of a YAML stream, with aliases and merge keys expanded. It omits

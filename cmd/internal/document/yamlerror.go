@@ -9,7 +9,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
-	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/base/textfile"
 )
 
 // yamlSyntaxError returns the parser's error with its line, and advice for common mistakes.

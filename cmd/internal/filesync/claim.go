@@ -6,8 +6,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/watchcast/watchcast/internal/atomicfile"
-	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 )
 
 // claim makes one running sync the writer of a target, so that two cannot undo each other's files

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/follow"
-	"github.com/watchcast/watchcast/internal/atomicfile"
-	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 )
 
 // A directory records the ID of the cluster that its files came from. Otherwise, a sync that starts

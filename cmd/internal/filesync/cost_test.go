@@ -11,9 +11,9 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/atomicfile"
-	"github.com/watchcast/watchcast/internal/lastgood"
-	"github.com/watchcast/watchcast/internal/sealing"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/sealing"
 )
 
 // A change does not visit every file, which would take many allocations for each. Local edits are

@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
 )
 
 // Drift is a change that something else has made to a synced file. Sync polls for it, because

@@ -14,8 +14,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/lastgood"
-	"github.com/watchcast/watchcast/internal/sealing"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/sealing"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 

@@ -14,9 +14,9 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/atomicfile"
-	"github.com/watchcast/watchcast/internal/lastgood"
-	"github.com/watchcast/watchcast/internal/private"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
+	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
 )
 
 var hooks = fanout.Internal(private.Key{})

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"maps"
 
-	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
 )
 
 // originals saves a single file that may be hand-written before sync first replaces it. At the

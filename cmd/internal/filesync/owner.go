@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
 )
 
 // parseOwner parses USER, USER:GROUP or :GROUP, each a name or a number. It returns nil for an

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
 )
 
 // repairWindow is how long after its repair another change of a file counts as deliberate.

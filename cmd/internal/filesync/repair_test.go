@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/node"
 )

@@ -12,7 +12,7 @@ import (
 	"slices"
 
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
-	"github.com/watchcast/watchcast/internal/atomicfile"
+	"github.com/watchcast/watchcast/internal/base/atomicfile"
 )
 
 // Each target keeps its side files in a hidden subdirectory, which exists only while it holds any.

@@ -19,7 +19,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
-	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/internal/base/jsonerr"
 )
 
 // textFunctions are the template functions that do not read keys. As in Helm, the value comes last,

@@ -12,9 +12,9 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/lastgood"
-	"github.com/watchcast/watchcast/internal/sealing"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/sealing"
+	"github.com/watchcast/watchcast/internal/kv/typed"
 )
 
 func TestKeyIndexAgreesWithFilter(t *testing.T) {

@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/lastgood"
-	"github.com/watchcast/watchcast/internal/sealing"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/sealing"
 )
 
 // Blame adds the likely cause to an error that cannot name it. With layers, a program or a check

@@ -9,7 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"

@@ -8,7 +8,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/lastgood"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
 )
 
 // Keys are a state of the keys that match a pattern, or of layers.

@@ -11,9 +11,9 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/lastgood"
-	"github.com/watchcast/watchcast/internal/private"
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/base/timing"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
 	"github.com/watchcast/watchcast/nats"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
 )
 
 // TestSettle: a burst of changes causes one notification, and an endless stream causes one at

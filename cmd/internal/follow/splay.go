@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
 )
 
 // splayed returns a function that calls publish after a random delay up to limit. Since publish

@@ -9,9 +9,9 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/form"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/internal/kv/typed"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // keyComment returns the comment line that records the key and TTL of the next entry, or "" if the

@@ -8,7 +8,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/base/textfile"
 )
 
 // File is a decoded file.

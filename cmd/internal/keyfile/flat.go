@@ -5,7 +5,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // Variable is an entry with its name in an environment or a flat file. Its Value is the text to

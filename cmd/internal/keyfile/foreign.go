@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/kv/typed"
 )
 
 // isConsulExport recognizes the output of "consul kv export".

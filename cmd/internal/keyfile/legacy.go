@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
-	"github.com/watchcast/watchcast/internal/form"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/internal/kv/typed"
 )
 
 // LegacyKey returns the key that 0.20's import --typed stored for a decoded entry, which has %2E for

@@ -7,7 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // Short returns a key that matches pattern without the tokens before the pattern's first wildcard:

@@ -9,9 +9,9 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
-	"github.com/watchcast/watchcast/internal/form"
-	"github.com/watchcast/watchcast/internal/textfile"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/base/textfile"
+	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/internal/kv/typed"
 )
 
 // propertiesEntry returns the line for an entry in the syntax of java.util.Properties. Names and

@@ -6,7 +6,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // addDocument adds the entries of a top-level map, unless their keys would take too much memory.

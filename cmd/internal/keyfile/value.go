@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
-	"github.com/watchcast/watchcast/internal/form"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/internal/kv/typed"
 )
 
 var (

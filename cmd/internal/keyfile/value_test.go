@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/document/documenttest"
-	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // Any map comes back, as judged by a parser other than the one under test.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/form"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // The names in a wrapper, which is a map that stands for one key that a plain entry cannot express.

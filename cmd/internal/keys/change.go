@@ -8,10 +8,9 @@ import (
 	"sync"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/cmd/internal/linediff"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/typed"
+	"github.com/watchcast/watchcast/internal/kv/typed"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -26,8 +25,8 @@ type change struct {
 	Diff string `json:"diff,omitempty"` // with --diff
 
 	revision uint64
-	summary  linediff.Summary // without --diff
-	remark   string           // why there is no diff or summary, if that is worth printing
+	summary  diffSummary // without --diff
+	remark   string      // why there is no diff or summary, if that is worth printing
 }
 
 // compare fills in what the changes did to their values.
@@ -90,7 +89,7 @@ func (f *historyFlags) compareOne(ctx context.Context, c *nats.Client, ch *chang
 	if f.Diff {
 		ch.Diff = diff(before.Value, after.Value)
 	} else {
-		ch.summary = linediff.Summarize(shownChange(before.Value, after.Value))
+		ch.summary = summarizeDiff(shownChange(before.Value, after.Value))
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/rollout"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/authorname"
+	"github.com/watchcast/watchcast/internal/kv/authorname"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
 )

@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/document"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/form"
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // tree collects the keys of a deploy's files.

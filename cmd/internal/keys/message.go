@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/watchcast/watchcast/internal/authorname"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/kv/authorname"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
 

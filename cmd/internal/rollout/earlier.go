@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
 

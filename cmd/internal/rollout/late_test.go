@@ -9,10 +9,10 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/e2e/reportcases"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
-	"github.com/watchcast/watchcast/internal/testing/reportcases"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // Change is what the consumers of a deploy have to apply.

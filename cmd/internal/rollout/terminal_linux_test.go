@@ -7,7 +7,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/internal/testing/reportcases"
+	"github.com/watchcast/watchcast/e2e/reportcases"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
-	"github.com/watchcast/watchcast/internal/private"
+	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/node"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/admin"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node"
 )
 

@@ -3,7 +3,7 @@ package server
 import (
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/release"
+	"github.com/watchcast/watchcast/internal/client/release"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )

@@ -8,8 +8,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/form"
-	"github.com/watchcast/watchcast/internal/jsonline"
+	"github.com/watchcast/watchcast/internal/base/jsonline"
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // linePrinter returns a function that prints an event in readable form: time, operation, key,

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 )
 

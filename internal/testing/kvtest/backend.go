@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // Backend implements [service.Store] with a map. Writes take effect immediately, but their

@@ -17,10 +17,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/micro"
 
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // KV is a running service with a client connection.

@@ -12,9 +12,9 @@ import (
 	"github.com/nats-io/nats.go/micro"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // Revision returns the revision of the newest change.

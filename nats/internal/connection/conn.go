@@ -18,8 +18,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats/internal/congestion"
 )
 

@@ -13,8 +13,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
-	"github.com/watchcast/watchcast/internal/natserr"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/network/natserr"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // chunkBuffer is how many chunks of a reply may wait for the reader. A node sends at most

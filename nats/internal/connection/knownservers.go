@@ -15,7 +15,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/redact"
+	"github.com/watchcast/watchcast/internal/base/redact"
 	"github.com/watchcast/watchcast/nats/internal/dial"
 )
 

@@ -7,10 +7,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/clusterid"
-	"github.com/watchcast/watchcast/internal/natserr"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
+	"github.com/watchcast/watchcast/internal/network/natserr"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // Watches is all that a [Monitor] knows of a client's watches. Only the goroutine of [Monitor.Run]

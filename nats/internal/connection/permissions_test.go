@@ -3,7 +3,7 @@ package connection
 import (
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/natserr"
+	"github.com/watchcast/watchcast/internal/network/natserr"
 	"github.com/watchcast/watchcast/internal/testing/kvtest"
 	"github.com/watchcast/watchcast/nats/internal/congestion"
 )

@@ -8,8 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/hint"
-	"github.com/watchcast/watchcast/internal/natslink"
+	"github.com/watchcast/watchcast/internal/network/hint"
+	"github.com/watchcast/watchcast/internal/network/natslink"
 )
 
 // explainLogins returns a function that adds [natslink.LoginHint] to an error. It wraps the

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/resolver"
+	"github.com/watchcast/watchcast/internal/network/resolver"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/natslink"
+	"github.com/watchcast/watchcast/internal/network/natslink"
 )
 
 // TLSFirst returns the option that wraps the dialer in TLS, for a load balancer that terminates it.

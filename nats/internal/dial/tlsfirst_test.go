@@ -10,8 +10,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/certs"
-	"github.com/watchcast/watchcast/internal/natslink"
+	"github.com/watchcast/watchcast/internal/network/certs"
+	"github.com/watchcast/watchcast/internal/network/natslink"
 )
 
 // connectedDialer returns a connection that exists already.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // TestRestoredValueAtTheSameRevision: after a restore, a key can have another value at the revision

@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/watchcast/watchcast/internal/redact"
+	"github.com/watchcast/watchcast/internal/base/redact"
 )
 
 // WORKAROUND(nats-io/nats-server): remove when its parser's errors have types, or stop quoting

@@ -14,8 +14,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/logging"
-	"github.com/watchcast/watchcast/internal/release"
+	"github.com/watchcast/watchcast/internal/base/logging"
+	"github.com/watchcast/watchcast/internal/client/release"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )

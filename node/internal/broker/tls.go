@@ -10,9 +10,9 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"github.com/watchcast/watchcast/internal/certs"
-	"github.com/watchcast/watchcast/internal/reload"
-	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/base/textfile"
+	"github.com/watchcast/watchcast/internal/network/certs"
+	"github.com/watchcast/watchcast/internal/network/reload"
 	"github.com/watchcast/watchcast/node/internal/listen"
 )
 

@@ -5,7 +5,7 @@ import (
 	"context"
 	"sync/atomic"
 
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
 )
 
 // Budget counts bytes up to a limit. A request above the limit is admitted when it is the only one,

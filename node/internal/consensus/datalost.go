@@ -6,7 +6,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/watchcast/watchcast/internal/kverr"
+	"github.com/watchcast/watchcast/internal/kv/kverr"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 

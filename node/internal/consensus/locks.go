@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
 )
 
 // Gate holds back writes while it is closed: during a restore, a leadership transfer or Raft's

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/errno"
+	"github.com/watchcast/watchcast/internal/base/errno"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 

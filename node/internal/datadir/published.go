@@ -7,7 +7,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/watchcast/watchcast/internal/jsonerr"
+	"github.com/watchcast/watchcast/internal/base/jsonerr"
 )
 
 // Published tracks the position up to which events have reached all nodes. The leader derives it

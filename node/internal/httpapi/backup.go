@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/stall"
+	"github.com/watchcast/watchcast/internal/base/stall"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 

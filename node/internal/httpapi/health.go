@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/census"
+	"github.com/watchcast/watchcast/internal/admin/census"
 )
 
 const (

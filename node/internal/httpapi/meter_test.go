@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/census"
+	"github.com/watchcast/watchcast/internal/admin/census"
 )
 
 // TestSampleIsBounded: a client that puts a request ID into its name is still counted, by its

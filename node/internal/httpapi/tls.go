@@ -6,9 +6,9 @@ import (
 	"net"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/certs"
-	"github.com/watchcast/watchcast/internal/reload"
-	"github.com/watchcast/watchcast/internal/textfile"
+	"github.com/watchcast/watchcast/internal/base/textfile"
+	"github.com/watchcast/watchcast/internal/network/certs"
+	"github.com/watchcast/watchcast/internal/network/reload"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/listen"
 )

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"net/http"
 
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // clock responds with nothing but the leader's clock, so that a client need not upload a large

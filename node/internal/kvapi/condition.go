@@ -11,8 +11,8 @@ import (
 
 	"github.com/nats-io/nuid"
 
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // condition holds If-Match and If-None-Match, which refer to the revision of a key. A field is nil

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // oneKey is a fake with one key. It keeps the outcome of each request by its ID, as a node does.

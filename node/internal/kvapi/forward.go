@@ -11,9 +11,9 @@ import (
 	"net/http/httptrace"
 	"net/url"
 
-	"github.com/watchcast/watchcast/internal/kverr"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/stall"
+	"github.com/watchcast/watchcast/internal/base/stall"
+	"github.com/watchcast/watchcast/internal/kv/kverr"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 

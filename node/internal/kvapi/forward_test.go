@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 

@@ -9,11 +9,11 @@ import (
 	"strconv"
 
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/authorname"
-	"github.com/watchcast/watchcast/internal/jsonerr"
-	"github.com/watchcast/watchcast/internal/keyhistory"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/stall"
+	"github.com/watchcast/watchcast/internal/base/jsonerr"
+	"github.com/watchcast/watchcast/internal/base/stall"
+	"github.com/watchcast/watchcast/internal/kv/authorname"
+	"github.com/watchcast/watchcast/internal/kv/keyhistory"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 

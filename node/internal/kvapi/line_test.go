@@ -8,7 +8,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/jsonline"
+	"github.com/watchcast/watchcast/internal/base/jsonline"
 )
 
 // FuzzLine compares the encoding of a line with encoding/json's.

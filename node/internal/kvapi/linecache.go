@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // lineCache holds encoded changes, so that each is encoded once for all streams.

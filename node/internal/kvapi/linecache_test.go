@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // Streams take turns, so one may have sent an import and its revert before the next starts.

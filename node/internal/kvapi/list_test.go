@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // endless is a fake whose list does not end, and whose state takes more and more memory.

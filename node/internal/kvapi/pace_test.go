@@ -14,10 +14,10 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/keyhistory"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/kv/keyhistory"
+	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // needle is part of the response to each of bulkReads.

@@ -6,9 +6,9 @@ import (
 	"net/url"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
-	"github.com/watchcast/watchcast/internal/stall"
+	"github.com/watchcast/watchcast/internal/base/stall"
+	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 

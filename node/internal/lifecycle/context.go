@@ -5,7 +5,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/timing"
+	"github.com/watchcast/watchcast/internal/base/timing"
 )
 
 // Tick waits for [timing.UntilTick], and returns false if ctx ends before that.

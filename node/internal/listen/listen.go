@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/errno"
+	"github.com/watchcast/watchcast/internal/base/errno"
 )
 
 // inUseTimeout is how long TCP retries an address that is in use. Between fork and exec, a child

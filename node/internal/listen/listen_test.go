@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/errno"
+	"github.com/watchcast/watchcast/internal/base/errno"
 )
 
 // TestAddressHeldByChild: a closed listener's descriptor stays open for a moment, as in a child

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/protocol"
-	"github.com/watchcast/watchcast/internal/service"
-	"github.com/watchcast/watchcast/internal/writewindow"
+	"github.com/watchcast/watchcast/internal/kv/writewindow"
+	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
 )
 
 // model is a queue in front of a list that stands for Raft. Each write's request ID is its number.

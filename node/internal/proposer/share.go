@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
 )
 
 // A write weighs its size plus a constant: the bytes that take as long to commit as an empty write.

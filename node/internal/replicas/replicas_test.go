@@ -13,7 +13,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
-	"github.com/watchcast/watchcast/internal/service"
+	"github.com/watchcast/watchcast/internal/server/service"
 )
 
 // newReplica returns a replica that has applied commands, starting at revision 2.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"github.com/watchcast/watchcast/internal/protocol"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // Users are the users who can log in over HTTP. They can be replaced at any time.

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/watchcast/watchcast/internal/tcpsock"
+	"github.com/watchcast/watchcast/internal/network/tcpsock"
 )
 
 // Sockets holds a node's TCP connections with other nodes, so that they can go first on a full link.

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/network/certs"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 

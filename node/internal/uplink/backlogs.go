@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/tcpsock"
+	"github.com/watchcast/watchcast/internal/network/tcpsock"
 )
 
 // A client is disconnected immediately if its backlog exceeds maxPending, or if it exceeds

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/tcpsock"
+	"github.com/watchcast/watchcast/internal/network/tcpsock"
 )
 
 const mib = 1 << 20

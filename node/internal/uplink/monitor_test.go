@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/tcpsock"
+	"github.com/watchcast/watchcast/internal/network/tcpsock"
 )
 
 // reader is a connection that acknowledges a megabyte between any two samples.

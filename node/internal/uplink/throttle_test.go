@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/tcpsock"
+	"github.com/watchcast/watchcast/internal/network/tcpsock"
 )
 
 const linkRate, clientCount, window = 10e6, 50, 3000

@@ -15,8 +15,8 @@ import (
 
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/logging"
-	"github.com/watchcast/watchcast/internal/reload"
+	"github.com/watchcast/watchcast/internal/base/logging"
+	"github.com/watchcast/watchcast/internal/network/reload"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"

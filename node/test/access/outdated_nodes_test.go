@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/certs"
+	"github.com/watchcast/watchcast/internal/network/certs"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"

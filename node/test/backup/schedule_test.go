@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/archive"
+	"github.com/watchcast/watchcast/internal/admin/archive"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/batches"
+	"github.com/watchcast/watchcast/internal/client/batches"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/clustertest"

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/logging"
+	"github.com/watchcast/watchcast/internal/base/logging"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/census"
+	"github.com/watchcast/watchcast/internal/admin/census"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 	"github.com/watchcast/watchcast/node/internal/usage"

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/keytree"
-	"github.com/watchcast/watchcast/internal/scan"
+	"github.com/watchcast/watchcast/internal/kv/keytree"
+	"github.com/watchcast/watchcast/internal/server/scan"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/clustertest"

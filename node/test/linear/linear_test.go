@@ -16,10 +16,10 @@ import (
 
 	natsgo "github.com/nats-io/nats.go"
 
-	"github.com/watchcast/watchcast/internal/protocol"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
 // TestLinearizable runs clients of the Go API and the NATS API, while nodes in this process are

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/clusterid"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 )

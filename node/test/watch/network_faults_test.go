@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/publisher"
+	"github.com/watchcast/watchcast/internal/server/publisher"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"

@@ -1,0 +1,215 @@
+package service
+
+import (
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/watchcast/watchcast/internal/testing/natstest"
+	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
+)
+
+// scripted is a service whose store hands each write to the test.
+type scripted struct {
+	Store
+	t       *testing.T
+	service *Service
+	conn    *nats.Conn
+	log     natstest.LogBuffer
+
+	proposals        chan proposal
+	dropped, flooded atomic.Int64
+	waiting, many    atomic.Bool // the results of Publishes
+}
+
+type proposal struct {
+	Write
+	started func(Pending, error)
+}
+
+func startScripted(t *testing.T, memory int64) *scripted {
+	broker, _ := natstest.StartBroker(t)
+	s := &scripted{t: t, conn: natstest.Dial(t, broker.ClientURL()), proposals: make(chan proposal)}
+	var err error
+	s.service, err = Start(s, Options{
+		Conn:   natstest.Dial(t, "", protocol.InProcess(broker), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})),
+		Memory: memory, DroppedWrites: &s.dropped, Flooded: func() { s.flooded.Add(1) },
+		Version: "1.2.3", Logger: slog.New(slog.NewTextHandler(&s.log, nil)),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(s.service.Stop)
+	return s
+}
+
+func (*scripted) CheckWritable() error { return nil }
+
+func (*scripted) Clock() (protocol.Reading, bool) { return protocol.Reading{}, false }
+
+func (s *scripted) Publishes() (waiting, many bool) { return s.waiting.Load(), s.many.Load() }
+
+// Propose holds up its subscription until the test has called next.
+func (s *scripted) Propose(w Write, started func(Pending, error)) {
+	select {
+	case s.proposals <- proposal{w, started}:
+	case <-s.t.Context().Done():
+		started(nil, errStopped)
+	}
+}
+
+func (s *scripted) next() proposal {
+	s.t.Helper()
+	return natstest.Receive(s.t, wait.Bounded(s.t), "a write is proposed", s.proposals)
+}
+
+func (s *scripted) send(count int, reply string) {
+	s.t.Helper()
+	for range count {
+		if err := s.conn.PublishMsg(&nats.Msg{Subject: "kv.put.a", Reply: reply}); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+}
+
+// subscription returns the only one that has had a write.
+func (s *scripted) subscription() (sub *nats.Subscription) {
+	wait.Eventually(s.t, "a write has arrived", func() bool {
+		for known := range s.service.arrivals.overflows.Range {
+			sub = known.(*nats.Subscription)
+		}
+		return sub != nil
+	})
+	return sub
+}
+
+func (s *scripted) awaitUnsorted(want int) {
+	s.t.Helper()
+	wait.Eventually(s.t, fmt.Sprint(want, " writes are in the subscription"), func() bool {
+		pending, _, _ := s.subscription().Pending()
+		return pending == want
+	})
+}
+
+// applied is a write that has got its revision.
+type applied uint64
+
+func (a applied) Wait() (uint64, error) { return uint64(a), nil }
+
+func TestSenderIsTheInbox(t *testing.T) {
+	t.Parallel()
+	s := startScripted(t, 1<<30)
+	for reply, want := range map[string]string{"": Publishers, "_INBOX.a.1": "_INBOX.a.", "_INBOX.a.2": "_INBOX.a.", "_INBOX_shop.b.1": "_INBOX_shop.b."} {
+		s.send(1, reply)
+		p := s.next()
+		if p.started(applied(1), nil); p.Sender != want {
+			t.Errorf("the reply subject %q gives the sender %q, want %q", reply, p.Sender, want)
+		}
+	}
+}
+
+// Neither a write that waits for its turn nor a delayed one holds up the reply to a later write, and
+// Stop waits for both.
+func TestRepliesPassWaitingWrites(t *testing.T) {
+	t.Parallel()
+	s := startScripted(t, 1<<30)
+	replies, err := s.conn.SubscribeSync("reply")
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantReply := func(revision string) {
+		t.Helper()
+		if m, err := replies.NextMsg(wait.Timeout); err != nil || m.Header.Get(protocol.HeaderRev) != revision {
+			t.Fatalf("got the reply %+v, %v; want revision %s", m, err, revision)
+		}
+	}
+	s.send(3, "reply")
+	waiting, result := s.next(), make(chan uint64)
+	s.next().started(Delayed(func() (uint64, error) { return <-result, nil }), nil)
+	s.next().started(applied(1), nil)
+	wantReply("1")
+
+	var stopping sync.WaitGroup
+	stopping.Go(s.service.Stop)
+	wait.Eventually(t, "the service is stopping", func() bool { return !s.subscription().IsValid() })
+	waiting.started(applied(2), nil)
+	wantReply("2")
+	result <- 3
+	wantReply("3")
+	stopping.Wait()
+}
+
+func TestRejectedPublishesAreCounted(t *testing.T) {
+	t.Parallel()
+	s := startScripted(t, 1<<30)
+	full := &protocol.Error{Code: protocol.CodeBusy, Description: "the queue is full"}
+	s.send(1000, "")
+	s.send(10, "reply") // their sender learns of it
+	for range 1010 {
+		s.next().started(nil, full)
+	}
+	if log := s.log.String(); s.dropped.Load() != 1000 || !strings.Contains(log, full.Description) || strings.Count(log, "\n") > 10 {
+		t.Errorf("%d writes count as dropped, and the log is %.500q; want 1000 and a rate-limited warning", s.dropped.Load(), log)
+	}
+}
+
+func TestWhenTheServiceIsBehind(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		unsorted            int
+		waiting, many, want bool
+	}{
+		{1, true, true, true},
+		{maxUnsortedInFlood, true, false, false},
+		{maxUnsortedInFlood + 1, true, false, true},
+		{maxUnsorted, false, false, false},
+		{maxUnsorted + 1, false, false, true},
+	} {
+		s := startScripted(t, 1<<30)
+		s.waiting.Store(c.waiting)
+		s.many.Store(c.many)
+		s.send(c.unsorted, "")
+		s.awaitUnsorted(c.unsorted)
+		if got := s.service.IsBehind(); got != c.want {
+			t.Errorf("%+v: IsBehind returned %v", c, got)
+		}
+		if c.many {
+			wait.Eventually(t, "the flood is reported", func() bool { return s.flooded.Load() > 0 })
+		}
+	}
+}
+
+func TestRequestQueueFollowsTheMemory(t *testing.T) {
+	t.Parallel()
+	for memory, want := range map[int64]int{128: 64, 256: 64, 400: 100, 4096: 128} {
+		s := startScripted(t, memory<<20)
+		s.send(1, "")
+		if _, got, _ := s.subscription().PendingLimits(); got != want<<20 {
+			t.Errorf("with %d MiB, the queue holds %d MiB, want %d", memory, got>>20, want)
+		}
+	}
+}
+
+func TestOverflowOfTheQueueIsCounted(t *testing.T) {
+	t.Parallel()
+	s := startScripted(t, 1<<30)
+	s.send(1, "")
+	sub := s.subscription()
+	if err := sub.SetPendingLimits(10, -1); err != nil {
+		t.Fatal(err)
+	}
+	s.send(99, "")
+	wait.Eventually(t, "90 writes overflow", func() bool { dropped, _ := sub.Dropped(); return dropped == 90 })
+	for range 10 {
+		s.next().started(applied(1), nil)
+	}
+	if got := s.dropped.Load(); got != 90 {
+		t.Errorf("%d writes count as dropped, want 90", got)
+	}
+}
