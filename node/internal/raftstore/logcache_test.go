@@ -3,6 +3,7 @@ package raftstore
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 
@@ -21,29 +22,25 @@ func (c *countedLog) GetLog(index uint64, l *raft.Log) error {
 	return c.InmemStore.GetLog(index, l)
 }
 
-// TestLogCacheSkipsLargeEntries: a new entry is read from memory. A large entry and the rest of its
-// batch are read from the file.
-func TestLogCacheSkipsLargeEntries(t *testing.T) {
-	store := &countedLog{raft.NewInmemStore(), make(map[uint64]int)}
-	log := newLogCache(store)
-	entry := func(index uint64, size int) *raft.Log {
-		return &raft.Log{Index: index, Term: 1, Data: make([]byte, size)}
-	}
-	for _, logs := range [][]*raft.Log{{entry(1, 100), entry(2, cachedBytes)}, {entry(3, 100), entry(4, cachedBytes+1)}} {
-		if err := log.StoreLogs(logs); err != nil {
-			t.Fatal(err)
+// TestLogCacheKeepsTheNewest: entries of any size are read from memory, until later ones exceed
+// either limit.
+func TestLogCacheKeepsTheNewest(t *testing.T) {
+	for size, cached := range map[int]uint64{1: cachedEntries, cachedBytes / 4: 4, cachedBytes + 1: 0} {
+		store := &countedLog{raft.NewInmemStore(), make(map[uint64]int)}
+		log := &logCache{LogStore: store}
+		for _, l := range largeEntries(1, int(cached)+2, size) {
+			if err := log.StoreLog(l); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	if err := log.StoreLog(entry(5, cachedBytes+1)); err != nil {
-		t.Fatal(err)
-	}
-	for index := uint64(1); index <= 5; index++ {
-		var l raft.Log
-		if err := log.GetLog(index, &l); err != nil || l.Index != index {
-			t.Errorf("entry %d: index %d, %v", index, l.Index, err)
+		for index := uint64(1); index <= cached+2; index++ {
+			var l raft.Log
+			if err := log.GetLog(index, &l); err != nil || l.Index != index {
+				t.Errorf("entry %d: index %d, %v", index, l.Index, err)
+			}
 		}
-		if want := index >= 3; (store.read[index] > 0) != want {
-			t.Errorf("entry %d was read from the file %d times; want reads: %v", index, store.read[index], want)
+		if want := map[uint64]int{1: 1, 2: 1}; !maps.Equal(store.read, want) {
+			t.Errorf("entries of %d bytes were read from the file %v times; want %v", size, store.read, want)
 		}
 	}
 }
@@ -52,7 +49,7 @@ func TestLogCacheSkipsLargeEntries(t *testing.T) {
 // stored last.
 func TestLogCacheModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		log := newLogCache(raft.NewInmemStore())
+		log := &logCache{LogStore: raft.NewInmemStore()}
 		var want []*raft.Log // want[0] has the index first
 		first, stored := uint64(1), 0
 		t.Repeat(map[string]func(*rapid.T){
@@ -62,7 +59,7 @@ func TestLogCacheModel(t *testing.T) {
 					stored++
 					data := fmt.Append(nil, stored)
 					if rapid.IntRange(0, 9).Draw(t, "long") == 0 {
-						data = append(data, make([]byte, cachedBytes)...)
+						data = append(data, make([]byte, 50_000)...)
 					}
 					logs = append(logs, &raft.Log{Index: first + uint64(len(want)+len(logs)), Term: 1, Data: data})
 				}

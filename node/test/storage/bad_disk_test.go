@@ -248,7 +248,8 @@ func TestMarkOfADeletedLogIsIgnored(t *testing.T) {
 	clustertest.StartReady(t, config)
 }
 
-// flipInLog changes one bit of a text in a node's log, which may be open.
+// flipInLog changes one bit of a text in a node's log, which may be open. The node's next read
+// of that entry goes to the file.
 func flipInLog(t *testing.T, n *node.Node, text string) {
 	t.Helper()
 	file, err := os.OpenFile(filepath.Join(clustertest.ConfigOf(n).DataDir, clustertest.SegmentFile), os.O_RDWR, 0)
@@ -263,6 +264,7 @@ func flipInLog(t *testing.T, n *node.Node, text string) {
 	if _, err := file.WriteAt([]byte{text[0] ^ 1}, int64(bytes.Index(head, []byte(text)))); err != nil {
 		t.Fatal(err)
 	}
+	clustertest.Inside(n).Consensus.Store.DropCache()
 }
 
 // TestLeaderPassesOnNoCorruptEntry: an entry goes bad on a running leader before a follower has it.
@@ -270,7 +272,7 @@ func flipInLog(t *testing.T, n *node.Node, text string) {
 // either way.
 func TestLeaderPassesOnNoCorruptEntry(t *testing.T) {
 	t.Parallel()
-	for _, size := range []int{8 << 10, 100 << 10} { // too large for the cache; also too large for Raft to read
+	for _, size := range []int{8 << 10, 100 << 10} { // Raft reads the first itself, but not the second
 		for _, covered := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%d bytes, covered %v", size, covered), func(t *testing.T) {
 				t.Parallel()
