@@ -79,7 +79,7 @@ func put(key, value string) Command {
 
 func batchOf(commands ...Command) Command { return Command{Op: CommandBatch, Batch: commands} }
 
-func (c Command) encoded() []byte { return appendBatch(c.Batch) }
+func (c Command) encoded() []byte { return appendBatch(nil, c.Batch) }
 
 func del(key string) Command { return Command{Op: CommandDelete, Key: key} }
 

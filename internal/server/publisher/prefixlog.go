@@ -32,8 +32,9 @@ type prefixLog struct {
 // prefixLevel holds the revisions of the prefixes of one length in two generations, by hash.
 type prefixLevel struct {
 	recent, older map[uint64]uint64
-	olderUntil    uint64 // highest revision in older
-	forgotten     uint64 // any other prefix last changed at or before this revision
+	olderUntil    uint64    // highest revision in older
+	forgotten     uint64    // any other prefix last changed at or before this revision
+	last          [2]uint64 // the hash and revision of the last record, which the keys of a batch mostly repeat
 }
 
 // newPrefixLog returns the log of the changes up to a revision, as far as the ring still holds
@@ -107,6 +108,10 @@ func (l *prefixLog) lastChanges(form string) (byTokens [chain.MaxTokens + 1]uint
 }
 
 func (v *prefixLevel) record(hash, revision uint64) {
+	if v.last == [2]uint64{hash, revision} {
+		return
+	}
+	v.last = [2]uint64{hash, revision}
 	if v.recent == nil {
 		v.recent = make(map[uint64]uint64)
 	}

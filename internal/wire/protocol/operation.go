@@ -76,13 +76,13 @@ const (
 func (n need) allows(has bool) bool { return n == may || has == (n == must) }
 
 // shape returns the shape of the operation, or a zero shape if the kind is unknown.
-func (o Operation) shape() shape {
-	for _, f := range shapes {
-		if o.Kind == f.kind.Kind && (o.Delete == f.kind.Delete || o.Kind != OpWrite) {
+func (o *Operation) shape() *shape {
+	for i := range shapes {
+		if f := &shapes[i]; o.Kind == f.kind.Kind && (o.Delete == f.kind.Delete || o.Kind != OpWrite) {
 			return f
 		}
 	}
-	return shape{}
+	return new(shape)
 }
 
 // Name returns the name of the operation in subjects and batches: put, delete, renew, check or
