@@ -106,6 +106,9 @@ func (j *join) run(ctx context.Context) error {
 		if !m.attach() {
 			return errTakenOver
 		}
+		if joined := m.mirror.writer.Load().onLayer.Load(); joined != nil && len(j.members) > 1 {
+			(*joined)()
+		}
 	}
 	j.w.OnStale(j.memberErr)
 	j.w.OnWait(func() { j.ask(math.MaxUint64) })

@@ -56,7 +56,7 @@ func (l *layered) commit(layer, cluster string, revision, skipped uint64, events
 		for _, e := range events {
 			w.Apply(e)
 		}
-		hooks.CaughtUp(w, skipped)
+		w.CaughtUp(skipped)
 		w.SetClusterID(cluster)
 		w.Commit(revision)
 	})

@@ -70,6 +70,16 @@ func (w *MirrorWriter) offerAgain() {
 	}
 }
 
+// Refused reports whether the mirror keeps an earlier state instead of that of the last Commit; see
+// [MirrorWriter.SetClusterID]. For a layer, it reports that of the merged mirror. The feed may then
+// try another server. Any goroutine may call Refused.
+func (w *MirrorWriter) Refused() bool {
+	if m := w.member.Load(); m != nil {
+		w = m.join.w
+	}
+	return w.whyRefused() != nil
+}
+
 // whyRefused returns the guard's error for the latest state, or nil if that is shown.
 func (w *MirrorWriter) whyRefused() error {
 	if why := w.refusal.Load(); why != nil {

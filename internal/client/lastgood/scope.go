@@ -31,15 +31,10 @@ func (s Scope) Check() error {
 // Mirror returns a mirror of the scope. open is the method Mirror of a [fanout.Source].
 func (s Scope) Mirror(ctx context.Context, open func(context.Context, string) (*fanout.Mirror, error)) (*fanout.Mirror, error) {
 	if s.Layered {
-		return hooks.MirrorLayers(context.WithValue(ctx, layerKey{}, len(s.Patterns) > 1), s.Patterns, open)
+		return hooks.MirrorLayers(ctx, s.Patterns, open)
 	}
 	return open(ctx, s.String())
 }
-
-type layerKey struct{}
-
-// IsLayer reports whether the mirror that a source opens under ctx is one of several layers.
-func IsLayer(ctx context.Context) bool { return ctx.Value(layerKey{}) == true }
 
 // State returns the state of a valid scope whose stored keys are these puts.
 func (s Scope) State(revision uint64, puts []*fanout.Event) *fanout.State {

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/watchcast/watchcast/fanout"
@@ -90,6 +91,27 @@ func TestLayerWithAStarDoesNotWaitForOthers(t *testing.T) {
 	clustertest.Put(t, n, "other.db.port", "has the ending")
 	clustertest.Put(t, n, "shop.db.port", "5432")
 	wait.Eventually(t, "the single write appears", func() bool { return m.State().Entry("db.port") != nil })
+}
+
+// TestLayerReplaysAGap: a difference would wait for the other layer. The client must learn that its
+// mirror is a layer even though the source wraps it.
+func TestLayerReplaysAGap(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	var lost atomic.Bool
+	link := faultnet.NewLossyLink(t, strings.TrimPrefix(n.NATSURL(), "nats://"), func(subject string) bool {
+		return hasEvents(subject) && lost.CompareAndSwap(false, true)
+	})
+	source := &standingLayer{Client: clustertest.NewClient(t, link.URL()), revision: make(chan uint64, 1)}
+	m, err := nats.OpenMirror(wait.Bounded(t), source, []string{"standing.>", "shop.>"}, nil, nats.MirrorOptions{Logger: wait.Logger(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(m.Close)
+	clustertest.Put(t, n, "shop.host", "db")
+	wait.Eventually(t, "the first event is lost", lost.Load)
+	clustertest.Put(t, n, "shop.port", "5432")
+	wait.Eventually(t, "both writes appear", func() bool { return m.State().Len() == 2 })
 }
 
 // standingLayer is a source whose layer standing.> stays at the other layer's first revision.
