@@ -1,7 +1,6 @@
 package fanout
 
 import (
-	"fmt"
 	"strings"
 
 	"github.com/watchcast/watchcast/internal/kv/form"
@@ -17,23 +16,17 @@ type layer struct {
 	filter  *Filter // nil if the pattern matches every key under the prefix
 }
 
-// parseLayers returns the layers of patterns. The error wraps [ErrBadPattern].
-func parseLayers(patterns []string) ([]layer, error) {
-	if err := CheckPatterns(patterns...); err != nil {
-		return nil, err
-	}
+// parseLayers returns the layers of patterns, which must pass [CheckPatterns] and have wildcards.
+func parseLayers(patterns []string) []layer {
 	layers := make([]layer, len(patterns))
 	for i, pattern := range patterns {
-		if literal(pattern) {
-			return nil, fmt.Errorf("%w: %q is a single key; a layer is a pattern such as %q", ErrBadPattern, pattern, pattern+".>")
-		}
 		filter := newPatternFilter(PlainBlanks(pattern))
 		layers[i] = layer{pattern: pattern, prefix: filter.Prefix()}
 		if strings.Contains(pattern, "*") {
 			layers[i].filter = &filter
 		}
 	}
-	return layers, nil
+	return layers
 }
 
 func (l *layer) has(key string) bool {
@@ -178,9 +171,6 @@ func (m *merger) resolve(name string) *Event {
 	renamed.Key, renamed.layer, renamed.Form = name, uint8(layer), inherited
 	return &renamed
 }
-
-// Layer returns the position of the layer that provides an entry of a state, or 0 without layers.
-func (internal) Layer(e *Event) int { return int(e.layer) }
 
 // state returns the stored keys, which include every change up to a revision.
 func (m *merger) state(revision uint64) *State {

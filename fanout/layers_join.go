@@ -60,15 +60,12 @@ type joinStep struct {
 
 // mirrorLayers implements [internal.MirrorLayers].
 func mirrorLayers(ctx context.Context, patterns []string, open func(context.Context, string) (*Mirror, error)) (*Mirror, error) {
-	layers, err := parseLayers(patterns)
-	if err != nil {
-		return nil, err
-	}
 	j := &join{blocked: make(chan struct{}, 1), missing: make(map[uint64]uint32)}
 	opening, abort := context.WithCancel(ctx)
 	defer abort()
 	var wg sync.WaitGroup
 	var failed sync.Once
+	var err error
 	for _, pattern := range patterns {
 		member := &joinMember{join: j}
 		j.members = append(j.members, member)
@@ -84,7 +81,7 @@ func mirrorLayers(ctx context.Context, patterns []string, open func(context.Cont
 		return nil, err
 	}
 	return NewMirror(ctx, func(ctx context.Context, w *MirrorWriter) error {
-		j.w, w.merger = w, newMerger(layers)
+		j.w, w.merger = w, newMerger(parseLayers(patterns))
 		return j.run(ctx)
 	})
 }

@@ -315,20 +315,6 @@ func TestLayersEndWithAnyOfThem(t *testing.T) {
 	})
 }
 
-func TestBadLayersAreRejected(t *testing.T) {
-	many := make([]string, 17)
-	for i := range many {
-		many[i] = fmt.Sprintf("p%d.>", i)
-	}
-	for want, patterns := range map[string][]string{
-		"no pattern": {}, "the limit is 16": many, "overlap": {"a.>", "a.b.>"}, "single key": {"a.>", "b"},
-	} {
-		if err := hooks.CheckLayers(patterns); !errors.Is(err, fanout.ErrBadPattern) || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: got %v, want an error with %q", patterns, err, want)
-		}
-	}
-}
-
 // TestLayersNeverShowPartOfABatch delivers a random history to each layer at its own pace, as events
 // or as a difference. Each state must consist of states that the layers have had, with every batch in
 // all of them or in none.

@@ -95,9 +95,9 @@ const guardInterval = time.Second
 var errTakenOver = fmt.Errorf("%w: the mirror belongs to an earlier call of OpenMirror or OpenSettings; a Source must return a new one each time", ErrBadOption)
 
 // takeOver implements [internal.TakeOver].
-func takeOver(ctx context.Context, host *MirrorWriter, source *Mirror, g guard) (err error) {
+func takeOver(ctx context.Context, host *MirrorWriter, source *Mirror, changed chan struct{}, g guard) (err error) {
 	m, w := host.mirror.Load(), source.writer.Load()
-	if w == nil || !w.moveTo(m, g) {
+	if w == nil || !w.moveTo(m, changed, g) {
 		return errTakenOver
 	}
 	defer func() {
@@ -125,13 +125,13 @@ func takeOver(ctx context.Context, host *MirrorWriter, source *Mirror, g guard) 
 }
 
 // moveTo makes w write to m, and offers its latest state there. A writer moves only once.
-func (w *MirrorWriter) moveTo(m *Mirror, g guard) (moved bool) {
+func (w *MirrorWriter) moveTo(m *Mirror, changed chan struct{}, g guard) (moved bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.guard != nil {
 		return false
 	}
-	w.guard = g
+	w.guard, w.changed = g, changed
 	w.mirror.Swap(m).state.Store(nil) // or the former mirror would keep its keys in memory
 	if w.admits(false) {
 		w.replace()

@@ -95,7 +95,7 @@ func TestMirrorOutlivesItsFeeds(t *testing.T) {
 		takeOver := func(source *fanout.Mirror, want error) func(*fanout.MirrorWriter) {
 			return func(w *fanout.MirrorWriter) {
 				accept := func(_, _ *fanout.State, _ error) error { return nil }
-				if err := fanout.Internal(private.Key{}).TakeOver(t.Context(), w, source, accept); !errors.Is(err, want) {
+				if err := fanout.Internal(private.Key{}).TakeOver(t.Context(), w, source, nil, accept); !errors.Is(err, want) {
 					t.Errorf("TakeOver = %v, want %v", err, want)
 				}
 			}

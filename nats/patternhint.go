@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/client/lastgood"
 	"github.com/watchcast/watchcast/internal/network/hint"
 )
@@ -57,11 +56,7 @@ func hasKeys(ctx context.Context, source fanout.Source, pattern string) bool {
 func checkNoDocument(source fanout.Source, pattern string, s *fanout.State) error {
 	ctx, cancel := context.WithTimeout(hint.Suppress(context.Background()), time.Second)
 	defer cancel()
-layers:
-	for pattern, keys := range fanout.Internal(private.Key{}).ByPattern(s, pattern) {
-		for range keys {
-			continue layers
-		}
+	for _, pattern := range lastgood.EmptyPatterns(s, pattern) {
 		if key, ok := strings.CutSuffix(pattern, ".>"); ok && hasKeys(ctx, source, key) {
 			return fmt.Errorf("%q is a key, but only the keys under it are loaded; delete it, and store the document with "+
 				"watchcast import FILE --prefix %[1]s --typed", key)

@@ -45,7 +45,7 @@ func (f *lockFilter) apply(ctx context.Context, session *connect.Session, keys *
 	filtered := *keys
 	filtered.WithLocks = keys.State
 	if len(f.locks) > 0 {
-		filtered.State = hooks.Without(keys.State, slices.Collect(maps.Values(f.locks)))
+		filtered.State = hooks.Edit(keys.State, nil, slices.Collect(maps.Values(f.locks)))
 	}
 	return &filtered, err
 }

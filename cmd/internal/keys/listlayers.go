@@ -10,7 +10,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/jsonline"
-	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/client/lastgood"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -22,8 +22,8 @@ type layeredKey struct {
 
 // listLayers implements list --layers. It merges the keys with the code that consumers use.
 func (f *listFlags) listLayers(ctx context.Context, name string, stdout, stderr io.Writer) int {
-	layers, internal := append([]string{f.Pattern}, f.More...), fanout.Internal(private.Key{})
-	if err := internal.CheckLayers(layers); err != nil {
+	scope := lastgood.Scope{Patterns: append([]string{f.Pattern}, f.More...), Layered: true}
+	if err := scope.Check(); err != nil {
 		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
 	}
 	if f.Backup != nil {
@@ -32,7 +32,7 @@ func (f *listFlags) listLayers(ctx context.Context, name string, stdout, stderr 
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
 		var puts []*fanout.Event
 		stored := make(map[string]layeredKey)
-		for _, layer := range layers {
+		for _, layer := range scope.Patterns {
 			list, err := c.List(ctx, layer, readOptions(f.Stale)...)
 			if err != nil {
 				return err
@@ -50,7 +50,7 @@ func (f *listFlags) listLayers(ctx context.Context, name string, stdout, stderr 
 				fmt.Fprintf(stderr, "%s: the layer %s is empty\n", name, layer)
 			}
 		}
-		return connect.PrintError(f.printMerged(stdout, internal.NewState(0, puts, layers...), stored))
+		return connect.PrintError(f.printMerged(stdout, scope.State(0, puts), stored))
 	})
 }
 

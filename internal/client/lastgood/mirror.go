@@ -134,8 +134,10 @@ func (s Source) Mirror(ctx context.Context) (*Mirror, *Snapshot, error) {
 	}
 	fallback := s.Fallback
 	m.source.Saved, m.source.Fallback = nil, nil // so that old keys can be freed
+	feedEnded := make(chan struct{})
 	var err error
 	m.Mirror, err = fanout.NewMirror(context.WithoutCancel(ctx), func(running context.Context, w *fanout.MirrorWriter) error {
+		defer close(feedEnded)
 		running, stop := context.WithCancelCause(running)
 		m.starting, m.endStart = context.WithCancel(running)
 		var wg sync.WaitGroup
@@ -157,10 +159,12 @@ func (s Source) Mirror(ctx context.Context) (*Mirror, *Snapshot, error) {
 	close(m.ready)
 	running, stop := context.WithCancel(context.Background())
 	go m.monitor(running, first, stale) // Close does not wait for it, because the logger may block, or close the mirror
-	ended := hooks.Notify(m.Mirror, m.Changed)
-	timing.Wake(m.Changed) // for the changes since first
+	timing.Wake(m.Changed)              // for the changes since first
 	go func() {
-		<-ended
+		<-feedEnded
+		for range m.Staleness(running) {
+			// The loop ends once Err is set, which is a moment later.
+		}
 		stop()
 		close(m.Done)
 	}()
@@ -263,7 +267,7 @@ func (m *Mirror) follow(ctx context.Context, w *fanout.MirrorWriter) error {
 	for {
 		live, err := m.open(ctx)
 		if err == nil {
-			err = hooks.TakeOver(ctx, w, live, func(shown, next *fanout.State, stale error) error {
+			err = hooks.TakeOver(ctx, w, live, m.Changed, func(shown, next *fanout.State, stale error) error {
 				return m.admit(ctx, shown, next, stale)
 			})
 		}

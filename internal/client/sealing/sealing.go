@@ -90,7 +90,7 @@ func (o *Opener) OpenSome(s *fanout.State) *fanout.State {
 	if opened == nil {
 		return s
 	}
-	return fanout.Internal(private.Key{}).WithValues(s, opened)
+	return fanout.Internal(private.Key{}).Edit(s, opened, nil)
 }
 
 // Event returns a put of the state that was last passed to Prune, with its value in clear text, or
