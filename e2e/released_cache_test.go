@@ -22,7 +22,7 @@ func TestReleasedCacheOpens(t *testing.T) {
 	n.mustPut("app.color", "blue")
 
 	files := []string{filepath.Join(t.TempDir(), "format1")}
-	writeFile(t, files[0], readFile(t, "../internal/client/lastgood/testdata/format1.json"))
+	writeFile(t, files[0], readFile(t, "../internal/client/mirror/testdata/format1.json"))
 	for _, program := range programs {
 		file := filepath.Join(t.TempDir(), "keys")
 		wantCached(t, program, n, file, waitTimeout, "blue")

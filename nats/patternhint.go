@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/network/hint"
 )
 
@@ -22,7 +22,7 @@ func suggestPattern(ctx context.Context, source fanout.Source, pattern string, l
 	if strings.ContainsAny(pattern, "*>") {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, min(time.Second, lastgood.StartTimeoutFor(ctx)))
+	ctx, cancel := context.WithTimeout(ctx, min(time.Second, mirror.StartTimeoutFor(ctx)))
 	defer cancel()
 	if under := pattern + ".>"; hasKeys(ctx, source, under) {
 		log.Warn(fmt.Sprintf("no key is named %q, but there are keys under it; to mirror those, use the pattern %q", pattern, under))
@@ -56,7 +56,7 @@ func hasKeys(ctx context.Context, source fanout.Source, pattern string) bool {
 func checkNoDocument(source fanout.Source, pattern string, s *fanout.State) error {
 	ctx, cancel := context.WithTimeout(hint.Suppress(context.Background()), time.Second)
 	defer cancel()
-	for _, pattern := range lastgood.EmptyPatterns(s, pattern) {
+	for _, pattern := range mirror.EmptyPatterns(s, pattern) {
 		if key, ok := strings.CutSuffix(pattern, ".>"); ok && hasKeys(ctx, source, key) {
 			return fmt.Errorf("%q is a key, but only the keys under it are loaded; delete it, and store the document with "+
 				"watchcast import FILE --prefix %[1]s --typed", key)

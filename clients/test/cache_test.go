@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
@@ -29,7 +29,7 @@ import (
 )
 
 const (
-	goldenCache = "../../internal/client/lastgood/testdata/format1.json"
+	goldenCache = "../../internal/client/mirror/testdata/format1.json"
 	startedLog  = "; starting with the keys of revision "
 )
 
@@ -101,8 +101,8 @@ func (s service) prime(want values, urls ...string) {
 }
 
 // load reads the file as the Go client does, and returns nil if it is missing or unusable.
-func (s service) load() *lastgood.Snapshot {
-	file, saved := lastgood.Open(s.path, lastgood.One(s.pattern), slog.New(slog.DiscardHandler))
+func (s service) load() *mirror.Snapshot {
+	file, saved := mirror.OpenFile(s.path, mirror.One(s.pattern), slog.New(slog.DiscardHandler))
 	file.Close()
 	return saved
 }
@@ -140,8 +140,8 @@ func (s service) save(cluster string, revision uint64, keys values) {
 	for key, value := range keys {
 		puts = append(puts, &fanout.Event{Op: fanout.Put, Key: key, Value: []byte(value), Revision: revision})
 	}
-	file, _ := lastgood.Open(s.path, lastgood.One(s.pattern), wait.Logger(s.t))
-	file.Save(lastgood.One(">").State(revision, puts), cluster)
+	file, _ := mirror.OpenFile(s.path, mirror.One(s.pattern), wait.Logger(s.t))
+	file.Save(mirror.One(">").State(revision, puts), cluster)
 	file.Close()
 	s.awaitSaved(keys)
 }
@@ -290,7 +290,7 @@ func cacheSlowLoad(t *testing.T, s service) {
 			w.WriteHeader(http.StatusForbidden)
 			return
 		}
-		pace := time.NewTicker(lastgood.StartTimeout / 30)
+		pace := time.NewTicker(mirror.StartTimeout / 30)
 		defer pace.Stop()
 		for range 40 {
 			fmt.Fprint(w, "data: {\"key\":\"app.a\",\"value\":\"current\",\"revision\":2}\n\n")

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
@@ -126,7 +126,7 @@ func clusterComesFirst(t *testing.T, s service) {
 	at := s.newPrimedSite()
 	primed := readFile(t, s.path)
 	at.put("app.a", "new")
-	wait.InTime(t, "the start", lastgood.StartTimeout, func() (time.Duration, error) {
+	wait.InTime(t, "the start", mirror.StartTimeout, func() (time.Duration, error) {
 		writeFile(t, s.path, primed)
 		began := time.Now()
 		a := s.open(at.url, conditions{})
@@ -227,7 +227,7 @@ func rejectedLogin(t *testing.T, s service) {
 	at := s.newSite(nil, func(c *node.Config) { c.NATSConfig = users })
 	s.save("5f0c2a91", 1, old)
 	for password, reason := range map[string]string{"wrong": wrongPassword, "right": noPermission} {
-		wait.InTime(t, "the start", lastgood.StartTimeout, func() (time.Duration, error) {
+		wait.InTime(t, "the start", mirror.StartTimeout, func() (time.Duration, error) {
 			began := time.Now()
 			a := s.launch(at.url, conditions{password: password})
 			opened := a.opened()

@@ -13,7 +13,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
@@ -83,8 +83,8 @@ func (h *cachingHost) once(want string, flags ...string) {
 	}
 }
 
-func (h *cachingHost) cached() *lastgood.Snapshot {
-	file, saved := lastgood.Open(h.cache, lastgood.One("app.>"), wait.Logger(h.t))
+func (h *cachingHost) cached() *mirror.Snapshot {
+	file, saved := mirror.OpenFile(h.cache, mirror.One("app.>"), wait.Logger(h.t))
 	file.Close()
 	return saved
 }
@@ -303,7 +303,7 @@ func TestStartWithoutQuorum(t *testing.T) {
 		}
 	}
 
-	wait.InTime(t, "run", lastgood.StartTimeout, func() (time.Duration, error) {
+	wait.InTime(t, "run", mirror.StartTimeout, func() (time.Duration, error) {
 		began := time.Now()
 		p := h.start("run", "--stale", "--cache", h.cache, "--once")
 		if code := p.Wait(); code != cli.OK || !strings.HasSuffix(p.Stdout.String(), "COLOR=green\n") {
@@ -312,8 +312,8 @@ func TestStartWithoutQuorum(t *testing.T) {
 		return 0, nil
 	})
 	h.awaitCached("green")
-	file, saved := lastgood.Open(h.cache, lastgood.One("app.>"), wait.Logger(t))
-	file.Save(lastgood.One(">").State(saved.Revision()+1000, []*fanout.Event{{Op: fanout.Put, Key: "app.color", Value: []byte("red")}}), saved.Cluster)
+	file, saved := mirror.OpenFile(h.cache, mirror.One("app.>"), wait.Logger(t))
+	file.Save(mirror.One(">").State(saved.Revision()+1000, []*fanout.Event{{Op: fanout.Put, Key: "app.color", Value: []byte("red")}}), saved.Cluster)
 	file.Close()
 	p := h.run(colorServer, "--stale")
 	p.AwaitStdout("^red\n")

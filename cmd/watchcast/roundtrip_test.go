@@ -17,7 +17,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/follow"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
@@ -83,7 +83,7 @@ func TestImportedDocumentsComeBack(t *testing.T) {
 		}
 		defer m.Close()
 		check(when, func(s sample) string {
-			entries := follow.Entries(lastgood.One(s.prefix+".>"), m.State())
+			entries := follow.Entries(mirror.One(s.prefix+".>"), m.State())
 			entries = slices.DeleteFunc(entries, func(e keyfile.Entry) bool { return !strings.HasPrefix(e.Stored, s.prefix+".") })
 			data, err := keyfile.Codec{Format: keyfile.Format(s.Format)}.Encode(entries)
 			if err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/atomicfile"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/client/sealing"
 )
 
@@ -23,7 +23,7 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	const keys = 8000
 	dir, ready := t.TempDir(), make(chan *fanout.MirrorWriter)
 	revision := uint64(1)
-	mirror, err := fanout.NewMirror(t.Context(), func(ctx context.Context, w *fanout.MirrorWriter) error {
+	m, err := fanout.NewMirror(t.Context(), func(ctx context.Context, w *fanout.MirrorWriter) error {
 		for i := range keys {
 			w.Apply(&fanout.Event{Op: fanout.Put, Key: fmt.Sprintf("app.k%04d", i), Revision: 1})
 		}
@@ -35,12 +35,12 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer mirror.Close()
+	defer m.Close()
 	w := <-ready
 	for i := range keys { // sync adopts them, which saves an fsync for each
 		clitest.WriteFile(t, filepath.Join(dir, fmt.Sprintf("k%04d", i)), "")
 	}
-	d := &syncedDir{opener: new(sealing.Opener), path: dir, dir: dir, scope: lastgood.One("app.>"), mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
+	d := &syncedDir{opener: new(sealing.Opener), path: dir, dir: dir, scope: mirror.One("app.>"), mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
 	change := func(op fanout.Op, name string) (allocations uint64) {
 		t.Helper()
 		revision++
@@ -48,7 +48,7 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 		w.Commit(revision)
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		_, err := d.write(t.Context(), mirror.State(), "cluster")
+		_, err := d.write(t.Context(), m.State(), "cluster")
 		runtime.ReadMemStats(&after)
 		data, missing := os.ReadFile(filepath.Join(dir, name))
 		if err != nil || (missing != nil) != (op == fanout.Delete) || op == fanout.Put && string(data) != fmt.Sprint(revision) {

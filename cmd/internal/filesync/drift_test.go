@@ -14,7 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/client/sealing"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
@@ -25,7 +25,7 @@ func TestDriftInALargeDirectory(t *testing.T) {
 	const keys = 3 * driftFiles
 	dir := t.TempDir()
 	name := func(i int) string { return fmt.Sprintf("k%04d", i) }
-	mirror, err := fanout.NewMirror(t.Context(), func(ctx context.Context, w *fanout.MirrorWriter) error {
+	m, err := fanout.NewMirror(t.Context(), func(ctx context.Context, w *fanout.MirrorWriter) error {
 		for i := range keys {
 			w.Apply(&fanout.Event{Op: fanout.Put, Key: "app." + name(i), Value: []byte("1"), Revision: 1})
 		}
@@ -36,16 +36,16 @@ func TestDriftInALargeDirectory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer mirror.Close()
+	defer m.Close()
 	for i := range keys { // sync adopts them, which saves an fsync for each
 		clitest.WriteFile(t, filepath.Join(dir, name(i)), "1")
 	}
 	written := time.Now()
-	d := &syncedDir{path: dir, dir: dir, scope: lastgood.One("app.>"), mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
+	d := &syncedDir{path: dir, dir: dir, scope: mirror.One("app.>"), mode: 0o600, repairs: newRepairer(func() bool { return false }, t.Logf)}
 	d.opener = new(sealing.Opener)
 	write := func(want string) {
 		t.Helper()
-		if done, err := d.write(t.Context(), mirror.State(), "cluster"); err != nil || !strings.HasSuffix(done, want) {
+		if done, err := d.write(t.Context(), m.State(), "cluster"); err != nil || !strings.HasSuffix(done, want) {
 			t.Fatalf("write = %q, %v; want %q", done, err, want)
 		}
 	}

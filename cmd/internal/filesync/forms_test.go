@@ -7,7 +7,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/client/sealing"
 	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/internal/kv/typed"
@@ -16,7 +16,7 @@ import (
 
 // TestTemplateFalse: a false that is not a string is false in conditions, and otherwise still text.
 func TestTemplateFalse(t *testing.T) {
-	scope := lastgood.One("app.>")
+	scope := mirror.One("app.>")
 	var puts []*fanout.Event
 	for key, v := range map[string]struct {
 		text string

@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/atomicfile"
 	"github.com/watchcast/watchcast/internal/base/private"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 )
 
 var hooks = fanout.Internal(private.Key{})
@@ -123,7 +123,7 @@ func (x *dirIndex) poll(in *inspector, owner *atomicfile.Owner, elapsed time.Dur
 }
 
 // advance moves the index to s and returns the difference.
-func (x *dirIndex) advance(scope lastgood.Scope, s *fanout.State) (d delta) {
+func (x *dirIndex) advance(scope mirror.Scope, s *fanout.State) (d delta) {
 	for old, e := range hooks.Diff(x.state, s) {
 		switch {
 		case old == nil:

@@ -12,7 +12,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/client/sealing"
 	"github.com/watchcast/watchcast/internal/kv/typed"
 )
@@ -54,13 +54,13 @@ func TestKeyIndexAgreesWithFilter(t *testing.T) {
 // Allocations stand in for steps: matching a key with a space takes at least one.
 func TestNestedKeysAreLinear(t *testing.T) {
 	const text = `{{ range keys "names.*" }}{{ len (keys (printf "hosts.%s.*" .Name)) }}{{ len (keys (printf "*.%s.>" .Name)) }}{{ end }}`
-	file, err := openTemplate(clitest.TempFile(t, "tmpl", text), lastgood.One("app.>"), typed.Plain, new(sealing.Opener), nil)
+	file, err := openTemplate(clitest.TempFile(t, "tmpl", text), mirror.One("app.>"), typed.Plain, new(sealing.Opener), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	allocations := func(services int) float64 {
 		ready := make(chan struct{})
-		mirror, err := fanout.NewMirror(t.Context(), func(ctx context.Context, w *fanout.MirrorWriter) error {
+		m, err := fanout.NewMirror(t.Context(), func(ctx context.Context, w *fanout.MirrorWriter) error {
 			for i := range services {
 				for _, key := range []string{"app.names.s %d", "app.hosts.s %d.a", "app.hosts.s %d.b", "app.ports.s %d.a"} {
 					w.Apply(&fanout.Event{Op: fanout.Put, Key: fmt.Sprintf(key, i), Revision: 1})
@@ -74,10 +74,10 @@ func TestNestedKeysAreLinear(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer mirror.Close()
+		defer m.Close()
 		<-ready
 		return testing.AllocsPerRun(1, func() {
-			if out, err := file.render(mirror.State()); err != nil || string(out) != strings.Repeat("23", services) {
+			if out, err := file.render(m.State()); err != nil || string(out) != strings.Repeat("23", services) {
 				t.Fatalf("rendered %.40q, %v; want 23 for each service", out, err)
 			}
 		})

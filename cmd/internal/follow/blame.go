@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/client/sealing"
 )
 
@@ -15,5 +15,5 @@ func (k *Source) Blame(good, rejected *fanout.State, err error) error {
 	if !k.Scope.Layered && !k.opened {
 		return err
 	}
-	return fmt.Errorf("%s; %s", lastgood.Suspects(good, rejected, 1), sealing.Reason(err)) // first, because a report cuts a long reason
+	return fmt.Errorf("%s; %s", mirror.Suspects(good, rejected, 1), sealing.Reason(err)) // first, because a report cuts a long reason
 }

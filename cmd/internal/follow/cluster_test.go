@@ -9,7 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -67,7 +67,7 @@ func TestEventsOfAnotherClusterAreNotShown(t *testing.T) {
 		return onlyEvents.Load()
 	})
 	stderr := new(clitest.Buffer)
-	k, err := flagsFor(t, link.URL()).Open(t.Context(), lastgood.One("app.>"), lastgood.Source{Check: acceptOnce()}, connect.NewReporter("test", stderr))
+	k, err := flagsFor(t, link.URL()).Open(t.Context(), mirror.One("app.>"), mirror.Source{Check: acceptOnce()}, connect.NewReporter("test", stderr))
 	if err != nil {
 		t.Fatal(err)
 	}

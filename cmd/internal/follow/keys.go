@@ -8,11 +8,11 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 )
 
 // Keys are a state of the keys that match a pattern, or of layers.
-type Keys = lastgood.Snapshot
+type Keys = mirror.Snapshot
 
 type keptError struct{ error }
 
@@ -35,12 +35,12 @@ func NoKeysError(pattern, consequence string) error {
 func IsKept(err error) bool { return errors.As(err, new(keptError)) }
 
 // ScopeOf returns the scope of a command's patterns. Several of them are layers.
-func ScopeOf(patterns []string) lastgood.Scope {
-	return lastgood.Scope{Patterns: patterns, Layered: len(patterns) > 1}
+func ScopeOf(patterns []string) mirror.Scope {
+	return mirror.Scope{Patterns: patterns, Layered: len(patterns) > 1}
 }
 
 // Short returns the name of a key in a state of scope: without the tokens before the first wildcard.
-func Short(scope lastgood.Scope, key string) string {
+func Short(scope mirror.Scope, key string) string {
 	if scope.Layered {
 		return key
 	}
@@ -48,7 +48,7 @@ func Short(scope lastgood.Scope, key string) string {
 }
 
 // Entries returns the keys in s for a [keyfile.Codec].
-func Entries(scope lastgood.Scope, s *fanout.State) []keyfile.Entry {
+func Entries(scope mirror.Scope, s *fanout.State) []keyfile.Entry {
 	all := make([]keyfile.Entry, 0, s.Len())
 	for e := range s.All() {
 		all = append(all, keyfile.Entry{Key: Short(scope, e.Key), Value: e.Value, Form: e.Form, Layer: hooks.Layer(e), Stored: s.StoredKey(e.Key)})

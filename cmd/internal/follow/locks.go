@@ -13,7 +13,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/base/timing"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -26,13 +26,13 @@ const maxLookups = 16
 // from a setting such as db.lock.timeout, and events carry none, so the filter lists each version of
 // a key with such a name once.
 type lockFilter struct {
-	scope   lastgood.Scope
+	scope   mirror.Scope
 	seen    *fanout.State
 	unknown map[string]*fanout.Event // named like a lock and not listed yet, by stored key
 	locks   map[string]*fanout.Event // by stored key
 }
 
-func newLockFilter(scope lastgood.Scope) *lockFilter {
+func newLockFilter(scope mirror.Scope) *lockFilter {
 	return &lockFilter{scope: scope, unknown: make(map[string]*fanout.Event), locks: make(map[string]*fanout.Event)}
 }
 
@@ -109,7 +109,7 @@ func (f *lockFilter) lookUp(ctx context.Context, session *connect.Session, fromL
 func (k *Source) withoutLocks(ctx context.Context, latest func() *Keys) *Keys {
 	for {
 		keys, err := k.locks.apply(ctx, k.session.Load(), latest())
-		if errors.Is(err, nats.ErrUnavailable) && timing.Sleep(ctx, lastgood.RetryPause) {
+		if errors.Is(err, nats.ErrUnavailable) && timing.Sleep(ctx, mirror.RetryPause) {
 			continue
 		}
 		if err != nil && ctx.Err() == nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/jsonline"
-	"github.com/watchcast/watchcast/internal/client/lastgood"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -22,7 +22,7 @@ type layeredKey struct {
 
 // listLayers implements list --layers. It merges the keys with the code that consumers use.
 func (f *listFlags) listLayers(ctx context.Context, name string, stdout, stderr io.Writer) int {
-	scope := lastgood.Scope{Patterns: append([]string{f.Pattern}, f.More...), Layered: true}
+	scope := mirror.Scope{Patterns: append([]string{f.Pattern}, f.More...), Layered: true}
 	if err := scope.Check(); err != nil {
 		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
 	}

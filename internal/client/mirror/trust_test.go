@@ -1,6 +1,6 @@
 //go:build unix
 
-package lastgood
+package mirror
 
 import (
 	"io/fs"

@@ -1,4 +1,4 @@
-package lastgood
+package mirror
 
 import (
 	"cmp"
@@ -79,10 +79,10 @@ type Source struct {
 	// Diagnose returns a better reason than that of a stale mirror, or nil.
 	Diagnose func(context.Context) error
 
-	// File and Saved are the results of [Open]. The keys of another cluster do not replace Saved,
-	// or later ones, if it lacks most of them. Check replaces that rule for a caller that has other
-	// records of its keys. It gets the first keys of each mirror from Open, and those of each new
-	// cluster.
+	// File and Saved are the results of [OpenFile]. The keys of another cluster do not replace
+	// Saved, or later ones, if it lacks most of them. Check replaces that rule for a caller that has
+	// other records of its keys. It gets the first keys of each mirror from Open, and those of each
+	// new cluster.
 	File  *File
 	Saved *Snapshot
 	Check func(*Snapshot) error

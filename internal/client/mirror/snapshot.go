@@ -1,10 +1,4 @@
-// Package lastgood keeps the last keys that an application accepted in a file, from which it can
-// start while no node responds or while a bad value is stored. The Python and JavaScript clients
-// read and write the same format.
-//
-// [Source.Mirror] is how the library, run and sync all start, and return to the store after an
-// error.
-package lastgood
+package mirror
 
 import (
 	"fmt"

@@ -1,4 +1,4 @@
-package lastgood
+package mirror
 
 import (
 	"cmp"
@@ -62,10 +62,10 @@ type File struct {
 	cluster   string   // to which those belong
 }
 
-// Open returns the file at path, and the state that it holds for scope. The state is nil if the
+// OpenFile returns the file at path, and the state that it holds for scope. The state is nil if the
 // file is missing, or unusable, which is logged as a warning. servers are the client's NATS URLs;
 // see [File.Usable]. The caller must close the file.
-func Open(path string, scope Scope, log *slog.Logger, servers ...string) (*File, *Snapshot) {
+func OpenFile(path string, scope Scope, log *slog.Logger, servers ...string) (*File, *Snapshot) {
 	if absolute, err := filepath.Abs(path); err == nil { // the application may change its directory
 		path = absolute
 	}

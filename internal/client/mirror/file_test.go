@@ -1,4 +1,4 @@
-package lastgood
+package mirror
 
 import (
 	"bytes"
@@ -23,7 +23,7 @@ const golden = "testdata/format1.json" // also read by the Python and JavaScript
 // open returns the file at path, its state, and its log, which may be read after Close.
 func open(t *testing.T, path string) (*File, *Snapshot, *bytes.Buffer) {
 	log := new(bytes.Buffer)
-	f, s := Open(path, One("app.>"), slog.New(slog.NewTextHandler(log, nil)))
+	f, s := OpenFile(path, One("app.>"), slog.New(slog.NewTextHandler(log, nil)))
 	t.Cleanup(f.Close)
 	return f, s, log
 }
@@ -314,7 +314,7 @@ func TestFileForOtherServers(t *testing.T) {
 		path, log := filepath.Join(t.TempDir(), "keys"), new(bytes.Buffer)
 		const file = `{"format":1,"pattern":"app.>","cluster":"c","servers":[%s],"revision":1,"saved":"2026-01-01T00:00:00Z","keys":[]}`
 		must(t, os.WriteFile(path, fmt.Appendf(nil, file, c.listed), 0o600))
-		f, saved := Open(path, One("app.>"), slog.New(slog.NewTextHandler(log, nil)), strings.Split(c.given, ",")...)
+		f, saved := OpenFile(path, One("app.>"), slog.New(slog.NewTextHandler(log, nil)), strings.Split(c.given, ",")...)
 		f.Usable(saved, c.cluster) // only this call warns
 		usable := f.Usable(saved, c.cluster)
 		f.Save(stateAt(2), c.cluster)
