@@ -23,6 +23,12 @@ func Size(operations []protocol.Operation) (size int) {
 	return size
 }
 
+// IsSingleWrite reports whether operations are sent as a put or a delete, instead of a batch. That
+// needs no right to batches, and allows a value that is too large for one.
+func IsSingleWrite(operations []protocol.Operation) bool {
+	return len(operations) == 1 && operations[0].Kind == protocol.OpWrite
+}
+
 // A Sender applies one batch, which it must not retain. With an error, it returns how to retry the
 // batch.
 type Sender func(batch []protocol.Operation) (Retry, error)
