@@ -40,7 +40,7 @@ var errForgotten = errors.New("the cluster no longer remembers the request, beca
 type pendingWrite struct {
 	id       string
 	targets  writeTargets
-	lifetime time.Duration // of an attempt, unless the caller's deadline is sooner
+	lifetime protocol.Lifetime
 
 	// Only for the goroutine that sends the attempts.
 	first        protocol.FirstAttempt
@@ -88,10 +88,7 @@ func (w *pendingWrite) stamp(ctx context.Context, clock *protocol.Clock, now tim
 		}
 		w.first, w.redated, w.forgottenIn = protocol.FirstAttempt{}, false, ""
 	}
-	deadline := now.Add(w.lifetime)
-	if callers, ok := ctx.Deadline(); ok && callers.Before(deadline) {
-		deadline = callers
-	}
+	deadline := w.lifetime.Deadline(ctx, now)
 	window := clock.Attempt(&w.first, now, deadline)
 	if !window.Ask {
 		w.mu.Lock()
@@ -129,7 +126,7 @@ func (w *pendingWrite) noteReply(reply *natsgo.Msg, err error) {
 		attempt := w.unanswered[i]
 		w.unanswered = slices.Delete(w.unanswered, i, i+1)
 		if late, ok := errors.AsType[*protocol.LateError](err); ok {
-			w.lifetime = max(w.lifetime, 2*time.Since(attempt.at)) // or no attempt would get through a slow link
+			w.lifetime.Extend(attempt.at)
 			if late.Forgotten {
 				w.noteForgotten(attempt)
 			}

@@ -11,8 +11,7 @@ import (
 )
 
 const (
-	// writeLifetime is how long a write may take to reach the log, unless its context ends sooner.
-	writeLifetime = 10 * time.Second
+	writeLifetime = protocol.Lifetime(10 * time.Second)
 	// maxLate is how often a write is resent after it has arrived outside its window.
 	maxLate = 5
 )
@@ -33,12 +32,8 @@ func (f httpFlags) sendWrite(ctx context.Context, clock *protocol.Clock, method,
 			return nil, err
 		}
 		sent := time.Now()
-		deadline := sent.Add(lifetime)
-		if callers, ok := ctx.Deadline(); ok && callers.Before(deadline) {
-			deadline = callers
-		}
 		maps.Copy(req.Header, header)
-		req.Header.Set(protocol.HeaderWindow, clock.Window(sent, deadline).String())
+		req.Header.Set(protocol.HeaderWindow, clock.Window(sent, lifetime.Deadline(ctx, sent)).String())
 		resp, err := f.do(req)
 		if err != nil {
 			return nil, err
@@ -48,6 +43,6 @@ func (f httpFlags) sendWrite(ctx context.Context, clock *protocol.Clock, method,
 			return resp, nil
 		}
 		resp.Body.Close()
-		lifetime = max(lifetime, 2*time.Since(sent)) // or no attempt would get through a slow link
+		lifetime.Extend(sent)
 	}
 }

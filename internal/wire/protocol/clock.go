@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"context"
 	"sync"
 	"time"
 )
@@ -50,6 +51,23 @@ func atMost(d time.Duration) time.Duration  { return d + d/4 }
 func withSleep(from, to time.Time) time.Duration {
 	return max(to.Sub(from), to.Round(0).Sub(from.Round(0)))
 }
+
+// Lifetime is how long an attempt of a write may take to reach the log.
+type Lifetime time.Duration
+
+// Deadline returns when an attempt that is sent now expires. That is no later than the deadline of
+// ctx, so that a write cannot take effect after it has timed out.
+func (l *Lifetime) Deadline(ctx context.Context, now time.Time) time.Time {
+	deadline := now.Add(time.Duration(*l))
+	if callers, ok := ctx.Deadline(); ok && callers.Before(deadline) {
+		return callers
+	}
+	return deadline
+}
+
+// Extend allows for an attempt that has just been rejected as late. Otherwise no attempt would get
+// through a slow link.
+func (l *Lifetime) Extend(sent time.Time) { *l = max(*l, Lifetime(2*time.Since(sent))) }
 
 // FirstAttempt dates a write's first attempt with a reading. The zero value stands for none yet.
 type FirstAttempt struct {

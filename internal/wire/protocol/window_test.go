@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -34,6 +35,25 @@ func TestRetryIsDatedByItsAge(t *testing.T) {
 			t.Errorf("after %v, the window is %q, want %q", age, got, want)
 		}
 	}
+}
+
+// TestLifetime: an attempt expires no later than its caller gives up, and gets twice as long as a
+// late one has taken.
+func TestLifetime(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		now, lifetime := time.Now(), Lifetime(10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for _, c := range []struct{ took, want time.Duration }{
+			{time.Second, 10 * time.Second}, {15 * time.Second, 30 * time.Second}, {time.Hour, time.Minute},
+		} {
+			lifetime.Extend(now.Add(-c.took))
+			if got := lifetime.Deadline(ctx, now).Sub(now); got != c.want {
+				t.Errorf("after a late attempt of %v, the next one expires in %v, want %v", c.took, got, c.want)
+			}
+		}
+	})
 }
 
 func TestClockGivesLowerBounds(t *testing.T) {
