@@ -1,6 +1,7 @@
 package nats
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -13,17 +14,38 @@ import (
 // BenchmarkPut measures a put through a NATS server on the same host. The backend of the service
 // replies without delay.
 func BenchmarkPut(b *testing.B) {
-	k := kvtest.Start(b, kvtest.NewBackend())
-	c, err := NewClient(ClientOptions{Conn: natstest.Dial(b, k.Broker.ClientURL(), ClientConn()...)})
-	if err != nil {
-		b.Fatal(err)
-	}
-	b.Cleanup(c.Close)
 	value := []byte("value")
-	for b.Loop() {
-		if _, err := c.Put(k.Ctx, "key", value); err != nil {
-			b.Fatal(err)
-		}
+	benchmarkRequest(b, func(ctx context.Context, c *Client) error { return errorOf(c.Put(ctx, "key", value)) })
+}
+
+// BenchmarkGet is like [BenchmarkPut].
+func BenchmarkGet(b *testing.B) {
+	benchmarkRequest(b, func(ctx context.Context, c *Client) error { return errorOf(c.Get(ctx, "key")) })
+}
+
+func benchmarkRequest(b *testing.B, request func(context.Context, *Client) error) {
+	for _, name := range []string{"deadline", "no deadline"} {
+		b.Run(name, func(b *testing.B) {
+			k := kvtest.Start(b, kvtest.NewBackend())
+			c, err := NewClient(ClientOptions{Conn: natstest.Dial(b, k.Broker.ClientURL(), ClientConn()...)})
+			if err != nil {
+				b.Fatal(err)
+			}
+			b.Cleanup(c.Close)
+			ctx := k.Ctx
+			if name == "no deadline" {
+				ctx = context.Background()
+			}
+			if _, err := c.Put(ctx, "key", []byte("value")); err != nil {
+				b.Fatal(err)
+			}
+			b.ReportAllocs()
+			for b.Loop() {
+				if err := request(ctx, c); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
 	}
 }
 
