@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	natsgo "github.com/nats-io/nats.go"
@@ -21,10 +20,7 @@ func (c *Client) fetchClock(ctx context.Context, batch *batchSubjects, m *natsgo
 		return nil
 	}
 	probe := &natsgo.Msg{Subject: m.Subject, Header: natsgo.Header{protocol.HeaderProbe: {"clock"}}}
-	o, _, err := c.exchange(ctx, &attempts{client: c, batch: batch, sending: new(atomic.Bool)}, probe)
-	if err == nil {
-		o.Drop()
-	}
+	_, err := c.exchange(ctx, &attempts{batch: batch}, probe)
 	if errors.Is(err, &Error{Code: CodeBadRequest}) {
 		return nil
 	}

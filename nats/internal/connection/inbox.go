@@ -210,6 +210,12 @@ func (o *Reply) Drop() {
 	o.mux.unsubscribeIfDone()
 }
 
+// Discard drops a reply whose first message has been received, but will not be read.
+func (o *Reply) Discard(first *nats.Msg) {
+	o.Drop()
+	o.mux.endUnwanted(first)
+}
+
 // findInbox makes sure that replies go to an inbox that the user may subscribe to. If the default
 // inbox is denied, it switches to the user's private one. The default comes first because an
 // external NATS setup may route replies only there. The caller must hold permissionCheck.
