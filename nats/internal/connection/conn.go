@@ -69,12 +69,16 @@ func New(nc *nats.Conn, o Options) *Conn {
 // Number identifies the current connection. It starts at 1, and grows with each reconnect.
 func (c *Conn) Number() uint64 { return c.nc.Stats().Reconnects + 1 }
 
-// WithTimeout returns ctx with the deadline that applies to every request.
+// WithTimeout returns ctx with the deadline that applies to every request. If that is the deadline
+// of ctx, canceling the result has no effect.
 func (c *Conn) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	if _, ok := ctx.Deadline(); ok {
+	switch deadline, ok := ctx.Deadline(); {
+	case !ok:
+		return context.WithTimeout(ctx, c.o.Timeout)
+	case time.Until(deadline) > MaxRetry:
 		return context.WithTimeout(ctx, MaxRetry)
 	}
-	return context.WithTimeout(ctx, c.o.Timeout)
+	return ctx, func() {}
 }
 
 // Ready returns an error if a request cannot be sent now, or if the user may not receive the reply.

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
@@ -20,6 +21,9 @@ import (
 // chunkBuffer is how many chunks of a reply may wait for the reader. A node sends at most
 // [protocol.MaxOpenChunks] ahead, and as many again if the reply is resumed.
 const chunkBuffer = 4 * protocol.MaxOpenChunks
+
+// maxSpare is how many unused replies a client keeps, at about 700 bytes each.
+const maxSpare = 64
 
 // replyMux receives the replies to all of a client's requests on one subscription. The inbox of
 // nats.go accepts only one message per request, and a subscription per request would have to be
@@ -36,6 +40,7 @@ type replyMux struct {
 	subject string             // of the subscription
 	last    uint64             // number of the last request
 	open    map[string]*Reply  // by Reply.id
+	spare   []*Reply           // see [Reply.Release]
 	closing bool               // the subscription ends with the last open request
 }
 
@@ -50,6 +55,7 @@ type Reply struct {
 	mux      *replyMux
 	id       string // start of the last token in the reply subjects of its attempts
 	attempts uint64
+	timer    *time.Timer
 }
 
 // Expect registers a request that is about to be sent. The caller must drop the result.
@@ -62,8 +68,14 @@ func (c *Conn) Expect() (*Reply, error) {
 			return nil, err
 		}
 	}
+	var o *Reply
+	if n := len(a.spare); n > 0 {
+		o, a.spare = a.spare[n-1], a.spare[:n-1]
+	} else {
+		o = &Reply{mux: a, Messages: make(chan *nats.Msg, chunkBuffer), ConnClosed: a.connClosed}
+	}
 	a.last++
-	o := &Reply{mux: a, id: strconv.FormatUint(a.last, 36) + "-", Messages: make(chan *nats.Msg, chunkBuffer), ConnClosed: a.connClosed}
+	o.id, o.attempts, o.Sent, o.From = strconv.FormatUint(a.last, 36)+"-", 0, "", ""
 	a.open[o.id] = o
 	return o, nil
 }
@@ -199,10 +211,35 @@ func (o *Reply) Send(request *nats.Msg) error {
 	return o.mux.nc.PublishMsg(&m)
 }
 
+// StartTimer returns the reply's timer, set to d. The caller must stop it.
+func (o *Reply) StartTimer(d time.Duration) *time.Timer {
+	if o.timer == nil {
+		o.timer = time.NewTimer(d)
+	} else {
+		o.timer.Reset(d)
+	}
+	return o.timer
+}
+
 // Drop discards further messages. It may be called more than once.
 func (o *Reply) Drop() {
 	o.mux.mu.Lock()
 	defer o.mux.mu.Unlock()
+	o.dropLocked()
+}
+
+// Release is like [Reply.Drop], but the caller must not use o again, because a later request reuses
+// its buffer and timer. That request has another ID, so it cannot receive a late reply to this one.
+func (o *Reply) Release() {
+	o.mux.mu.Lock()
+	defer o.mux.mu.Unlock()
+	o.dropLocked()
+	if len(o.mux.spare) < maxSpare {
+		o.mux.spare = append(o.mux.spare, o)
+	}
+}
+
+func (o *Reply) dropLocked() {
 	delete(o.mux.open, o.id)
 	for len(o.Messages) > 0 {
 		o.mux.endUnwanted(<-o.Messages)

@@ -33,16 +33,10 @@ func Interruptible[T any](ctx context.Context, call func() (T, error), discard f
 		value T
 		err   error
 	}
-	done, abandoned := make(chan result), make(chan struct{})
+	done := make(chan result)
 	go func() {
 		value, err := call()
-		select {
-		case done <- result{value, err}:
-		case <-abandoned:
-			if err == nil && discard != nil {
-				discard(value)
-			}
-		}
+		done <- result{value, err}
 	}()
 	select {
 	case r := <-done:
@@ -56,7 +50,11 @@ func Interruptible[T any](ctx context.Context, call func() (T, error), discard f
 		case <-time.After(graceTick):
 		}
 	}
-	close(abandoned)
+	go func() {
+		if r := <-done; r.err == nil && discard != nil {
+			discard(r.value)
+		}
+	}()
 	var zero T
 	return zero, fmt.Errorf("nats: %w: %w", ErrBlocked, context.Cause(ctx))
 }
