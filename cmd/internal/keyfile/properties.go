@@ -117,7 +117,7 @@ func (d *decoder) addProperties(data []byte) error {
 			return document.Errorf(line, "%w", err)
 		}
 		e := Entry{Key: propertyKey(key)}
-		if hasForeignEscape(key) {
+		if nameOf(e.Key) != key { // without a spelling, it would be written with escapes
 			e.Spelling = form.Plain
 		}
 		if value, err = unescapeProperty(value); err != nil {

@@ -2,6 +2,7 @@ package keyfile
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -36,6 +37,31 @@ func TestAnyDocumentComesBack(t *testing.T) {
 		}
 		if checked < 800 {
 			t.Errorf("%s: only %d of 1000 documents were checked", library.Format, checked)
+		}
+	}
+}
+
+// A line of a flat file comes back with its name, whatever its case and its percent signs.
+func TestAnyLineComesBack(t *testing.T) {
+	for seed := range uint64(2000) {
+		random := rand.New(rand.NewPCG(seed, 1))
+		draw := func(pieces ...string) (text string) {
+			for range 1 + random.IntN(4) {
+				text += pieces[random.IntN(len(pieces))]
+			}
+			return text
+		}
+		value := draw("a", "é", " ", "\n", "'", `"`, `\`, "$A", "#", "=", "null", "8080")
+		quoted, _ := quoteEnv(value)
+		property := draw("a", "B", "é", ".", " ", "=", "%", "%25", "41", "%2E", "%FF", "~")
+		for format, line := range map[Format]string{
+			Env:        draw("a", "B", "_b", "A0", "path", "PATH") + "=" + quoted + "\n",
+			Properties: escapeProperty(property, true) + "=" + escapeProperty(value, false) + "\n",
+		} {
+			entries, err := Decode(format, []byte(line))
+			if out, failed := (Codec{Format: format}).Encode(stored(entries)); string(out) != line {
+				t.Fatalf("seed %d: %q came back as %q, %v, %v", seed, line, out, err, failed)
+			}
 		}
 	}
 }
