@@ -134,6 +134,9 @@ func (t *tree) addEntry(file string, names []string, e keyfile.Entry) error {
 		return fmt.Errorf("%s: %w", location(file, e), err)
 	}
 	if spelling != form.Plain || e.Key == "" { // otherwise the entry decides, and may leave the key its own
+		if e.Spelling == form.NoSpelling { // its bit would make the name that of a variable
+			e.Spelling = 0
+		}
 		e.Spelling |= spelling
 	}
 	e.Key = t.root + "." + strings.Join(names, ".")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // writeTree returns a directory with files, whose paths alternate with their contents.
@@ -51,6 +52,18 @@ func TestPathsBecomePrefixes(t *testing.T) {
 		if text := strings.Join(got, "; "); text != want {
 			t.Errorf("%s gives %s\nwant %s", from, text, want)
 		}
+	}
+}
+
+// A name with an escape clears its key's spelling, which must not combine with that of the path.
+func TestDottedPathMakesNoVariable(t *testing.T) {
+	t.Parallel()
+	files, err := readTree(t.Context(), writeTree(t, "example.org.yaml", "a%2541: 1"), "app", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := files.entries["app.example.org.a%41"].Spelling; got != form.InnerDot(2) {
+		t.Errorf("the spelling is %v, want 2", got)
 	}
 }
 
