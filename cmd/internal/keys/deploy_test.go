@@ -256,6 +256,45 @@ func TestDeployFollowsConsumersThatStopAndStart(t *testing.T) {
 	p.wantKeys("app.k 2")
 }
 
+// The change may have killed a consumer, and may kill each successor before that has a result.
+func TestDeployWaitsForTheSuccessorOfACrashedConsumer(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{k: 1}")
+	p.startHost("status.big", "app.>")
+	small := p.startHost("status.small", "app.>")
+	entry, err := p.n.Get(t.Context(), strings.TrimSpace(p.run(cli.OK, "list", "status.small.>", "--keys")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	report := string(entry.Value)
+	small.stop()
+	crashDuringDeploy := func(flags ...string) *clitest.Command {
+		p.run(cli.OK, "put", "status.small.crashed", report, "--ttl=1h")
+		deploy := p.start("{k: 2}", flags...)
+		deploy.AwaitStderr(waiting)
+		p.run(cli.OK, "put", "status.small.crashed", report, "--ttl=1s")
+		return deploy
+	}
+
+	deploy := crashDuringDeploy("--wait=4s")
+	client, err := nats.Dial(wait.Bounded(t), p.n.NATSURL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	starting, err := client.NewReporter(nats.ReportOptions{Prefix: "status", Name: "small"}, "app.>")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.finish(deploy, cli.Behind, `(?m)^small`)
+	p.wantKeys("app.k 1")
+	starting.Close()
+
+	deploy = crashDuringDeploy()
+	p.startHost("status.small", "app.>")
+	p.finish(deploy, cli.OK, `2 of 2 are current`)
+}
+
 // A consumer that has not applied anything yet may be waiting for the first deploy.
 func TestDeployWaitsForAStartingConsumerOfItsKeys(t *testing.T) {
 	t.Parallel()

@@ -431,7 +431,7 @@ func (f *fleet) summarize(expect int) (summary, error) {
 		s.Consumers = append(s.Consumers, v)
 	}
 	var replaced []verdict
-	s.Consumers, replaced = withoutReplaced(s.Consumers, expect > 0) // the count then guards against a wrong guess
+	s.Consumers, replaced = withoutReplaced(s.Consumers, expect > 0, f.scope != nil) // the count then guards against a wrong guess
 	if f.scope != nil {
 		s.Consumers, expect = f.scope.narrow(s.Consumers, expect)
 		s.mayBeEmpty = !f.scope.needsConfirmation

@@ -81,8 +81,9 @@ func (f *fleet) dropRestored(restored time.Time) {
 
 // withoutReplaced omits each lost consumer for which another one of its group started after it was
 // last heard from, and returns those as omitted. Consumers with the same name are paired first.
-// Guessed starts count only if trustGuesses is set.
-func withoutReplaced(all []verdict, trustGuesses bool) (kept, omitted []verdict) {
+// Guessed starts count only if trustGuesses is set. A deploy sets needsCurrent, because it does not
+// wait for a newcomer that the change keeps from starting.
+func withoutReplaced(all []verdict, trustGuesses, needsCurrent bool) (kept, omitted []verdict) {
 	var lost, successors []*consumer
 	for _, v := range all {
 		if v.Status == gone {
@@ -94,7 +95,7 @@ func withoutReplaced(all []verdict, trustGuesses bool) (kept, omitted []verdict)
 	}
 	slices.SortFunc(lost, func(a, b *consumer) int { return a.lastHeard.Compare(b.lastHeard) })
 	for _, v := range all {
-		if s := v.consumer.start; s.time.After(lost[0].lastHeard) && (trustGuesses || !s.guessed) {
+		if s := v.consumer.start; s.time.After(lost[0].lastHeard) && (trustGuesses || !s.guessed) && (!needsCurrent || v.Status == current) {
 			successors = append(successors, v.consumer)
 		}
 	}
