@@ -2,11 +2,17 @@ package filesync
 
 import (
 	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/nodetest"
 )
 
 func putLock(t *testing.T, n *node.Node, key string) {
@@ -22,7 +28,7 @@ func TestSyncOmitsLocks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, dir := clitest.StartNode(t), t.TempDir()
-			for i := range 20 { // too many to look up one by one
+			for i := range 20 { // too many to look up by name
 				putLock(t, n, fmt.Sprint("app.jobs.lock.", i))
 			}
 			clitest.Put(t, n, "app.db.lock.timeout", "5")
@@ -36,6 +42,24 @@ func TestSyncOmitsLocks(t *testing.T) {
 			}
 			r.Stop()
 		})
+	}
+}
+
+// TestFindingLocksNeedsNoFurtherRight: the user may list app.>, but not a narrower pattern.
+func TestFindingLocksNeedsNoFurtherRight(t *testing.T) {
+	t.Parallel()
+	users, dir := filepath.Join(t.TempDir(), "users.conf"), t.TempDir()
+	must(t, os.WriteFile(users, []byte(`authorization { users = [{user: app, password: p, permissions: {
+		publish: ["kv.list.app", "kv.since.app", "kv.stale.list.app", "kv.stale.since.app", "kv.ack.>"]
+		subscribe: ["watch.app.>", "_watch.>", "_INBOX_app.>"]
+	}}] }`), 0o600))
+	n := nodetest.Start(t, func(c *node.Config) { c.NATSConfig = users })
+	putLock(t, n, "app.jobs.lock.x7")
+	clitest.Put(t, n, "app.db.lock.timeout", "5")
+	var stderr strings.Builder
+	code := Sync(t.Context(), []string{"-s", strings.Replace(n.NATSURL(), "://", "://app:p@", 1), "--once", "app.>", dir}, io.Discard, &stderr)
+	if got := files(t, dir); code != cli.OK || got != "db.lock.timeout=5 " {
+		t.Errorf("exit code %d, and the directory has %s; stderr: %s", code, got, &stderr)
 	}
 }
 

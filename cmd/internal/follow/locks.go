@@ -19,7 +19,7 @@ import (
 
 var hooks = fanout.Internal(private.Key{})
 
-// maxLookups is how many keys are listed one by one. For more, one list of each pattern is cheaper.
+// maxLookups is how many keys of a layer are listed by name. For more, the whole layer is listed.
 const maxLookups = 16
 
 // lockFilter removes the keys of locks from successive states. Only its TTL distinguishes such a key
@@ -72,20 +72,21 @@ func (f *lockFilter) advance(s *fanout.State) {
 // lookUp decides which of the unknown keys are locks. One that is already gone counts as a released
 // lock, and its deletion is about to arrive anyway.
 func (f *lockFilter) lookUp(ctx context.Context, session *connect.Session, fromLeader bool) error {
-	var patterns []string
-	for key := range f.unknown {
-		patterns = append(patterns, fanout.SubjectForm(key))
-	}
-	if len(patterns) > maxLookups {
-		patterns = f.scope.Patterns
+	byLayer := make(map[string][]string)
+	for key, e := range f.unknown {
+		layer := f.scope.Patterns[hooks.Layer(e)]
+		byLayer[layer] = append(byLayer[layer], fanout.SubjectForm(key))
 	}
 	internal := nats.Internal(private.Key{})
-	options := []nats.ReadOption{internal.WithoutValues()}
-	if !fromLeader {
-		options = append(options, nats.StaleRead(0), internal.WithTTLs())
-	}
-	for _, pattern := range patterns {
-		list, err := session.List(ctx, pattern, options...)
+	for layer, keys := range byLayer { // the user may have the right to list only the whole layer
+		options := []nats.ReadOption{internal.WithoutValues()}
+		if len(keys) <= maxLookups {
+			options = append(options, internal.Only(keys))
+		}
+		if !fromLeader {
+			options = append(options, nats.StaleRead(0), internal.WithTTLs())
+		}
+		list, err := session.List(ctx, layer, options...)
 		if err != nil {
 			return err
 		}
