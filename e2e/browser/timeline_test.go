@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -133,6 +134,78 @@ func TestPrefixRevertSkipsKeysWithATTL(t *testing.T) {
 	awaitText(t, ctx, "#timeline-note", "Reverted 1 key")
 	awaitText(t, ctx, "#timeline-note", "Cannot revert shop.notice, ")
 	wantStored(t, n, "shop.a", "good")
+}
+
+// TestPageAndClientPlanAlike: the page has its own planner (ADR 36), which must reach the same
+// verdict on each key as the Go client's.
+func TestPageAndClientPlanAlike(t *testing.T) {
+	n, ctx := open(t)
+	c, err := n.Client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	old, next := nats.Operation{Value: []byte("old")}, nats.Operation{Value: []byte("next")}
+	brief := nats.Operation{Value: []byte("brief"), TTL: time.Hour}
+	remove, purge := nats.Operation{Delete: true}, nats.Operation{Delete: true, Purge: true}
+	type writes = []nats.Operation
+	keys := map[string]struct{ before, after writes }{
+		"changed":   {writes{old}, writes{next}},
+		"created":   {nil, writes{next}},
+		"deleted":   {writes{old}, writes{remove}},
+		"recreated": {writes{old, remove}, writes{next}},
+		"transient": {nil, writes{next, remove}},
+		"returned":  {writes{old}, writes{next, old}},
+		"repeated":  {writes{old}, writes{old}},
+		"typed":     {writes{old}, writes{{Value: old.Value, Form: form.Form{Type: form.String}}}},
+		"expiring":  {writes{old}, writes{brief}},
+		"expired":   {writes{old, brief}, writes{remove}},
+		"purged":    {writes{old}, writes{purge}},
+		"replaced":  {writes{old}, writes{purge, next}},
+		"rotated":   {writes{old}, writes{next}}, // its history is purged below
+	}
+	write := func(name string, all writes) {
+		for _, o := range all {
+			o.Key = "shop." + name
+			if _, err := c.Batch(ctx, writes{o}); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	for name, key := range keys {
+		write(name, key.before)
+	}
+	good := n.Revision()
+	write("first", writes{next}) // a revision that is certain to stay in the history
+	for name, key := range keys {
+		write(name, key.after)
+	}
+	if err := c.PurgeHistory(ctx, "shop.rotated"); err != nil {
+		t.Fatal(err)
+	}
+
+	plan, purged, err := c.PlanRevertWithPurged(ctx, "shop.>", good)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var want string
+	for _, r := range plan {
+		if r.Target.Revision == 0 {
+			want += "delete " + r.Key + "\n"
+		} else {
+			want += "restore " + r.Key + "\n"
+		}
+	}
+	visit(t, ctx, "#history/shop.>")
+	await(t, ctx, "it offers the revert", `(card => card && !card.querySelector(".revert").click())(
+		[...document.querySelectorAll("#timeline article")].find(a => a.querySelector("b").textContent === `+quote(fmt.Sprint("Revision ", good+1))+`))`)
+	await(t, ctx, "it has a plan", `!document.querySelector("#plan-note").textContent.startsWith("Comparing")`)
+	if note := ask[string](t, ctx, `document.querySelector("#plan-note").textContent`); !strings.Contains(note, "not restored: "+strings.Join(purged, ", ")+".") {
+		t.Errorf("the note is %q, want the purged keys %q", note, purged)
+	}
+	if got := ask[string](t, ctx, `[...document.querySelectorAll("#plan-diff > b")].map(b => b.textContent).join("")`); got != want {
+		t.Errorf("the page plans\n%swant\n%s", got, want)
+	}
 }
 
 func TestPrefixRevertChangesNothingItHasNotShown(t *testing.T) {
