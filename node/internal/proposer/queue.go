@@ -42,7 +42,7 @@ type queue struct {
 	mu       sync.Mutex
 	lanes    map[string]*lane   // of the senders that have a write waiting or in flight
 	ready    list.List          // the lanes whose first write needs only room in Raft, in turn
-	newest   map[string]*waiter // the newest waiting write to each key
+	newest   map[string]newest  // for each key that a waiting write has
 	requests map[string]*waiter // the waiting writes that a retry can share, by request ID
 	held     int64              // of memory
 	inFlight int64              // by weight
@@ -78,6 +78,12 @@ type waiter struct {
 	gone    bool // it has left its lane
 }
 
+// newest holds the newest waiting writes that have one key.
+type newest struct {
+	write  *waiter
+	change *waiter // leaves out those that only check the key, so it may be nil
+}
+
 // turn is a write's part of what is in flight.
 type turn struct {
 	queue  *queue
@@ -90,14 +96,14 @@ func newQueue(propose func(fsm.Command) pending, memory int64) *queue {
 	return &queue{propose: propose, memory: memory, lanes: make(map[string]*lane)}
 }
 
-// keysOf yields the keys of a command.
-func keysOf(c *fsm.Command) iter.Seq[string] {
-	return func(yield func(string) bool) {
+// keysOf yields the keys of a command, each with its operation.
+func keysOf(c *fsm.Command) iter.Seq2[string, fsm.CommandOp] {
+	return func(yield func(string, fsm.CommandOp) bool) {
 		if c.Batch == nil {
-			yield(c.Key)
+			yield(c.Key, c.Op)
 		}
 		for i := range c.Batch {
-			if !yield(c.Batch[i].Key) {
+			if !yield(c.Batch[i].Key, c.Batch[i].Op) {
 				return
 			}
 		}
@@ -119,11 +125,17 @@ func (q *queue) try(sender string, c *fsm.Command) (p pending, ok bool) {
 	return p, true
 }
 
-// conflicts reports whether a write to one of c's keys is waiting.
+// conflicts reports whether a change to one of a renewal's keys is waiting. A check does not count,
+// because a renewal keeps the key's revision.
 func (q *queue) conflicts(c *fsm.Command) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.touchesWaiting(c)
+	for key := range keysOf(c) {
+		if q.newest[key].change != nil {
+			return true
+		}
+	}
+	return false
 }
 
 // add makes a write wait. Another goroutine calls started once it has proposed the write, or with
@@ -150,13 +162,17 @@ func (q *queue) add(sender string, c fsm.Command, blocks bool, started func(pend
 	}
 	w := &waiter{command: c, started: started, held: held, lane: l}
 	if q.newest == nil {
-		q.newest, q.requests = make(map[string]*waiter), make(map[string]*waiter)
+		q.newest, q.requests = make(map[string]newest), make(map[string]*waiter)
 	}
-	for key := range keysOf(&c) {
-		if earlier := q.newest[key]; earlier != nil && earlier.lane != l {
-			w.after = append(w.after, earlier)
+	for key, op := range keysOf(&c) {
+		n := q.newest[key]
+		if n.write != nil && n.write.lane != l {
+			w.after = append(w.after, n.write)
 		}
-		q.newest[key] = w
+		if n.write = w; op != fsm.CommandCheck && op != fsm.CommandUnchanged {
+			n.change = w
+		}
+		q.newest[key] = n
 	}
 	if !blocks && c.RequestID != "" {
 		q.requests[c.RequestID] = w
@@ -277,7 +293,7 @@ func (q *queue) touchesWaiting(c *fsm.Command) bool {
 		return false
 	}
 	for key := range keysOf(c) {
-		if q.newest[key] != nil {
+		if q.newest[key].write != nil {
 			return true
 		}
 	}
@@ -308,8 +324,11 @@ func (q *queue) remove(w *waiter, p pending) {
 	l := w.lane
 	l.first, l.waiting, l.held, q.held = w.next, l.waiting-1, l.held-w.held, q.held-w.held
 	for key := range keysOf(&w.command) {
-		if q.newest[key] == w {
+		switch n := q.newest[key]; w {
+		case n.write:
 			delete(q.newest, key)
+		case n.change:
+			q.newest[key] = newest{write: n.write}
 		}
 	}
 	if q.requests[w.command.RequestID] == w {

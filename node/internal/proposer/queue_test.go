@@ -3,6 +3,7 @@ package proposer
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -199,7 +200,7 @@ func TestNoWriteOvertakesOneToItsKey(t *testing.T) {
 			for _, c := range m.proposed {
 				var i int
 				fmt.Sscanf(c.RequestID, "%d", &i)
-				for _, line := range append(slices.Collect(keysOf(&c)), senders[i]) {
+				for _, line := range append(slices.Collect(maps.Keys(maps.Collect(keysOf(&c)))), senders[i]) {
 					if last[line] >= c.RequestID {
 						m.t.Fatalf("seed %d: write %s overtook %s, although both have %q", seed, last[line], c.RequestID, line)
 					}
