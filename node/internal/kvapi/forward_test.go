@@ -18,6 +18,7 @@ import (
 	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
 // follower is the fake of a node that is not the leader.
@@ -324,4 +325,29 @@ func TestClientDoesNotCloseTheLeadersConnection(t *testing.T) {
 			t.Error("the follower asked the leader to close the connection")
 		}
 	})
+}
+
+// TestSenderOfAWrite: all connections of a user, or else of a host, share their turns. Only another
+// node may say who has sent a write.
+func TestSenderOfAWrite(t *testing.T) {
+	forClients := &Handler{forward: func(*http.Request) (*http.Response, error) { return nil, errors.ErrUnsupported }}
+	forNodes := &Handler{}
+	for _, c := range []struct {
+		handler                    *Handler
+		user, address, claim, want string
+	}{
+		{forClients, "shop", "192.0.2.1:1000", "", "user shop"},
+		{forClients, "shop", "192.0.2.2:2000", "user bank", "user shop"},
+		{forClients, "", "192.0.2.1:1000", "", "host 192.0.2.1"},
+		{forClients, "", "192.0.2.1:2000", "user bank", "host 192.0.2.1"},
+		{forNodes, "", "192.0.2.3:1000", "user shop", "user shop"},
+		{forNodes, "", "192.0.2.3:1000", "", "host 192.0.2.3"},
+	} {
+		r := httptest.NewRequestWithContext(rights.With(t.Context(), &rights.User{Name: c.user}), http.MethodPut, "/v1/kv/k", nil)
+		r.RemoteAddr = c.address
+		r.Header.Set(senderHeader, c.claim)
+		if got := c.handler.senderOf(r); got != c.want {
+			t.Errorf("user %q at %s, with the claim %q, is the sender %q; want %q", c.user, c.address, c.claim, got, c.want)
+		}
+	}
 }
