@@ -110,8 +110,9 @@ func TestClientWatchSlow(t *testing.T) {
 		s := m.Watch.Stats()
 		return s.Events >= 500 || s.Losses > 0
 	})
-	if s := m.Watch.Stats(); s.Pending > 50 {
-		t.Errorf("%d updates are pending, want at most 50", s.Pending)
+	// A revision is queued whole, and has up to two keys here. A reply ends with its last change and Synced.
+	if s := m.Watch.Stats(); s.Pending > 50+2 {
+		t.Errorf("%d updates are pending, want at most 50, and 2 that complete a state", s.Pending)
 	}
 	m.Follow()
 	m.Equals("when the consumer starts reading", clustertest.KeysOf(t, n, ">"))
