@@ -2,6 +2,7 @@ package nats
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/kv/clusterid"
 	"github.com/watchcast/watchcast/internal/wire/keysummary"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 	"github.com/watchcast/watchcast/nats/internal/connection"
 )
 
@@ -39,11 +41,15 @@ func (k kindOfWatch) start(t testing.TB, pattern string) *Watch {
 		t.Fatal(err)
 	}
 	c := &Client{o: o, warnings: o.Logger}
-	c.monitor, c.resyncer = newLeaderMonitor(c), newResyncer(c)
-	c.resyncer.lists, c.resyncer.ended = make(chan struct{}, 1), true
+	c.monitor, c.resyncer = newLeaderMonitor(c), catchup.New(resyncClient{c}, o.Timeout, o.Logger)
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	c.resyncer.Run(ended)           // from now on, it starts no resyncs
 	c.monitor.measuring.Store(true) // which would need a connection
 	w := newWatch(t.Context(), c, pattern, k.o, k.setUp)
-	w.sub.feed, w.resync.queued, w.resync.wanted.leader = &feed{subscription: &w.sub}, false, true
+	w.sub.feed = &feed{subscription: &w.sub}
+	w.resync.Dequeue(nil)
+	w.resync.RequireLeader()
 	c.watches = map[*Watch]struct{}{w: {}}
 	return w
 }
@@ -82,7 +88,7 @@ func (w *Watch) ask(cluster string, revision uint64) *member {
 
 // answer completes that reply. If the watch has asked for a replay, each change is a revision.
 func (p *member) answer(revision uint64, changes ...Change) {
-	if p.task.kind != fetchEvents {
+	if p.task.Kind != catchup.FetchEvents {
 		p.apply(p.w.running, changes, revision)
 	} else if !p.done {
 		for _, c := range changes {
@@ -159,7 +165,7 @@ func wantTaken(t *testing.T, w *Watch, want ...string) {
 
 // wantUpdates takes all updates, and checks them and the reason for the next resync. A change is its
 // key, with the revision of the state that it completes, if any.
-func wantUpdates(t *testing.T, w *Watch, want string, resync resyncReason) {
+func wantUpdates(t *testing.T, w *Watch, want string, resync catchup.Reason) {
 	t.Helper()
 	var got []string
 	for u, ok, _ := w.take(); ok; u, ok, _ = w.take() {
@@ -176,7 +182,7 @@ func wantUpdates(t *testing.T, w *Watch, want string, resync resyncReason) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if text := strings.Join(got, " "); text != want || w.resync.reason != resync {
-		t.Fatalf("the watch returned %q, and resyncs because %q; want %q and %q", text, w.resync.reason, want, resync)
+	if text := strings.Join(got, " "); text != want || w.resync.Reason() != resync {
+		t.Fatalf("the watch returned %q, and resyncs because %q; want %q and %q", text, w.resync.Reason(), want, resync)
 	}
 }

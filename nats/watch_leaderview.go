@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 	"github.com/watchcast/watchcast/nats/internal/congestion"
 )
 
@@ -78,7 +79,7 @@ func (v *leaderView) observe(b *protocol.Beacon, a arrival) (d verdict) {
 		return verdict{}
 	case v.follows(b):
 		d.resync = v.gapBefore(b, a.at)
-		if d.resync.reason == noReason {
+		if d.resync.reason == catchup.NoReason {
 			d.delay, d.measured = v.delayOf(b, a)
 		}
 	case v.yieldsTo(b, a.at):
@@ -150,7 +151,7 @@ func (v *leaderView) gapBefore(b *protocol.Beacon, now time.Time) (r suspicion) 
 	last := &v.last
 	switch {
 	case last.Cluster == "" && b.Reset != nil: // before this beacon or before the watches
-		r = suspicion{reason: resetAnnounced, loss: true, lostRange: *b.Reset, mayPredate: true}
+		r = suspicion{reason: catchup.ResetAnnounced, loss: true, lostRange: *b.Reset, mayPredate: true}
 	case last.Cluster == "":
 	case b.Term != last.Term:
 		// A new leader republishes what may not have arrived, and announces a reset for what it
@@ -158,21 +159,21 @@ func (v *leaderView) gapBefore(b *protocol.Beacon, now time.Time) (r suspicion) 
 		// have missed nothing. Otherwise the client has missed earlier beacons, and perhaps a
 		// reset.
 		lost := b.Resets > 0 || b.After > 0
-		r = suspicion{reason: leaderChanged, loss: lost, canWait: !lost && !v.mayHaveGap, published: b.Published}
+		r = suspicion{reason: catchup.LeaderChanged, loss: lost, canWait: !lost && !v.mayHaveGap, published: b.Published}
 	case b.Resets != last.Resets:
-		r = suspicion{reason: resetAnnounced, loss: true}
+		r = suspicion{reason: catchup.ResetAnnounced, loss: true}
 		if b.Reset != nil && b.Resets == last.Resets+1 && b.After <= last.Seq {
 			r.lostRange = *b.Reset
 		}
 	case b.After > last.Seq:
-		r = suspicion{reason: beaconMissing, loss: true}
+		r = suspicion{reason: catchup.BeaconMissing, loss: true}
 	}
 	// A late beacon alone is no reason to resync. If it continues the last one, nothing is missing,
 	// and on a busy host the watches' requests would delay the next beacon as well. After a
 	// reconnect or an ignored beacon, however, a restored store's sequence numbers may happen to
 	// continue the old ones.
-	if v.silent && v.mayHaveGap && r.reason == noReason {
-		r = suspicion{reason: beaconsResumed}
+	if v.silent && v.mayHaveGap && r.reason == catchup.NoReason {
+		r = suspicion{reason: catchup.BeaconsResumed}
 	}
 	// The reconnect explains the gap, and has already caused a resync. If that reply comes from
 	// this leader's term, and nothing was reset since, it can lack only events that were sent

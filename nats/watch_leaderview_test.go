@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 )
 
 // replay is a client's deciding parts on a clock that the test sets. Times are milliseconds since
@@ -270,7 +271,7 @@ func TestLeaderMonitor(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var v leaderView
-			if d := v.observe(&first, arrival{at: now}); d.resync.reason != noReason || d.replaced {
+			if d := v.observe(&first, arrival{at: now}); d.resync.reason != catchup.NoReason || d.replaced {
 				t.Fatalf("observe(the first beacon) = %+v; want no cause and no replaced store", d)
 			}
 			if c.ignored {

@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/wire/chain"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 )
 
 // modelStore is a store that remembers everything, and computes links by searching its history.
@@ -61,8 +62,8 @@ func (s *modelStore) write(keys []string, remove bool) (messages []*natsgo.Msg) 
 
 // reply returns the revisions of a replay, or else each change by itself. It returns false if the
 // changes are gone.
-func (s *modelStore) reply(t resyncTask, filter fanout.Filter) (parts [][]*fanout.Event, ok bool) {
-	if t.kind == fetchList {
+func (s *modelStore) reply(t catchup.Task, filter fanout.Filter) (parts [][]*fanout.Event, ok bool) {
+	if t.Kind == catchup.FetchList {
 		state := s.states[s.revision()]
 		for _, key := range slices.Sorted(maps.Keys(state)) {
 			if filter.Match(key) {
@@ -73,14 +74,14 @@ func (s *modelStore) reply(t resyncTask, filter fanout.Filter) (parts [][]*fanou
 	}
 	for i, e := range s.events {
 		switch n := len(parts); {
-		case e.Revision <= t.floor || !filter.Match(e.Key):
-		case t.kind == fetchEvents && n > 0 && parts[n-1][0].Revision == e.Revision:
+		case e.Revision <= t.Floor || !filter.Match(e.Key):
+		case t.Kind == catchup.FetchEvents && n > 0 && parts[n-1][0].Revision == e.Revision:
 			parts[n-1] = append(parts[n-1], e)
-		case t.kind == fetchEvents || !slices.ContainsFunc(s.events[i+1:], func(later *fanout.Event) bool { return later.Key == e.Key }):
+		case t.Kind == catchup.FetchEvents || !slices.ContainsFunc(s.events[i+1:], func(later *fanout.Event) bool { return later.Key == e.Key }):
 			parts = append(parts, []*fanout.Event{e})
 		}
 	}
-	return parts, t.floor >= s.restored
+	return parts, t.Floor >= s.restored
 }
 
 // TestWatchShowsOnlyStatesOfTheStore loses and repeats events, interrupts replies and restores
@@ -130,7 +131,7 @@ func TestWatchShowsOnlyStatesOfTheStore(test *testing.T) {
 				}
 				var ok bool
 				if parts, ok = s.reply(task, filter); !ok {
-					w.replyFailed(changesGone)
+					w.replyFailed(catchup.ChangesGone)
 					return true
 				}
 				replied = s.revision()
@@ -138,13 +139,13 @@ func TestWatchShowsOnlyStatesOfTheStore(test *testing.T) {
 			case w.backlog.full(): // as its own list would, the reply waits
 				return false
 			case reply.done || len(parts) == 0:
-				if reply.task.kind == fetchList {
+				if reply.task.Kind == catchup.FetchList {
 					w.backlog.maxItems += len(keys) // for the deletions
 					defer func() { w.backlog.maxItems -= len(keys) }()
 				}
 				reply.finish(t.Context(), replied, false)
 				reply = nil
-			case reply.task.kind == fetchEvents:
+			case reply.task.Kind == catchup.FetchEvents:
 				reply.done, parts = reply.queue(parts[0]) != nil, parts[1:]
 			default:
 				e := parts[0][0]
@@ -179,7 +180,7 @@ func TestWatchShowsOnlyStatesOfTheStore(test *testing.T) {
 				}
 			},
 			"fail":   func(*rapid.T) { reply = nil },
-			"verify": func(*rapid.T) { w.resync.wanted.kind = max(w.resync.wanted.kind, fetchProof) },
+			"verify": func(*rapid.T) { w.resync.Verify() },
 			"take": func(t *rapid.T) {
 				for range rapid.IntRange(1, 6).Draw(t, "updates") {
 					take()
@@ -192,7 +193,7 @@ func TestWatchShowsOnlyStatesOfTheStore(test *testing.T) {
 				}
 			},
 		})
-		w.resync.wanted.kind = max(w.resync.wanted.kind, fetchProof)
+		w.resync.Verify()
 		for take() || step() {
 		}
 		want := maps.Clone(s.states[s.revision()])

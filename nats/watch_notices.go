@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/internal/kv/clusterid"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 )
 
 // This file is the way from a watch to its consumer: the backlog, and the notices that accompany
@@ -80,17 +81,17 @@ func (w *Watch) take() (u queuedUpdate, ok bool, err error) {
 	c := &w.consumer
 	for w.backlog.len() > 0 {
 		if c.stale == "" && w.consumerIsLate() {
-			c.stale, w.stale = backlogFull.String(), true // Fresh then joins the end of the backlog
+			c.stale, w.stale = catchup.BacklogFull.String(), true // Fresh then joins the end of the backlog
 			return queuedUpdate{Update: Update{Kind: Stale, Cause: c.stale}}, true, nil
 		}
 		if u, _ = w.backlog.pop(); u.Kind == Fresh && w.consumerIsLate() {
-			u.Update, w.stale = Update{Kind: Stale, Cause: cmp.Or(c.stale, backlogFull.String())}, true
+			u.Update, w.stale = Update{Kind: Stale, Cause: cmp.Or(c.stale, catchup.BacklogFull.String())}, true
 		}
 		if w.backlog.halfEmpty() {
 			w.roomFreed()
 		}
 		if w.overflowed && w.backlog.len() == 0 {
-			w.client.resyncer.add(w)
+			w.queueResync()
 		}
 		if c.note(&u) {
 			return u, true, nil
@@ -122,7 +123,7 @@ func (w *Watch) consumerIsLate() bool {
 // and over, and never the last ones.
 func (w *Watch) overflow() {
 	w.overflowed = true
-	w.scheduleResync(backlogFull)
+	w.scheduleResync(catchup.BacklogFull)
 }
 
 // roomFreed is called when the consumer has taken an update and the backlog is at most half full.
@@ -160,7 +161,7 @@ func (w *Watch) notifyState() {
 	case w.err != nil:
 	case cause != "":
 		w.notifyStale(cause)
-	case w.stale && w.settled() && !w.resync.need().urgent && !w.backlog.full():
+	case w.stale && w.settled() && !w.resync.Urgent() && !w.backlog.full():
 		u := Update{Kind: Fresh}
 		if w.raw == nil {
 			u.Revision = w.through
@@ -191,7 +192,7 @@ func (w *Watch) pushProgress() {
 // reportOverdue reports Stale because no resync succeeds. A stale watch keeps its first cause,
 // unless a value is too large: that outlasts an outage, and somebody has to learn the key.
 func (w *Watch) reportOverdue() {
-	failure := w.resync.failure
+	failure := w.resync.Failure()
 	if w.stale && !errors.Is(failure, ErrTooLarge) {
 		return
 	}
@@ -212,9 +213,9 @@ func (w *Watch) checkDropped() bool {
 	}
 	w.stats.Losses++
 	if w.raw != nil {
-		w.raw.reportLoss(Range{}, messageDropped)
+		w.raw.reportLoss(Range{}, catchup.MessageDropped)
 	} else {
-		w.scheduleResync(messageDropped)
+		w.scheduleResync(catchup.MessageDropped)
 	}
 	return true
 }

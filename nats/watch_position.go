@@ -7,6 +7,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/wire/keysummary"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 )
 
 // This file holds the rule of all watches and mirrors:
@@ -77,7 +78,7 @@ func (w *Watch) admitHeld() {
 // settled reports whether the consumer has the state at the position, and nothing casts doubt on it.
 // Otherwise events are held, so that a reply alone leads to the state at its revision, even if
 // events keep getting lost.
-func (w *Watch) settled() bool { return !w.resync.pending() && !w.guard.judging(w.cluster) }
+func (w *Watch) settled() bool { return !w.resync.Pending() && !w.guard.judging(w.cluster) }
 
 // admit delivers a revision if it follows the position, and otherwise asks a node. It returns false
 // if the revision has to wait for that.
@@ -91,12 +92,12 @@ func (w *Watch) admit(r revision) bool {
 	case r.after <= w.through || r.after <= w.skipQuiet():
 		w.deliver(r.events, false)
 	case w.sub.broad:
-		w.scheduleResync(otherKeysChanged)
+		w.scheduleResync(catchup.OtherKeysChanged)
 		return false
 	default:
 		if !w.checkDropped() {
 			w.stats.Losses++
-			w.scheduleResync(eventMissing)
+			w.scheduleResync(catchup.EventMissing)
 		}
 		return false
 	}
@@ -119,7 +120,7 @@ func (w *Watch) deliver(events []*fanout.Event, asked bool) {
 // skipQuiet moves the position over the revisions in which no key has changed, and returns it.
 // After a change of leader, that waits until a reply has shown that the store is the same.
 func (w *Watch) skipQuiet() (through uint64) {
-	if q := &w.quiet; q.after <= w.through && w.through < q.until && !w.resync.needsLeader() {
+	if q := &w.quiet; q.after <= w.through && w.through < q.until && !w.resync.NeedsLeader() {
 		w.advance(q.until)
 	}
 	return w.through
@@ -153,31 +154,32 @@ func (w *Watch) check() (verifyAt, staleAt time.Time) {
 	// this watch, and lost. The next event usually makes that unnecessary.
 	s := &w.resync
 	if through := w.skipQuiet(); leader.heard {
-		s.dropDoubt(through)
+		s.DropDoubt(through)
 	}
 	switch {
 	case w.raw != nil:
 	case !leader.heard:
-		s.doubt(0, now.Add(w.client.o.Verify))
+		s.Doubt(0, now.Add(w.client.o.Verify))
 	case leader.published > w.through:
-		s.doubt(leader.published, leader.verifyAt)
+		s.Doubt(leader.published, leader.verifyAt)
 	}
 	// If the next beacon is overdue, a burst probably delays it, and a reply would only queue a second
 	// copy behind that. The watch soon becomes stale instead.
-	due := now
-	if s.doubted > 0 && now.After(leader.nextBeacon) {
-		due = now.Add(-w.client.o.Verify)
+	var grace time.Duration
+	if now.After(leader.nextBeacon) {
+		grace = w.client.o.Verify
 	}
-	if s.startVerification(due) {
-		w.client.resyncer.add(w)
+	if s.VerificationDue(now, grace) {
+		s.Verify()
+		w.queueResync()
 	}
 
-	if !w.overflowed && s.checkOverdue(now) {
+	if !w.overflowed && s.CheckOverdue(now) {
 		w.reportOverdue()
 	}
 	w.notifyState()
 	w.notifyProgress(now)
-	return s.verifyAt, s.staleAt
+	return s.Deadlines()
 }
 
 // staleCause returns why the watch may be out of date even if its resyncs succeed, or "".
@@ -192,7 +194,7 @@ func (w *Watch) staleCause() string {
 	case w.guard.refused:
 		return "the nodes belong to another cluster that lacks many of the keys; keeping the keys"
 	case w.overflowed:
-		return backlogFull.String()
+		return catchup.BacklogFull.String()
 	}
 	return ""
 }
@@ -206,13 +208,13 @@ func (w *Watch) restart(cluster string) {
 	case w.raw != nil:
 		w.raw.restart()
 	case w.start != nil && w.start.checked:
-		w.endWith(&Error{Code: CodeGone, Description: storeChanged.String() + "; list the keys instead"})
+		w.endWith(&Error{Code: CodeGone, Description: catchup.StoreChanged.String() + "; list the keys instead"})
 	case w.keys == nil: // the position that it started from may be one of the new store
 		w.through = w.start.Revision
 	default:
 		w.keys.Restart()
 	}
-	w.scheduleResync(storeChanged)
+	w.scheduleResync(catchup.StoreChanged)
 }
 
 // storeReplaced restarts the watch because a beacon came from a different store, in the same
@@ -232,7 +234,7 @@ func (w *Watch) checkCluster(cluster string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.isForeign(protocol.Epoch(cluster)) {
-		w.scheduleResync(leaderChanged)
+		w.scheduleResync(catchup.LeaderChanged)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/kv/clusterid"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 )
 
 // TestNextEventRevealsLoss: revision 12 is lost, and no later event changes its key. One reply
@@ -29,11 +30,11 @@ func TestNextEventRevealsLoss(t *testing.T) {
 			w := c.kind.synced(t, "app.>")
 			w.arrive(fanout.Event{Key: "app.a", Revision: 11}, "10 3")
 			w.arrive(fanout.Event{Key: "app.c", Revision: 14}, "13 12")
-			wantUpdates(t, w, "app.a@11", eventMissing)
+			wantUpdates(t, w, "app.a@11", catchup.EventMissing)
 			reply := w.ask("c", 14)
 			w.arrive(fanout.Event{Key: "app.d", Revision: 15}, "14 14")
 			reply.answer(14, putAt("app.b", 12), putAt("app.c", 14))
-			wantUpdates(t, w, c.after, noReason)
+			wantUpdates(t, w, c.after, catchup.NoReason)
 			if w.stats.Losses != 1 || w.Position() != "15-c" {
 				t.Errorf("the watch counted %d losses, and is at %s; want 1 and 15-c", w.stats.Losses, w.Position())
 			}
@@ -46,33 +47,33 @@ func TestNextEventRevealsLoss(t *testing.T) {
 func TestWhichLinksProve(t *testing.T) {
 	for _, c := range []struct {
 		pattern, links string
-		resync         resyncReason
+		resync         catchup.Reason
 	}{
-		{">", "10 10 10 10 10", noReason},
-		{">", "19 10 10 10 10; 10", eventMissing},
-		{"a.b.c.d.>", "19 19 19 19 10", noReason},
-		{"a.>", "", eventMissing},
-		{"a.b.c.d.e.f", "19 19 19 19 19", noReason}, // the event is the whole state
-		{"a.b.c.d.e.f", "", eventMissing},
-		{"a.b.c.d.e.>", "19 19 19 19 10", noReason},
-		{"a.b.c.d.e.>", "19 19 19 19 19; 10", otherKeysChanged},
-		{"a.*.c.>", "19 10 10 10 10", noReason},
-		{"a.*.c.>", "19 19 10 10 10; 10", otherKeysChanged},
-		{"a.*.c.d.e.*", "19 19 10 10 10; 10", otherKeysChanged},
-		{"a.b.c.d.e.>", "19 19 19 19 19; 19;19 19 19 19 10", noReason},
-		{"a.b.c.d.e.>", "19 19 19 19 19; 19;10 19 19 19 19", otherKeysChanged},
-		{"a.b.c.d.e.*", "19 19 19 19 19; 19;10 19 19 19 19", noReason},
-		{"a.*.c.>", "19 19 19 19 19; 19;19 19 10 19 19", noReason},
-		{"a.*.c.>", "19 19 10 10 10; 10;10 10 19 10 10", otherKeysChanged},
-		{"a.*.c.d.e.f", "19 19 10 10 10; 10", noReason},
-		{"a.*.c.d.e.f", "19 10 10 10 10; 19", noReason},
-		{"a.*.c.d.e.f", "19 19 10 10 10; 19", otherKeysChanged},
-		{"*.b.c.d.e.f", "19 10 10 10 10", otherKeysChanged}, // no link for the ending
+		{">", "10 10 10 10 10", catchup.NoReason},
+		{">", "19 10 10 10 10; 10", catchup.EventMissing},
+		{"a.b.c.d.>", "19 19 19 19 10", catchup.NoReason},
+		{"a.>", "", catchup.EventMissing},
+		{"a.b.c.d.e.f", "19 19 19 19 19", catchup.NoReason}, // the event is the whole state
+		{"a.b.c.d.e.f", "", catchup.EventMissing},
+		{"a.b.c.d.e.>", "19 19 19 19 10", catchup.NoReason},
+		{"a.b.c.d.e.>", "19 19 19 19 19; 10", catchup.OtherKeysChanged},
+		{"a.*.c.>", "19 10 10 10 10", catchup.NoReason},
+		{"a.*.c.>", "19 19 10 10 10; 10", catchup.OtherKeysChanged},
+		{"a.*.c.d.e.*", "19 19 10 10 10; 10", catchup.OtherKeysChanged},
+		{"a.b.c.d.e.>", "19 19 19 19 19; 19;19 19 19 19 10", catchup.NoReason},
+		{"a.b.c.d.e.>", "19 19 19 19 19; 19;10 19 19 19 19", catchup.OtherKeysChanged},
+		{"a.b.c.d.e.*", "19 19 19 19 19; 19;10 19 19 19 19", catchup.NoReason},
+		{"a.*.c.>", "19 19 19 19 19; 19;19 19 10 19 19", catchup.NoReason},
+		{"a.*.c.>", "19 19 10 10 10; 10;10 10 19 10 10", catchup.OtherKeysChanged},
+		{"a.*.c.d.e.f", "19 19 10 10 10; 10", catchup.NoReason},
+		{"a.*.c.d.e.f", "19 10 10 10 10; 19", catchup.NoReason},
+		{"a.*.c.d.e.f", "19 19 10 10 10; 19", catchup.OtherKeysChanged},
+		{"*.b.c.d.e.f", "19 10 10 10 10", catchup.OtherKeysChanged}, // no link for the ending
 	} {
 		t.Run(c.pattern+" "+c.links, func(t *testing.T) {
 			w := mirrorKind.synced(t, c.pattern)
 			w.arrive(fanout.Event{Key: "a.b.c.d.e.f", Revision: 20}, c.links)
-			wantUpdates(t, w, when(c.resync == noReason, "a.b.c.d.e.f@20"), c.resync)
+			wantUpdates(t, w, when(c.resync == catchup.NoReason, "a.b.c.d.e.f@20"), c.resync)
 		})
 	}
 }
@@ -94,7 +95,7 @@ func TestEventOfAnotherClusterProvesNothing(t *testing.T) {
 			w.sub.feed.receiveBundle(bundleOf("_watch_bundles.a."+other, "10", "", fanout.Event{Key: "a.bundled", Revision: 16}))
 			w.arrive(fanout.Event{Key: "a.old", Revision: 11}, "10 10;"+own+" 0")
 			w.sub.feed.receiveBundle(bundleOf("_watch_bundles.a."+own, "11", "", fanout.Event{Key: "a.older", Revision: 12}))
-			wantUpdates(t, w, "synced stale a.old@11 a.older@12", noReason)
+			wantUpdates(t, w, "synced stale a.old@11 a.older@12", catchup.NoReason)
 		})
 	}
 }
@@ -104,11 +105,11 @@ func TestKeepKeysShowsNothingOfARefusedCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := kindOfWatch{WatchOptions{KeepKeys: true}, plainKind.setUp}.start(t, ">")
 		w.reply(10, putAt("a", 1), putAt("b", 2), putAt("c", 3))
-		wantUpdates(t, w, "a b c@10 synced", noReason)
+		wantUpdates(t, w, "a b c@10 synced", catchup.NoReason)
 		w.storeReplaced("c", "d")
 		w.ask("d", 5).answer(5, putAt("x", 5))
 		w.arrive(fanout.Event{Key: "a", Revision: 6}, "5")
-		wantUpdates(t, w, "stale", noReason)
+		wantUpdates(t, w, "stale", catchup.NoReason)
 		if w.Position() != "10-c" {
 			t.Errorf("the position is %s, want 10-c", w.Position())
 		}
@@ -157,9 +158,9 @@ func TestSummariesSpareVerifications(t *testing.T) {
 				if due != c.request || due == (w.through == 20) {
 					t.Fatalf("a request is due: %v, at revision %d; want %v, and 20 only without one", due, w.through, c.request)
 				}
-				group := resyncGroup{members: []*member{{w: w, task: task}}}
-				if got := group.minRevision(); due && (!task.probe || (got == 0) != c.current) {
-					t.Errorf("the request is a probe: %v, for revision %d; want true, and 0 only after a new leader", task.probe, got)
+				group := catchup.Group{Members: []catchup.Member{&member{w: w, task: task}}}
+				if got := group.MinRevision(); due && (!task.Probe || (got == 0) != c.current) {
+					t.Errorf("the request is a probe: %v, for revision %d; want true, and 0 only after a new leader", task.Probe, got)
 				}
 			})
 		})
@@ -175,7 +176,7 @@ func beats(t *testing.T, w *Watch, seconds int, before func(published uint64), a
 		w.hear(t, summarized(10+second, 11+second, "app.k"))
 		for range 10 {
 			time.Sleep(protocol.BeaconPeriod / 10)
-			if w.check(); w.resync.need().kind != fetchNothing {
+			if w.check(); w.resync.Kind() != catchup.FetchNothing {
 				at = append(at, time.Since(began))
 				asked()
 			}
@@ -192,10 +193,10 @@ func TestLostLastEventIsFound(t *testing.T) {
 			w := kind.synced(t, "app.>")
 			at := beats(t, w, 4, func(uint64) {}, func() {
 				w.reply(14, putAt("app.k", 14))
-				wantUpdates(t, w, "", changeMissing)
+				wantUpdates(t, w, "", catchup.ChangeMissing)
 				w.reply(14, putAt("app.k", 14))
 			})
-			if wantUpdates(t, w, "app.k@14", noReason); len(at) != 1 || at[0] > 4*time.Second {
+			if wantUpdates(t, w, "app.k@14", catchup.NoReason); len(at) != 1 || at[0] > 4*time.Second {
 				t.Errorf("the watch asked at %v, want once within 4s", at)
 			}
 		})
@@ -211,7 +212,7 @@ func TestVerificationsAreRare(t *testing.T) {
 		if len(at) != 5 || at[4]-at[0] < 16*time.Second {
 			t.Errorf("while other keys change, the watch asked at %v; want every 4s", at)
 		}
-		wantUpdates(t, w, "", noReason)
+		wantUpdates(t, w, "", catchup.NoReason)
 
 		w = mirrorKind.synced(t, "app.>")
 		late := func(published uint64) {
@@ -236,12 +237,12 @@ func TestNoVerificationBehindABurst(t *testing.T) {
 			for i := range uint32(10) {
 				time.Sleep(time.Second)
 				second(w, i)
-				if w.check(); w.resync.need().kind != fetchNothing {
+				if w.check(); w.resync.Kind() != catchup.FetchNothing {
 					t.Fatalf("the watch verifies during a burst that %s", burst)
 				}
 			}
 			time.Sleep(2 * verifyDelay)
-			if w.hear(t, protocol.Beacon{Published: 20}); w.resync.need().kind != fetchProof {
+			if w.hear(t, protocol.Beacon{Published: 20}); w.resync.Kind() != catchup.FetchProof {
 				t.Errorf("the watch does not verify after a burst that %s, although it lacks a change", burst)
 			}
 		})
@@ -251,25 +252,25 @@ func TestNoVerificationBehindABurst(t *testing.T) {
 // TestVerificationSkipsNoValue: its reply overtakes two events of one key.
 func TestVerificationSkipsNoValue(t *testing.T) {
 	w := plainKind.synced(t, "app.>")
-	w.resync.wanted.kind = fetchProof
+	w.resync.Verify()
 	w.reply(12, putAt("app.k", 12))
 	w.arrive(fanout.Event{Key: "app.k", Revision: 11}, "10 10")
-	if kind, _ := w.nextRequest(); kind != fetchEvents {
+	if kind, _ := w.nextRequest(); kind != catchup.FetchEvents {
 		t.Fatalf("the next request is of kind %d, want a replay", kind)
 	}
 	w.reply(12, putAt("app.k", 11), putAt("app.k", 12))
-	wantUpdates(t, w, "app.k@11 app.k@12", noReason)
+	wantUpdates(t, w, "app.k@11 app.k@12", catchup.NoReason)
 }
 
 // TestVerificationHoldsNoEvents: they pass while it runs, and its reply then has nothing new.
 func TestVerificationHoldsNoEvents(t *testing.T) {
 	w := mirrorKind.synced(t, "app.>")
-	w.resync.wanted.kind = fetchProof
+	w.resync.Verify()
 	reply := w.ask("c", 20)
 	w.arrive(fanout.Event{Key: "app.k", Revision: 11}, "10 10")
-	wantUpdates(t, w, "app.k@11", noReason)
+	wantUpdates(t, w, "app.k@11", catchup.NoReason)
 	reply.answer(20, putAt("app.k", 11))
-	if wantUpdates(t, w, "", noReason); w.Position() != "20-c" {
+	if wantUpdates(t, w, "", catchup.NoReason); w.Position() != "20-c" {
 		t.Errorf("the position is %s, want 20-c", w.Position())
 	}
 }
@@ -277,17 +278,17 @@ func TestVerificationHoldsNoEvents(t *testing.T) {
 // TestSharedVerificationCoversEveryWatch: events can be newer than the last beacon. A follower that
 // replied from the beacon's revision would look like a replaced store.
 func TestSharedVerificationCoversEveryWatch(t *testing.T) {
-	var group resyncGroup
+	var group catchup.Group
 	for _, seen := range []uint64{15, 30, 25} {
 		w := plainKind.synced(t, ">")
 		w.hear(t, protocol.Beacon{Published: 20})
 		w.arrive(fanout.Event{Key: "k", Revision: seen}, "10")
-		w.resync.wanted.kind = fetchProof
+		w.resync.Verify()
 		task, _ := w.beginResync(false)
-		group.members = append(group.members, &member{w: w, task: task})
+		group.Members = append(group.Members, &member{w: w, task: task})
 	}
-	if least := group.minRevision(); least != 30 {
-		t.Errorf("minRevision() = %d, want 30", least)
+	if least := group.MinRevision(); least != 30 {
+		t.Errorf("MinRevision() = %d, want 30", least)
 	}
 }
 
@@ -299,7 +300,7 @@ func TestForgottenPrefixCostsNothingWhileQuiet(t *testing.T) {
 		w.hear(t, summarized(10, 500, "other"))
 		w.hear(t, protocol.Beacon{Term: 2, Seq: 1})
 		w.arrive(fanout.Event{Key: "app.a", Revision: 600}, "599 400")
-		wantUpdates(t, w, want, noReason)
+		wantUpdates(t, w, want, catchup.NoReason)
 	}
 }
 
@@ -308,9 +309,9 @@ func TestForgottenPrefixCostsNothingWhileQuiet(t *testing.T) {
 func TestReplyBelowThePositionMeansAnotherStore(t *testing.T) {
 	w := mirrorKind.synced(t, "app.>")
 	w.hear(t, summarized(10, 500, "other"))
-	w.suspect(suspicion{reason: reconnected, loss: true})
+	w.suspect(suspicion{reason: catchup.Reconnected, loss: true})
 	w.reply(100)
-	wantUpdates(t, w, "", storeChanged)
+	wantUpdates(t, w, "", catchup.StoreChanged)
 }
 
 // TestResumedListIsNoState: its second part comes from a later revision.
@@ -320,17 +321,17 @@ func TestResumedListIsNoState(t *testing.T) {
 	reply.apply(t.Context(), []Change{putAt("a", 1)}, 1)
 	reply.apply(t.Context(), []Change{putAt("b", 3)}, 3)
 	reply.finish(t.Context(), 1, true)
-	if wantUpdates(t, w, "a", stateIncomplete); w.Position() != "" {
+	if wantUpdates(t, w, "a", catchup.StateIncomplete); w.Position() != "" {
 		t.Errorf("the position is %s, want none", w.Position())
 	}
 	w.reply(3, putAt("a", 2), putAt("b", 3))
-	wantUpdates(t, w, "b a@3 synced", noReason)
+	wantUpdates(t, w, "b a@3 synced", catchup.NoReason)
 }
 
 // TestHeldEventsAreBounded: the link of the oldest one that is left shows whether the reply has
 // covered the others.
 func TestHeldEventsAreBounded(t *testing.T) {
-	for replied, want := range map[uint64]resyncReason{16: noReason, 15: eventMissing} {
+	for replied, want := range map[uint64]catchup.Reason{16: catchup.NoReason, 15: catchup.EventMissing} {
 		w := newTestWatch(t, 4)
 		reply := w.ask("c", replied)
 		for revision := uint64(11); revision <= 20; revision++ {
@@ -341,7 +342,7 @@ func TestHeldEventsAreBounded(t *testing.T) {
 		}
 		w.backlog.maxItems = 10
 		reply.answer(replied)
-		wantUpdates(t, w, "synced"+when(want == noReason, " k@17 k@18 k@19 k@20"), want)
+		wantUpdates(t, w, "synced"+when(want == catchup.NoReason, " k@17 k@18 k@19 k@20"), want)
 	}
 }
 
@@ -385,7 +386,7 @@ func TestLongCatchUpIsStale(t *testing.T) {
 				w.check()
 			}
 			reply.answer(end)
-			wantUpdates(t, w, want, noReason)
+			wantUpdates(t, w, want, catchup.NoReason)
 		}
 	})
 }
@@ -426,7 +427,7 @@ func TestProgressNeverPassesUnknownChanges(t *testing.T) {
 	}{
 		"other keys changed":     {func(*Watch) {}, "20"},
 		"its key changed":        {func(w *Watch) { w.quiet.after = 20 }, ""},
-		"there is a new leader":  {func(w *Watch) { w.resync.wanted.leader = true }, ""},
+		"there is a new leader":  {func(w *Watch) { w.resync.RequireLeader() }, ""},
 		"a resync is pending":    {(*Watch).requestResync, ""},
 		"the store was replaced": {func(w *Watch) { w.restart("d") }, ""},
 		"the consumer is behind": {func(w *Watch) { w.check(); w.quiet.until, w.progress.next = 30, time.Time{} }, "30"},
@@ -456,10 +457,10 @@ func TestStartAtAPosition(t *testing.T) {
 	kind := kindOfWatch{setUp: func(w *Watch) { w.startAt(clusterid.At(5, "c")) }}
 	w := kind.start(t, ">")
 	w.reply(10, putAt("new", 8), putAt("old", 2))
-	wantUpdates(t, w, "", stateIncomplete)
+	wantUpdates(t, w, "", catchup.StateIncomplete)
 	w.reply(11, putAt("new", 8), Change{Op: fanout.Delete, Key: "gone", Revision: 7})
-	wantUpdates(t, w, "new gone@11 synced", noReason)
-	w.replyFailed(changesGone)
+	wantUpdates(t, w, "new gone@11 synced", catchup.NoReason)
+	w.replyFailed(catchup.ChangesGone)
 	w.reply(20, putAt("new", 8))
 	wantTaken(t, w, "delete old")
 

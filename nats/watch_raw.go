@@ -3,6 +3,7 @@ package nats
 import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/wire/chain"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 )
 
 // keptDeleted is how many deleted keys a raw watch remembers, the same as the store.
@@ -56,7 +57,7 @@ func (r *rawWatch) handle(e *fanout.Event, l chain.Link, last bool) {
 		w.push(Update{Kind: Lost, Key: e.Key, Range: lost, Cause: "the previous change of the key did not arrive"})
 	}
 	if skipped.To > 0 {
-		r.reportLoss(skipped, eventMissing)
+		r.reportLoss(skipped, catchup.EventMissing)
 	}
 	w.push(Update{Kind: Changed, Event: e})
 	r.record(e)
@@ -84,7 +85,7 @@ func (r *rawWatch) follow(e *fanout.Event, l chain.Link, last bool) (skipped Ran
 	case e.Revision <= through:
 	case r.excused || !l.Known() || w.sub.broad || w.sub.oneKey:
 		w.through = e.Revision
-		r.excused = r.excused && w.resync.pending() // otherwise the user may not request the revision
+		r.excused = r.excused && w.resync.Pending() // otherwise the user may not request the revision
 	default:
 		forgotten := w.quiet.after < l.After && l.After <= w.quiet.until // the link is only an upper bound
 		if l.After > through && !forgotten {
@@ -98,7 +99,7 @@ func (r *rawWatch) follow(e *fanout.Event, l chain.Link, last bool) (skipped Ran
 }
 
 // reportLoss queues [Lost] for all keys. If the backlog is full, roomFreed reports a loss later.
-func (r *rawWatch) reportLoss(lost Range, reason resyncReason) {
+func (r *rawWatch) reportLoss(lost Range, reason catchup.Reason) {
 	if r.w.backlog.full() {
 		r.lossUnreported = true
 		return
@@ -110,7 +111,7 @@ func (r *rawWatch) suspect(s suspicion) {
 	w := r.w
 	switch {
 	case s.mayPredate && r.floor == 0:
-		w.resync.discardReplies() // the watch starts after the loss, with the reply to its next request
+		w.resync.DiscardReplies() // the watch starts after the loss, with the reply to its next request
 	case s.loss:
 		w.through = max(w.through, s.lostRange.To)
 		r.excused = r.excused || s.lostRange == Range{}
@@ -125,7 +126,7 @@ func (r *rawWatch) suspect(s suspicion) {
 
 func (r *rawWatch) restart() {
 	*r = *newRawWatch(r.w)
-	r.reportLoss(Range{}, storeChanged)
+	r.reportLoss(Range{}, catchup.StoreChanged)
 }
 
 // finishReply gets revision 0 if the user may not request it.
@@ -146,6 +147,6 @@ func (r *rawWatch) roomFreed() {
 	if r.lossUnreported {
 		r.lossUnreported = false
 		r.w.stats.Losses++
-		r.reportLoss(Range{}, backlogFull)
+		r.reportLoss(Range{}, catchup.BacklogFull)
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 )
 
 // TestRawWatchReportsEachLoss: a link shows a loss under a prefix, and for any pattern, the previous
@@ -21,7 +22,7 @@ func TestRawWatchReportsEachLoss(t *testing.T) {
 		w.arrive(fanout.Event{Op: fanout.Delete, Key: "app.a", Revision: 11, PrevRevision: 9}, "10 9")
 		w.arrive(fanout.Event{Key: "app.b", Revision: 14}, "13 13")
 		w.arrive(fanout.Event{Key: "app.a", Revision: 15, PrevRevision: 13}, "14 14")
-		wantUpdates(t, w, want, noReason)
+		wantUpdates(t, w, want, catchup.NoReason)
 	}
 }
 
@@ -29,12 +30,12 @@ func TestRawWatchReportsEachLoss(t *testing.T) {
 // further sign of a loss.
 func TestRawWatchReportsALossOnce(t *testing.T) {
 	w := rawKind.synced(t, "app.>")
-	w.suspect(suspicion{reason: reconnected, loss: true})
+	w.suspect(suspicion{reason: catchup.Reconnected, loss: true})
 	w.reply(20)
 	w.arrive(fanout.Event{Key: "app.a", Revision: 21}, "20 18")
 	w.arrive(fanout.Event{Key: "app.b", Revision: 22}, "")
 	w.arrive(fanout.Event{Key: "app.c", Revision: 23}, "22 22")
-	wantUpdates(t, w, "lost 0..0 app.a app.b app.c", noReason)
+	wantUpdates(t, w, "lost 0..0 app.a app.b app.c", catchup.NoReason)
 }
 
 // TestRawWatchReportsNoFalseLoss: the watch starts within a batch, and its prefix is then quiet for
@@ -49,16 +50,16 @@ func TestRawWatchReportsNoFalseLoss(t *testing.T) {
 	w.arrive(fanout.Event{Key: "app.c", Revision: 600}, "599 400")
 	w.hear(t, protocol.Beacon{Term: 2, Seq: 1, Published: 900})
 	w.arrive(fanout.Event{Key: "app.d", Revision: 901}, "900 800")
-	wantUpdates(t, w, "app.a synced app.b app.c app.d", noReason)
+	wantUpdates(t, w, "app.a synced app.b app.c app.d", catchup.NoReason)
 }
 
 // TestResetExcusesOnlyItsRange: a raw watch still reports a loss after the range of a reset.
 func TestResetExcusesOnlyItsRange(t *testing.T) {
 	w := rawKind.synced(t, "app.>")
-	w.suspect(suspicion{reason: resetAnnounced, loss: true, lostRange: Range{From: 11, To: 11}})
+	w.suspect(suspicion{reason: catchup.ResetAnnounced, loss: true, lostRange: Range{From: 11, To: 11}})
 	w.reply(14)
 	w.arrive(fanout.Event{Key: "app.a", Revision: 15}, "14 14")
-	wantUpdates(t, w, "lost 11..11 lost 12..14 app.a", noReason)
+	wantUpdates(t, w, "lost 11..11 lost 12..14 app.a", catchup.NoReason)
 }
 
 // TestDeletedKeysAreBounded: a raw watch forgets them, and then reports no loss for one that returns.
@@ -69,7 +70,7 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 		w.raw.record(&fanout.Event{Op: fanout.Delete, Key: fmt.Sprint(i), Revision: 11 + i})
 	}
 	w.arrive(fanout.Event{Key: "0", Revision: 1 << 20, PrevRevision: 11}, "")
-	if wantUpdates(t, w, "0", noReason); w.Stats().Keys != 1 {
+	if wantUpdates(t, w, "0", catchup.NoReason); w.Stats().Keys != 1 {
 		t.Errorf("the watch remembers %d keys, want 1", w.Stats().Keys)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kv/clusterid"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 )
 
 // WatchFrom starts a watch that returns every change after a position once, in revision order. The
@@ -56,11 +57,11 @@ func (w *Watch) startAt(at clusterid.Position) {
 	w.start, w.consumer.at = &startPosition{Position: at}, at
 }
 
-// fetchEvents replays what the watch lacks. After an error that does not end the watch, the next
+// Replay fetches what the watch lacks. After an error that does not end the watch, the next
 // resync continues from the position. A watch with keys makes do with their difference.
-func (p *member) fetchEvents(ctx context.Context) error {
+func (p *member) Replay(ctx context.Context) error {
 	w := p.w
-	err := p.replay(ctx, true)
+	err := p.replayOnce(ctx, true)
 	if errors.Is(err, ErrGone) && w.keys == nil {
 		err = p.replayElsewhere(ctx, err)
 	}
@@ -68,13 +69,13 @@ func (p *member) fetchEvents(ctx context.Context) error {
 	unavailable := unsupported || errors.Is(err, ErrGone) || errors.Is(err, ErrTooLarge)
 	switch {
 	case err == errFull:
-		w.replyFailed(backlogFull)
+		w.replyFailed(catchup.BacklogFull)
 		return nil
 	case unavailable && w.keys != nil:
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.replays = !unsupported
-		w.scheduleResync(eventsGone)
+		w.scheduleResync(catchup.EventsGone)
 		return nil
 	case unsupported:
 		w.fail(fmt.Errorf("nats: only Watchcast nodes can replay changes; use the default watch: %w", err))
@@ -99,12 +100,12 @@ const (
 // ends a little later.
 func (p *member) replayElsewhere(ctx context.Context, gone error) error {
 	began := time.Now()
-	err := p.replay(ctx, false)
+	err := p.replayOnce(ctx, false)
 	if errors.Is(err, ErrRequestForbidden) {
 		err = gone
 	}
 	for i := 0; i < otherNodeAttempts && errors.Is(err, ErrGone) && time.Since(began) < otherNodeTime; i++ {
-		err = p.replay(ctx, true)
+		err = p.replayOnce(ctx, true)
 	}
 	w := p.w
 	w.mu.Lock()
@@ -116,18 +117,18 @@ func (p *member) replayElsewhere(ctx context.Context, gone error) error {
 	return w.client.explainGone(ctx, w.pattern, start.Position, err)
 }
 
-// replay requests the events from any node or from the leader, and queues them. Only a watch
+// replayOnce requests the events from any node or from the leader, and queues them. Only a watch
 // without keys waits for its consumer. It locks Watch.mu.
-func (p *member) replay(ctx context.Context, anyNode bool) error {
-	w, group := p.w, resyncGroup{members: []*member{p}}
+func (p *member) replayOnce(ctx context.Context, anyNode bool) error {
+	w, group := p.w, catchup.Group{Members: []catchup.Member{p}}
 	w.mu.Lock()
 	after := w.through
 	w.mu.Unlock()
-	p.task.newest = max(p.task.newest, after)
+	p.task.Newest = max(p.task.Newest, after)
 	request := listRequest{op: "since", patterns: []string{w.pattern}, any: anyNode, background: true}
-	request.header, request.minRevision = sinceHeader(after), group.minRevision()
+	request.header, request.minRevision = sinceHeader(after), group.MinRevision()
 	request.header.Set(protocol.HeaderReplay, "true")
-	l, err := w.client.resyncer.open(ctx, group, request)
+	l, err := w.client.openReply(ctx, []*member{p}, request)
 	if err != nil {
 		return err
 	}
@@ -157,7 +158,7 @@ func (p *member) queue(events []*fanout.Event) error {
 	w, revision := p.w, events[0].Revision
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.err != nil || w.resync.obsolete(p.task) {
+	if w.err != nil || w.resync.Obsolete(p.task) {
 		return errObsolete
 	}
 	w.noteReplyProgress(revision)
@@ -168,7 +169,7 @@ func (p *member) queue(events []*fanout.Event) error {
 		return errFull
 	}
 	w.deliver(events, true)
-	if p.task.reason != noReason || revision <= p.task.published { // a verification can overtake later events
+	if p.task.Reason != catchup.NoReason || revision <= p.task.Published { // a verification can overtake later events
 		p.counts.healed += len(events)
 	}
 	return nil

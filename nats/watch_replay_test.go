@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 )
 
 // TestWatchFromOfOneKey: although siblings change, it needs no request if the key's previous revision
@@ -23,20 +24,20 @@ func TestWatchFromOfOneKey(t *testing.T) {
 		previous uint64
 		restored bool
 		link     string
-		resync   resyncReason
+		resync   catchup.Reason
 	}{
 		"an update":                      {previous: 7, link: "19"},
-		"a lost update":                  {previous: 15, link: "19", resync: eventMissing},
-		"a new key":                      {link: "19", resync: eventMissing},
+		"a lost update":                  {previous: 15, link: "19", resync: catchup.EventMissing},
+		"a new key":                      {link: "19", resync: catchup.EventMissing},
 		"a new key with a unique ending": {link: "0"},
-		"a possible restore":             {previous: 7, restored: true, link: "19", resync: eventMissing},
+		"a possible restore":             {previous: 7, restored: true, link: "19", resync: catchup.EventMissing},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := replayKind.synced(t, "a.b")
 			m := eventMessage(fanout.Event{Key: "a.b", Revision: 20, PrevRevision: c.previous, Batch: 1, BatchSize: 3}, "19 19; "+c.link)
 			m.Header.Set(protocol.HeaderMaybeRestored, when(c.restored, "true"))
 			w.sub.feed.receive(m)
-			wantUpdates(t, w, when(c.resync == noReason, "a.b@20"), c.resync)
+			wantUpdates(t, w, when(c.resync == catchup.NoReason, "a.b@20"), c.resync)
 		})
 	}
 }
@@ -45,14 +46,14 @@ func TestWatchFromOfOneKey(t *testing.T) {
 // republishes it.
 func TestVerificationNeverLowersThePosition(t *testing.T) {
 	w := replayKind.synced(t, "a.>")
-	w.resync.wanted.kind = fetchProof
+	w.resync.Verify()
 	reply := w.ask("c", 11)
 	w.arrive(fanout.Event{Key: "a.b", Revision: 12}, "11 10")
 	reply.answer(11)
 	w.arrive(fanout.Event{Key: "a.b", Revision: 12}, "11 10")
-	wantUpdates(t, w, "a.b@12", noReason)
+	wantUpdates(t, w, "a.b@12", catchup.NoReason)
 
-	w.resync.wanted.kind = fetchProof
+	w.resync.Verify()
 	w.reply(50)
 	if got := w.Position(); got != "50-c" {
 		t.Errorf("the position after an empty reply is %s, want 50-c", got)

@@ -9,6 +9,6 @@
 //  4. If the source's mirror fails, it keeps the keys, is stale, and opens another one.
 //
 // A source repairs its own gaps, without ending its mirror: a client requests what it has missed
-// (nats/watch_resync.go), and an in-process source reloads its keys ([fanout.MirrorOf]). Both write
+// (nats/internal/catchup), and an in-process source reloads its keys ([fanout.MirrorOf]). Both write
 // to a [fanout.MirrorWriter], which turns changes into the states that users read.
 package mirror

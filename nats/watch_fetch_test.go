@@ -1,12 +1,12 @@
 package nats
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -21,8 +21,62 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/nats/internal/catchup"
 )
+
+// slotHolder is a watch that passes its list slot to the test, and keeps it until release is closed.
+type slotHolder struct {
+	schedule catchup.Schedule
+	slots    chan<- catchup.Slot
+	release  <-chan struct{}
+}
+
+func (h *slotHolder) Pattern() string             { return ">" }
+func (h *slotHolder) Schedule() *catchup.Schedule { return &h.schedule }
+func (h *slotHolder) End(error)                   {}
+
+func (h *slotHolder) Begin(slot catchup.Slot) (catchup.Member, bool) {
+	h.slots <- slot
+	<-h.release
+	return nil, false
+}
+
+// extraResync is one resync of a watch, outside its own turn.
+type extraResync struct {
+	resyncWatch
+	turn   catchup.Schedule
+	result chan<- error
+}
+
+func (e *extraResync) Schedule() *catchup.Schedule { return &e.turn }
+func (e *extraResync) End(err error)               { e.result <- err }
+
+// queueShared queues a shared resync of watches, and returns a function that waits for its result.
+func queueShared(ctx context.Context, r *catchup.Resyncer, watches ...*Watch) (result func() error) {
+	results := make(chan error, len(watches))
+	for _, w := range watches {
+		r.Add(ctx, &extraResync{resyncWatch: resyncWatch{w}, result: results}, false)
+	}
+	return func() (err error) {
+		for range watches {
+			select {
+			case failure := <-results:
+				err = cmp.Or(err, failure)
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
+		return err
+	}
+}
+
+// needsChanges returns a mirror's watch whose next resync requests the changes since revision 0.
+func needsChanges(t *testing.T, pattern string) *Watch {
+	w := mirrorKind.start(t, pattern)
+	w.resync = catchup.Schedule{}
+	w.resync.Request(catchup.RevisionAwaited)
+	return w
+}
 
 // TestListsTakeTurns checks that only a limited number of watches receive a list at a time, and
 // that the consumers of the others are notified if that takes long. A watch that waits for its
@@ -30,14 +84,23 @@ import (
 func TestListsTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWatch(t, 2)
-		r := w.client.resyncer
-		lists := r.lists
-		lists <- struct{}{}
+		w.client.useConn(new(natsgo.Conn))
+		r := catchup.New(resyncClient{w.client}, time.Second, w.client.o.Logger)
+		w.client.resyncer = r
+		slots := make(chan catchup.Slot, catchup.MaxLists)
+		list := func(release <-chan struct{}) (began bool) {
+			before := len(slots)
+			r.Add(t.Context(), &slotHolder{slots: slots, release: release}, true)
+			synctest.Wait()
+			return len(slots) > before
+		}
+		for range catchup.MaxLists {
+			list(t.Context().Done())
+		}
 		var cancel context.CancelFunc
 		w.running, cancel = context.WithCancel(t.Context())
-		r.ended = false
 		w.mu.Lock()
-		w.scheduleResync(revisionAwaited)
+		w.scheduleResync(catchup.RevisionAwaited)
 		w.mu.Unlock()
 		time.Sleep(2 * maxSilence) // of the test's own clock
 		w.check()
@@ -45,23 +108,29 @@ func TestListsTakeTurns(t *testing.T) {
 			t.Fatalf("take() = %+v, %v while other watches list, want Stale", u, err)
 		}
 		cancel()
-		r.wg.Wait() // a watch that has ended does not list
+		synctest.Wait() // a watch that has ended does not list
 
 		k, _ := w.beginResync(true)
 		for i := range uint64(2) {
 			w.push(Update{Kind: Changed, Event: &fanout.Event{Op: fanout.Put, Key: string('a' + rune(i)), Revision: i + 1}})
 		}
 		went := make(chan error, 1)
-		go func() { went <- (&member{w: w, task: k, lists: lists}).waitForRoom(t.Context()) }()
+		go func() { went <- (&member{w: w, task: k, slot: <-slots}).waitForRoom(t.Context()) }()
 		synctest.Wait()
-		if len(lists) != 0 {
-			t.Errorf("%d list slots are taken during waitForRoom(), want 0", len(lists))
+		release := make(chan struct{})
+		if !list(release) {
+			t.Error("no other watch can list during waitForRoom()")
 		}
+		<-slots
+		close(release)
 		if got := w.taken(); !slices.Equal(got, []string{"a", "b"}) {
 			t.Errorf("taken() = %q, want a and b", got)
 		}
-		if err := <-went; err != nil || len(lists) != 1 {
-			t.Errorf("waitForRoom() = %v with %d list slots taken, want nil and 1", err, len(lists))
+		if err := <-went; err != nil {
+			t.Errorf("waitForRoom() = %v, want nil", err)
+		}
+		if list(t.Context().Done()) {
+			t.Error("another watch can list after waitForRoom(), want all slots taken")
 		}
 	})
 }
@@ -102,10 +171,21 @@ func TestUnansweredWatchesDelayNoOthers(t *testing.T) {
 		}
 		return w
 	}
-	for range 2 * maxLists {
-		watch("bad.*")
+	var bad []*Watch
+	for range 2 * catchup.MaxLists {
+		bad = append(bad, watch("bad.*"))
 	}
-	wait.Eventually(t, "the watches without an answer take all turns", func() bool { return len(c.resyncer.lists) == maxLists })
+	wait.Eventually(t, "the watches without an answer take all turns", func() bool {
+		begun := 0
+		for _, w := range bad {
+			w.mu.Lock()
+			if w.resync.Reason() == catchup.NoReason {
+				begun++
+			}
+			w.mu.Unlock()
+		}
+		return begun >= catchup.MaxLists
+	})
 	good := watch("good.*")
 	for u, err := good.Next(ctx); u.Kind != Synced; u, err = good.Next(ctx) {
 		if err != nil {
@@ -137,70 +217,6 @@ func TestRawWatchAsksTheLeader(t *testing.T) {
 	}
 	if m, err := anyNode.NextMsg(0); err == nil {
 		t.Errorf("the watch sent a request to %s, want requests only to the leader", m.Subject)
-	}
-}
-
-// TestSharing checks which watches share a request.
-func TestSharing(t *testing.T) {
-	var s sharing
-	restricted := false
-	group := func(patterns ...string) (got []string) {
-		var all []*member
-		for _, p := range patterns {
-			all = append(all, &member{w: &Watch{pattern: p}})
-		}
-		watches := 0
-		for _, g := range s.groups(all, 256<<10, restricted) {
-			got = append(got, strings.Join(g.patterns, " "))
-			watches += len(g.members)
-		}
-		if watches != len(patterns) {
-			t.Errorf("groups() contains %d watches, want %d", watches, len(patterns))
-		}
-		return got
-	}
-	refused := &Error{Code: CodeBadRequest}
-	for _, want := range [][]string{
-		{"*.x a a.> b b.c"},
-		{"*.x", "a a.>", "b b.c"},
-		{"*.x", "a", "a.>", "b", "b.c"},
-		{"*.x", "a", "a.>", "b", "b.c"},
-	} {
-		if got := group("b.c", "a", "a.>", "a", "*.x", "b"); !slices.Equal(got, want) {
-			t.Errorf("groups() = %q, want %q", got, want)
-		}
-		if s.trySplit(resyncGroup{patterns: []string{"a", "b"}}, &Error{Code: CodeUnavailable}) || s.trySplit(resyncGroup{patterns: []string{"a"}}, refused) {
-			t.Error("divide() = true for an unavailable node or a single pattern, want false")
-		}
-		if !s.trySplit(resyncGroup{patterns: []string{"a", "b"}, split: s.split.Load()}, refused) {
-			t.Error("divide() = false for a rejected group, want true")
-		}
-	}
-	s.split.Store(together)
-	var many []string
-	for i := range 2*protocol.MaxPatterns + 1 {
-		many = append(many, fmt.Sprintf("k%04d", i))
-	}
-	if got := group(many...); len(got) != 3 {
-		t.Errorf("groups() of %d patterns returned %d groups, want 3", len(many), len(got))
-	}
-
-	restricted = true
-	var tenants []string
-	for i := range maxUnshared {
-		tenants = append(tenants, fmt.Sprintf("tenant.%d.>", i))
-	}
-	for _, c := range []struct {
-		patterns []string
-		want     int
-	}{{tenants, maxUnshared}, {append(tenants, "shared.>"), 2}, {many, 3}} {
-		if got := group(c.patterns...); len(got) != c.want {
-			t.Errorf("groups() of a restricted user's %d patterns returned %d groups, want %d", len(c.patterns), len(got), c.want)
-		}
-	}
-	s.trySplit(resyncGroup{patterns: tenants, split: byFirstToken}, refused)
-	if got := group(append(tenants, "shared.>")...); len(got) != maxUnshared+1 {
-		t.Errorf("after a denial for one first token, groups() returned %d groups, want one for each pattern", len(got))
 	}
 }
 
@@ -261,7 +277,7 @@ func TestWatchesShareRequests(t *testing.T) {
 			if most := c.tries * int(100+100*time.Since(began).Seconds()); requests > most {
 				t.Errorf("%d watches made %d requests, want %d at most", watches, requests, most)
 			}
-			if _, err := client.resyncer.resyncAll(k.Ctx, client.resyncer.shared, all); err != nil && !errors.Is(err, ErrUnavailable) {
+			if err := queueShared(k.Ctx, client.resyncer, all...)(); err != nil && !errors.Is(err, ErrUnavailable) {
 				t.Error(err)
 			}
 		})
@@ -278,75 +294,13 @@ func TestDeniedSharedRequestSparesTheLeader(t *testing.T) {
 		o.NoAuthUser = "all"
 	})
 	c := clientOn(t, natstest.Dial(t, strings.Replace(k.Broker.ClientURL(), "//", "//some:x@", 1), ClientConn()...))
-	var all []*member
-	for _, pattern := range []string{"a.>", "b.>"} {
-		all = append(all, &member{w: mirrorKind.start(t, pattern), task: resyncTask{kind: fetchChanges}})
-	}
-	if err := c.resyncer.resyncAlike(k.Ctx, all); err != nil {
+	result := queueShared(k.Ctx, c.resyncer, needsChanges(t, "a.>"), needsChanges(t, "b.>"))
+	go c.resyncer.Run(t.Context())
+	if err := result(); err != nil {
 		t.Fatal(err)
 	}
 	if c.leaderOnly.Load() != 0 {
 		t.Error("the client sends all further reads to the leader")
-	}
-}
-
-// TestSharedRequestFits checks that the patterns of a shared request fit the lowest supported
-// max_payload.
-func TestSharedRequestFits(t *testing.T) {
-	var s sharing
-	var all []*member
-	for i := range 400 {
-		all = append(all, &member{w: &Watch{pattern: strings.Repeat("x", 900) + strconv.Itoa(i)}})
-	}
-	const payload = 64 << 10
-	for _, g := range s.groups(all, maxPatternBytes(payload), false) {
-		if n := len(strings.Join(g.patterns, "\n")); n > payload-2<<10 {
-			t.Errorf("groups() returned a group with %d bytes of patterns, want at most %d", n, payload-2<<10)
-		}
-	}
-}
-
-// TestResyncsArePaced: a watch pauses between its resyncs, except after the first, and watches do
-// not wait for each other.
-func TestResyncsArePaced(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newTestWatch(t, 1).client
-		c.useConn(new(natsgo.Conn))
-		c.resyncer.ended = false
-		go c.resyncer.run(t.Context())
-		pauses := func(w *Watch) bool {
-			w.mu.Lock()
-			c.resyncer.add(w) // nothing is due, so it needs no connection
-			w.mu.Unlock()
-			synctest.Wait()
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			return w.resync.queued
-		}
-		for i := range 1000 {
-			w := newWatch(t.Context(), c, "k", WatchOptions{}, plainKind.setUp)
-			w.resync = schedule{}
-			if first, second := pauses(w), pauses(w); first || !second {
-				t.Fatalf("watch %d pauses after its first resync: %v, after its second: %v; want false, true", i, first, second)
-			}
-		}
-	})
-}
-
-// TestBroadWatchesYield: they pause longer when their requests are delayed, but not because the nodes
-// are far away, or because of jitter.
-func TestBroadWatchesYield(t *testing.T) {
-	var r resyncer
-	for _, step := range []struct{ took, pause time.Duration }{
-		{40 * time.Millisecond, minResyncPause},
-		{44 * time.Millisecond, minResyncPause},
-		{48 * time.Millisecond, 300 * time.Millisecond},
-		{time.Second, maxYield},
-		{40 * time.Millisecond, minResyncPause},
-	} {
-		if got := r.yieldAfter(step.took); got != step.pause {
-			t.Errorf("after a request of %v, the pause is %v; want %v", step.took, got, step.pause)
-		}
 	}
 }
 
@@ -358,20 +312,16 @@ func TestChurnMakesOnlyItsOwnWatchesList(t *testing.T) {
 	backend.Oldest, backend.Churned = math.MaxUint64, "rows."
 	k := kvtest.Start(t, backend)
 	r := clientOn(t, k.Client).resyncer
-	var all []*member
-	for _, pattern := range []string{"app.>", "rows.>"} {
-		w := mirrorKind.start(t, pattern)
-		w.resync = schedule{asked: need{kind: fetchChanges}}
-		all = append(all, &member{w: w, task: resyncTask{kind: fetchChanges}})
-	}
-	app, rows := all[0].w, all[1].w
-	if err := r.resyncAlike(k.Ctx, all); err != nil {
+	app, rows := needsChanges(t, "app.>"), needsChanges(t, "rows.>")
+	result := queueShared(k.Ctx, r, app, rows)
+	go r.Run(t.Context())
+	if err := result(); err != nil {
 		t.Fatal(err)
 	}
-	if app.resync.pending() || app.stats.CatchUps != 1 {
-		t.Errorf("app.> caught up %d times, and its next resync is of kind %v; want one catch-up and no list", app.stats.CatchUps, app.resync.need().kind)
+	if app.resync.Pending() || app.stats.CatchUps != 1 {
+		t.Errorf("app.> caught up %d times, and its next resync is of kind %v; want one catch-up and no list", app.stats.CatchUps, app.resync.Kind())
 	}
-	if rows.resync.need().kind != fetchList {
-		t.Errorf("the next resync of rows.> is of kind %v, want a list", rows.resync.need().kind)
+	if rows.resync.Kind() != catchup.FetchList {
+		t.Errorf("the next resync of rows.> is of kind %v, want a list", rows.resync.Kind())
 	}
 }
