@@ -26,6 +26,17 @@ func dropCache(path string) error {
 	return datadir.Unsynced(clearFailedWrites(f))
 }
 
+// shrinkDeleted frees most of a deleted file in steps, because the disk delays syncs for as long as
+// a step takes. A file that still has a name, such as a hard link, stays intact.
+func shrinkDeleted(f *os.File) {
+	const step = 4 << 20
+	var stat unix.Stat_t
+	err := unix.Fstat(int(f.Fd()), &stat)
+	for size := stat.Size - step; err == nil && stat.Nlink == 0 && size > 0; size -= step {
+		err = f.Truncate(size)
+	}
+}
+
 // clearFailedWrites makes the blocks of failed writes readable again, in a file that has just been
 // synced and dropped from the cache. On Linux 7.3, ext4 keeps a new block whose write failed marked
 // as awaiting allocation, and fails to read it until the next mount, after which it reads as zeros.
