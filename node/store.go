@@ -33,7 +33,7 @@ func (s store) Propose(w service.Write, started func(service.Pending, error)) {
 	s.term.proposer.Start(w.Sender, c, started)
 }
 
-func (s store) Publishes() (waiting, many bool) { return s.term.proposer.Publishes() }
+func (s store) Publishes() service.Backlog { return s.term.proposer.Publishes() }
 
 // Apply needs no term, because it waits for a leader. A follower returns [kvapi.ErrElsewhere].
 func (s store) Apply(ctx context.Context, w service.Write) (uint64, error) {

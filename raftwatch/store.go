@@ -101,7 +101,7 @@ func changes(next func() (entry, bool)) func() (protocol.Change, bool) {
 
 func (store) Propose(_ service.Write, started func(service.Pending, error)) { started(nil, errWrite) }
 
-func (store) Publishes() (waiting, many bool) { return false, false }
+func (store) Publishes() service.Backlog { return service.NoBacklog }
 
 func (store) Apply(context.Context, service.Write) (uint64, error) { return 0, errWrite }
 

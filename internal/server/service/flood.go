@@ -29,6 +29,17 @@ type arrivals struct {
 	checked   atomic.Int64 // when the backlog was last checked, in Unix time divided by floodCheck
 }
 
+// shed drops a publish for which the store has no room, and reports whether it has. External NATS
+// does not slow a publisher, and parsing and rejecting its writes would take longer than receiving
+// them, so everybody's requests would pile up in the subscription.
+func (s *Service) shed(req *nats.Msg) bool {
+	if req.Reply != "" || s.store.Publishes() < FullBacklog {
+		return false
+	}
+	s.dropped.Add(1)
+	return true
+}
+
 // noteArrival must be called by the handler of every write.
 func (s *Service) noteArrival(req *nats.Msg) {
 	known, ok := s.arrivals.overflows.Load(req.Sub)
@@ -53,8 +64,8 @@ func (s *Service) IsBehind() bool {
 		pending, _, _ := sub.(*nats.Subscription).Pending()
 		unsorted += pending
 	}
-	waiting, many := s.store.Publishes()
-	return many || unsorted > maxUnsorted || waiting && unsorted > maxUnsortedInFlood
+	publishes := s.store.Publishes()
+	return publishes >= LongBacklog || unsorted > maxUnsorted || publishes > NoBacklog && unsorted > maxUnsortedInFlood
 }
 
 // noteFailure reports a failed request if it is a write without a reply subject.

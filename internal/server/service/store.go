@@ -19,9 +19,8 @@ type Store interface {
 	// was rejected. A sender's writes take effect in the order of the calls, and so do those to one
 	// key. At most [MaxWrites] are in progress, apart from those of type [Delayed] and [Retry].
 	Propose(w Write, started func(Pending, error))
-	// Publishes reports whether any writes of [Publishers] wait for their turn, and whether so many
-	// do that their senders should slow down.
-	Publishes() (waiting, many bool)
+	// Publishes reports how many writes of [Publishers] wait for their turn.
+	Publishes() Backlog
 	// Apply is Propose for a caller that can block: it waits for its turn, and then for the result.
 	Apply(ctx context.Context, w Write) (revision uint64, err error)
 	// CheckWritable returns an error if the store rejects every write.
@@ -87,6 +86,17 @@ type Write struct {
 
 // Publishers is the one sender of all NATS writes without a reply subject.
 const Publishers = "publishers"
+
+// Backlog describes the writes of a sender that wait for their turn.
+type Backlog int32
+
+// Backlogs, from the shortest to the longest.
+const (
+	NoBacklog    Backlog = iota
+	ShortBacklog         // some wait
+	LongBacklog          // their sender should slow down
+	FullBacklog          // one was rejected, and none has left since
+)
 
 // Pending is a write in progress.
 type Pending interface {

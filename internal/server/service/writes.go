@@ -18,6 +18,9 @@ type write struct {
 // accepts.
 func (s *Service) write(req *nats.Msg, o protocol.Operation, known []string) {
 	s.noteArrival(req)
+	if o.Kind != protocol.OpRenew && s.shed(req) { // a renewal skips the queue
+		return
+	}
 	id, err := s.parseWrite(req, &o, known)
 	if err != nil {
 		s.reject(req, err)
@@ -36,6 +39,9 @@ func (s *Service) write(req *nats.Msg, o protocol.Operation, known []string) {
 
 func (s *Service) batch(req *nats.Msg) {
 	s.noteArrival(req)
+	if s.shed(req) {
+		return
+	}
 	operations, id, err := s.parseBatch(req)
 	if err != nil {
 		s.reject(req, err)

@@ -25,7 +25,7 @@ type scripted struct {
 
 	proposals        chan proposal
 	dropped, flooded atomic.Int64
-	waiting, many    atomic.Bool // the results of Publishes
+	publishes        atomic.Int32 // a Backlog
 }
 
 type proposal struct {
@@ -53,7 +53,7 @@ func (*scripted) CheckWritable() error { return nil }
 
 func (*scripted) Clock() (protocol.Reading, bool) { return protocol.Reading{}, false }
 
-func (s *scripted) Publishes() (waiting, many bool) { return s.waiting.Load(), s.many.Load() }
+func (s *scripted) Publishes() Backlog { return Backlog(s.publishes.Load()) }
 
 // Propose holds up its subscription until the test has called next.
 func (s *scripted) Propose(w Write, started func(Pending, error)) {
@@ -159,27 +159,56 @@ func TestRejectedPublishesAreCounted(t *testing.T) {
 	}
 }
 
+// While the store has no room for publishes, they are counted and never reach it. Requests and
+// renewals still do.
+func TestPublishesAreShedWhileTheirLaneIsFull(t *testing.T) {
+	t.Parallel()
+	s := startScripted(t, 1<<30)
+	s.publishes.Store(int32(FullBacklog))
+	s.send(1000, "")
+	for _, m := range []*nats.Msg{
+		{Subject: "kv.delete.a"},
+		{Subject: "kv.batch", Data: []byte(`[{"op":"delete","key":"a"}]`)},
+		{Subject: "kv.renew.renewed", Header: nats.Header{protocol.HeaderTTL: {"5s"}}},
+		{Subject: "kv.put.awaited", Reply: "reply"},
+	} {
+		if err := s.conn.PublishMsg(m); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for range 2 {
+		p := s.next()
+		if p.started(applied(1), nil); p.Operation.Key != "renewed" && p.Operation.Key != "awaited" {
+			t.Fatalf("the store got %+v", p.Write)
+		}
+	}
+	wait.Eventually(t, "1,002 writes count as dropped", func() bool { return s.dropped.Load() == 1002 })
+	if s.flooded.Load() == 0 {
+		t.Error("the flood was not reported")
+	}
+}
+
 func TestWhenTheServiceIsBehind(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		unsorted            int
-		waiting, many, want bool
+		unsorted  int
+		publishes Backlog
+		want      bool
 	}{
-		{1, true, true, true},
-		{maxUnsortedInFlood, true, false, false},
-		{maxUnsortedInFlood + 1, true, false, true},
-		{maxUnsorted, false, false, false},
-		{maxUnsorted + 1, false, false, true},
+		{1, LongBacklog, true},
+		{maxUnsortedInFlood, ShortBacklog, false},
+		{maxUnsortedInFlood + 1, ShortBacklog, true},
+		{maxUnsorted, NoBacklog, false},
+		{maxUnsorted + 1, NoBacklog, true},
 	} {
 		s := startScripted(t, 1<<30)
-		s.waiting.Store(c.waiting)
-		s.many.Store(c.many)
+		s.publishes.Store(int32(c.publishes))
 		s.send(c.unsorted, "")
 		s.awaitUnsorted(c.unsorted)
 		if got := s.service.IsBehind(); got != c.want {
 			t.Errorf("%+v: IsBehind returned %v", c, got)
 		}
-		if c.many {
+		if c.publishes == LongBacklog {
 			wait.Eventually(t, "the flood is reported", func() bool { return s.flooded.Load() > 0 })
 		}
 	}

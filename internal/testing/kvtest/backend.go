@@ -67,7 +67,7 @@ func (b *Backend) start(w service.Write) service.Pending {
 }
 
 // Publishes reports that none is waiting.
-func (b *Backend) Publishes() (waiting, many bool) { return false, false }
+func (b *Backend) Publishes() service.Backlog { return service.NoBacklog }
 
 // Apply starts the write, and waits for its result.
 func (b *Backend) Apply(_ context.Context, w service.Write) (uint64, error) {

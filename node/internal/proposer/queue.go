@@ -60,6 +60,7 @@ type lane struct {
 	held        int64 // of [queue.memory]
 	inFlight    int64 // by weight
 	share       int64 // see [pace.allows]
+	full        bool  // a write was rejected, and none has left since
 	scheduled   bool  // it is in [queue.ready], or its first write is being proposed or is blocked
 }
 
@@ -157,6 +158,7 @@ func (q *queue) add(sender string, c fsm.Command, blocks bool, started func(pend
 		full = full || sender != service.Publishers && l.waiting >= maxRequests || q.held > 0 && l.held+held > 8*(q.memory-q.held-held)
 	}
 	if full {
+		l.full = l.first != nil
 		q.schedule(l)
 		return nil, errQueueFull
 	}
@@ -236,16 +238,20 @@ func (t turn) leave(measured bool) {
 	q.schedule(l)
 }
 
-// publishes reports whether any writes without a reply subject are waiting, and whether they take
-// more than a quarter of their room.
-func (q *queue) publishes() (waiting, many bool) {
+// publishes returns the backlog of the writes without a reply subject. It is long once they take more
+// than a quarter of their room.
+func (q *queue) publishes() service.Backlog {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	l := q.lanes[service.Publishers]
-	if l == nil {
-		return false, false
+	switch l := q.lanes[service.Publishers]; {
+	case l == nil || l.waiting == 0:
+		return service.NoBacklog
+	case l.full:
+		return service.FullBacklog
+	case l.waiting > maxWaiting/4 || l.held > q.memory/4:
+		return service.LongBacklog
 	}
-	return l.waiting > 0, l.waiting > maxWaiting/4 || l.held > q.memory/4
+	return service.ShortBacklog
 }
 
 // close rejects the writes that are waiting, and those that would have to.
@@ -313,7 +319,7 @@ func (q *queue) laneOf(sender string) *lane {
 }
 
 func (q *queue) take(l *lane, c *fsm.Command) turn {
-	t := turn{queue: q, lane: l, weight: writeWeight + sizeOf(c), began: time.Now()}
+	t := turn{queue: q, lane: l, weight: weightOf(c), began: time.Now()}
 	q.crowded = q.inFlight > 0
 	l.inFlight, q.inFlight = l.inFlight+t.weight, q.inFlight+t.weight
 	return t
@@ -323,6 +329,7 @@ func (q *queue) take(l *lane, c *fsm.Command) turn {
 func (q *queue) remove(w *waiter, p pending) {
 	l := w.lane
 	l.first, l.waiting, l.held, q.held = w.next, l.waiting-1, l.held-w.held, q.held-w.held
+	l.full = false
 	for key := range keysOf(&w.command) {
 		switch n := q.newest[key]; w {
 		case n.write:

@@ -163,11 +163,48 @@ func TestFullLaneRejectsOnlyItsSender(t *testing.T) {
 			if _, err := m.send("other", putOf("k", 1000)); err != nil && c.accept > 1 {
 				m.t.Errorf("%s: another sender's write returned %v", name, err)
 			}
-			if waiting, many := m.publishes(); waiting != (c.sender == service.Publishers) || many != waiting {
-				m.t.Errorf("%s: publishes returned %v, %v", name, waiting, many)
+			if got := m.publishes(); c.sender != service.Publishers && got != service.NoBacklog {
+				m.t.Errorf("%s: publishes returned %v, although none waits", name, got)
 			}
 		})
 	}
+}
+
+// The backlog of publishes counts as full from a rejection until a write has left it.
+func TestBacklogOfPublishes(t *testing.T) {
+	withModel(t, 9<<20, func(m *model) {
+		want := func(when string, want service.Backlog) {
+			if got := m.publishes(); got != want {
+				m.t.Errorf("%s: the backlog is %v, want %v", when, got, want)
+			}
+		}
+		m.flood("huge", 1, maxInFlight)
+		m.flood(service.Publishers, 1, 1_000_000)
+		want("with one write", service.ShortBacklog)
+		m.flood(service.Publishers, 7, 1_000_000)
+		want("with all that fit", service.LongBacklog)
+		if _, err := m.send(service.Publishers, putOf("k", 1_000_000)); !errors.Is(err, errQueueFull) {
+			m.t.Fatalf("another write returned %v, want %v", err, errQueueFull)
+		}
+		want("after a rejection", service.FullBacklog)
+		m.commit(1)
+		want("after one has started", service.LongBacklog)
+	})
+}
+
+// A batch takes longer to apply than its bytes suggest, so few of them fill a share.
+func TestBatchWeighsItsOperations(t *testing.T) {
+	withModel(t, 1<<30, func(m *model) {
+		m.flood("other", 1, 0)
+		for range 10 {
+			if _, err := m.send("flood", fsm.Command{Op: fsm.CommandBatch, Batch: make([]fsm.Command, 128)}); err != nil {
+				m.t.Fatal(err)
+			}
+		}
+		if got := len(m.proposed) - 1; got != 3 {
+			m.t.Errorf("%d batches are in Raft, want 3", got)
+		}
+	})
 }
 
 // Whatever senders write, withdraw and wait for, every other write is proposed, after the earlier

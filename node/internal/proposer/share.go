@@ -8,11 +8,13 @@ import (
 	"github.com/watchcast/watchcast/internal/server/service"
 )
 
-// A write weighs its size plus a constant: the bytes that take as long to commit as an empty write.
+// A write weighs its size plus constants: the bytes that take as long to commit as an empty write, or
+// as another operation in a batch.
 // A limit may be exceeded by one write, so none is too large.
 const (
-	writeWeight    = 2 << 10
-	operationBytes = 256 // the memory of an operation in a batch, besides its key and value
+	writeWeight     = 2 << 10
+	operationWeight = 512
+	operationBytes  = 256 // the memory of an operation in a batch, besides its key and value
 
 	maxInFlight = service.MaxWrites * writeWeight // for all senders together
 	loneShare   = maxInFlight / 2                 // for a sender while no other one writes
@@ -28,6 +30,10 @@ func sizeOf(c *fsm.Command) int64 {
 		size += operationBytes + len(c.Batch[i].Key) + len(c.Batch[i].Value)
 	}
 	return int64(size)
+}
+
+func weightOf(c *fsm.Command) int64 {
+	return writeWeight + operationWeight*int64(len(c.Batch)) + sizeOf(c)
 }
 
 // pace decides how much each sender may have in flight. Whatever is in Raft delays everybody, but
