@@ -244,8 +244,8 @@ func (c *Cursor) wait(ctx context.Context) error {
 	return c.sleep(ctx)
 }
 
-// spinRound is a lower bound on the duration of one round of spinWait.
-const spinRound = 10 * time.Nanosecond
+// spinRound is about the least time that one round of spinWait takes, with its yield.
+const spinRound = 100 * time.Nanosecond
 
 // spinWait polls for a while before the cursor parks. Waking a parked goroutine costs the writer
 // microseconds, whereas a reader that is still awake costs it nothing.
