@@ -108,7 +108,7 @@ func TestListsTakeTurns(t *testing.T) {
 			t.Fatalf("take() = %+v, %v while other watches list, want Stale", u, err)
 		}
 		cancel()
-		synctest.Wait() // a watch that has ended does not list
+		synctest.Wait()
 
 		k, _ := w.beginResync(true)
 		for i := range uint64(2) {
@@ -131,6 +131,33 @@ func TestListsTakeTurns(t *testing.T) {
 		}
 		if list(t.Context().Done()) {
 			t.Error("another watch can list after waitForRoom(), want all slots taken")
+		}
+	})
+}
+
+// TestResyncsArePaced: a watch pauses between its resyncs, except after the first, and watches do
+// not wait for each other.
+func TestResyncsArePaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTestWatch(t, 1).client
+		c.useConn(new(natsgo.Conn))
+		c.resyncer = catchup.New(resyncClient{c}, time.Second, c.o.Logger)
+		go c.resyncer.Run(t.Context())
+		pauses := func(w *Watch) bool {
+			w.mu.Lock()
+			w.queueResync() // nothing is due, so it needs no connection
+			w.mu.Unlock()
+			synctest.Wait()
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			return w.resync.Queued()
+		}
+		for i := range 1000 {
+			w := newWatch(t.Context(), c, "k", WatchOptions{}, plainKind.setUp)
+			w.resync = catchup.Schedule{}
+			if first, second := pauses(w), pauses(w); first || !second {
+				t.Fatalf("watch %d pauses after its first resync: %v, after its second: %v; want false, true", i, first, second)
+			}
 		}
 	})
 }

@@ -1,54 +1,35 @@
 package catchup
 
 import (
+	"context"
 	"log/slog"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
-// idleWatch is a watch for which no resync is ever due.
-type idleWatch struct {
-	mu       sync.Mutex
+// unreachedWatch is a watch whose resync must not begin.
+type unreachedWatch struct {
+	Watch
 	schedule Schedule
 }
 
-func (w *idleWatch) Pattern() string           { return "k" }
-func (w *idleWatch) Schedule() *Schedule       { return &w.schedule }
-func (w *idleWatch) Begin(Slot) (Member, bool) { return nil, false }
+func (w *unreachedWatch) Schedule() *Schedule { return &w.schedule }
 
-func (w *idleWatch) End(err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.schedule.Dequeue(err)
-}
-
-// idleClient is the client of such watches, so it sends no requests.
-type idleClient struct{ Client }
-
-func (idleClient) Limits() (int64, bool) { return 1 << 20, false }
-
-// TestResyncsArePaced: a watch pauses between its resyncs, except after the first, and watches do
-// not wait for each other.
-func TestResyncsArePaced(t *testing.T) {
+// TestEndedWatchStopsWaitingForASlot fails with a deadlock otherwise.
+func TestEndedWatchStopsWaitingForASlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := New(idleClient{}, time.Second, slog.New(slog.DiscardHandler))
-		go r.Run(t.Context())
-		pauses := func(w *idleWatch) bool {
-			w.mu.Lock()
-			r.Add(t.Context(), w, false)
-			w.mu.Unlock()
-			synctest.Wait()
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			return w.schedule.queued
+		r := New(nil, time.Second, slog.New(slog.DiscardHandler))
+		for range MaxLists {
+			r.lists <- struct{}{}
 		}
-		for i := range 1000 {
-			w := new(idleWatch)
-			if first, second := pauses(w), pauses(w); first || !second {
-				t.Fatalf("watch %d pauses after its first resync: %v, after its second: %v; want false, true", i, first, second)
-			}
+		ctx, end := context.WithCancel(t.Context())
+		r.Add(ctx, new(unreachedWatch), true)
+		synctest.Wait()
+		end()
+		r.wg.Wait()
+		if len(r.lists) != MaxLists {
+			t.Errorf("%d slots are taken, want all %d", len(r.lists), MaxLists)
 		}
 	})
 }
