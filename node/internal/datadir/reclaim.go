@@ -2,19 +2,56 @@ package datadir
 
 import (
 	"os"
-	"runtime"
+	"path/filepath"
+	"sync"
 )
 
-// HoldSpace opens a file that is about to be deleted. The deletion is then quick, and closing the
-// result frees the space. That can take a millisecond per megabyte, if the file system discards the
-// blocks.
-//
-// After a failure, and on Windows, which cannot delete an open file, it returns nil. The methods of a
-// nil file only return an error.
-func HoldSpace(path string) *os.File {
-	if runtime.GOOS == "windows" {
+// Reclaimer makes the deletion of large files quick, by freeing their space in the background. That
+// can take a millisecond per megabyte, if the file system discards the blocks.
+type Reclaimer struct {
+	// Shrink, if not nil, is called for each deleted file before it is closed.
+	Shrink func(*os.File)
+
+	pending    sync.RWMutex // held for reading for each file
+	oneAtATime sync.Mutex
+}
+
+// Delete calls remove, which deletes the file at path.
+func (r *Reclaimer) Delete(path string, remove func() error) error {
+	held := holdSpace(path)
+	err := remove()
+	if held == nil {
+		return err
+	}
+	r.pending.RLock()
+	go func() {
+		defer r.pending.RUnlock()
+		r.oneAtATime.Lock()
+		defer r.oneAtATime.Unlock()
+		if err == nil && r.Shrink != nil {
+			r.Shrink(held)
+		}
+		held.Close() // nothing was written, so an error does not matter
+	}()
+	return err
+}
+
+// Wait returns once the space of the deleted files is free.
+func (r *Reclaimer) Wait() {
+	r.pending.Lock()
+	defer r.pending.Unlock()
+}
+
+// holdSpace opens a file, so that its space stays in use until it is closed. It returns nil unless
+// the disk is known to have room for the next files anyway. That excludes Windows, which cannot
+// delete an open file.
+func holdSpace(path string) *os.File {
+	const room = 256 << 20
+	free, unknown := FreeSpace(filepath.Dir(path))
+	info, err := os.Stat(path)
+	if unknown != nil || err != nil || free < float64(room+2*info.Size()) {
 		return nil
 	}
-	f, _ := os.OpenFile(path, os.O_WRONLY, 0)
+	f, _ := os.OpenFile(path, os.O_WRONLY, 0) // after an error, the deletion frees the space
 	return f
 }
