@@ -81,11 +81,14 @@ func (r *responder) endpoint(name, subject string, handle nats.MsgHandler) error
 		return err
 	}
 	d.endpoints, d.bySub[sub] = append(d.endpoints, stats), stats
-	// Requests beyond the limit are dropped without a reply, so it allows as many bytes as the
-	// embedded NATS server queues, if they fit. The default of 64 MiB can lose a part of 100
-	// simultaneous large puts.
-	bytes := min(max(r.memory/4, nats.DefaultSubPendingBytesLimit), 128<<20)
-	return sub.SetPendingLimits(nats.DefaultSubPendingMsgsLimit, int(bytes))
+	return sub.SetPendingLimits(nats.DefaultSubPendingMsgsLimit, int(SubscriptionBytes(r.memory)))
+}
+
+// SubscriptionBytes limits the requests that wait for an endpoint's handler, in a process with this
+// much memory. Further ones are dropped without a reply, so it allows as many bytes as the embedded
+// NATS server queues, if they fit. The default of 64 MiB can lose a part of 100 simultaneous large puts.
+func SubscriptionBytes(memory int64) int64 {
+	return min(max(memory/4, nats.DefaultSubPendingBytesLimit), 128<<20)
 }
 
 // countError adds an error reply to the statistics of the endpoint with that subscription.

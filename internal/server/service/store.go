@@ -95,7 +95,7 @@ const (
 	NoBacklog    Backlog = iota
 	ShortBacklog         // some wait
 	LongBacklog          // their sender should slow down
-	FullBacklog          // one was rejected, and none has left since
+	FullBacklog          // even a small one was rejected, and none has left since
 )
 
 // Pending is a write in progress.

@@ -17,7 +17,7 @@ const (
 	// Limits on the waiting writes of one sender. Only a NATS request is cheap to reject: a publisher
 	// would not learn of it, and other callers hold their writes anyway.
 	maxRequests = 4096
-	maxWaiting  = 1 << 18
+	maxWaiting  = 1 << 19
 
 	waiterBytes = 768 // the memory of a waiting write, besides its operations
 )
@@ -38,6 +38,7 @@ var errQueueFull = fmt.Errorf("%w: this client's writes arrive faster than the c
 type queue struct {
 	propose func(fsm.Command) pending
 	memory  int64 // for the writes that wait for the NATS service
+	spare   int64 // for publishes, before they take any of that
 
 	mu       sync.Mutex
 	lanes    map[string]*lane   // of the senders that have a write waiting or in flight
@@ -57,10 +58,10 @@ type lane struct {
 	sender      string
 	first, last *waiter
 	waiting     int
-	held        int64 // of [queue.memory]
+	held        int64 // of [queue.spare] and [queue.memory]
 	inFlight    int64 // by weight
 	share       int64 // see [pace.allows]
-	full        bool  // a write was rejected, and none has left since
+	full        bool  // a small write was rejected, and none has left since
 	scheduled   bool  // it is in [queue.ready], or its first write is being proposed or is blocked
 }
 
@@ -93,8 +94,8 @@ type turn struct {
 	began  time.Time
 }
 
-func newQueue(propose func(fsm.Command) pending, memory int64) *queue {
-	return &queue{propose: propose, memory: memory, lanes: make(map[string]*lane)}
+func newQueue(propose func(fsm.Command) pending, memory, spare int64) *queue {
+	return &queue{propose: propose, memory: memory, spare: spare, lanes: make(map[string]*lane)}
 }
 
 // keysOf yields the keys of a command, each with its operation.
@@ -155,10 +156,11 @@ func (q *queue) add(sender string, c fsm.Command, blocks bool, started func(pend
 	full := l.waiting >= maxWaiting
 	if !blocks {
 		held = waiterBytes + sizeOf(&c)
-		full = full || sender != service.Publishers && l.waiting >= maxRequests || q.held > 0 && l.held+held > 8*(q.memory-q.held-held)
+		own, others := q.charge(l, l.held+held), q.held-q.charge(l, l.held)
+		full = full || sender != service.Publishers && l.waiting >= maxRequests || q.held > 0 && own > 0 && own > 8*(q.memory-others-own)
 	}
 	if full {
-		l.full = l.first != nil
+		l.full = l.full || l.first != nil && held <= 2*waiterBytes
 		q.schedule(l)
 		return nil, errQueueFull
 	}
@@ -184,7 +186,8 @@ func (q *queue) add(sender string, c fsm.Command, blocks bool, started func(pend
 	} else {
 		l.last.next = w
 	}
-	l.last, l.waiting, l.held, q.held = w, l.waiting+1, l.held+held, q.held+held
+	l.last, l.waiting = w, l.waiting+1
+	q.hold(l, held)
 	q.schedule(l)
 	return w, nil
 }
@@ -238,8 +241,8 @@ func (t turn) leave(measured bool) {
 	q.schedule(l)
 }
 
-// publishes returns the backlog of the writes without a reply subject. It is long once they take more
-// than a quarter of their room.
+// publishes returns the backlog of the writes without a reply subject. It is long well before it is
+// full, because a publisher keeps sending until the brake has found it.
 func (q *queue) publishes() service.Backlog {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -248,7 +251,7 @@ func (q *queue) publishes() service.Backlog {
 		return service.NoBacklog
 	case l.full:
 		return service.FullBacklog
-	case l.waiting > maxWaiting/4 || l.held > q.memory/4:
+	case l.waiting > maxWaiting/8 || l.held > q.memory/4:
 		return service.LongBacklog
 	}
 	return service.ShortBacklog
@@ -294,6 +297,20 @@ func (q *queue) run() {
 
 func (q *queue) canRun() bool { return q.ready.Len() > 0 && (q.inFlight < maxInFlight || q.closed) }
 
+// charge returns how much of q.memory a lane takes if it holds this many bytes.
+func (q *queue) charge(l *lane, held int64) int64 {
+	if l.sender == service.Publishers {
+		return max(held-q.spare, 0)
+	}
+	return held
+}
+
+// hold adds to the bytes that a lane holds.
+func (q *queue) hold(l *lane, bytes int64) {
+	q.held += q.charge(l, l.held+bytes) - q.charge(l, l.held)
+	l.held += bytes
+}
+
 func (q *queue) touchesWaiting(c *fsm.Command) bool {
 	if q.newest == nil {
 		return false
@@ -328,8 +345,8 @@ func (q *queue) take(l *lane, c *fsm.Command) turn {
 // remove takes the first write out of its lane, and passes its proposal to its retries.
 func (q *queue) remove(w *waiter, p pending) {
 	l := w.lane
-	l.first, l.waiting, l.held, q.held = w.next, l.waiting-1, l.held-w.held, q.held-w.held
-	l.full = false
+	l.first, l.waiting, l.full = w.next, l.waiting-1, false
+	q.hold(l, -w.held)
 	for key := range keysOf(&w.command) {
 		switch n := q.newest[key]; w {
 		case n.write:

@@ -33,7 +33,7 @@ func withModel(t *testing.T, memory int64, test func(*model)) {
 			defer m.mu.Unlock()
 			m.proposed = append(m.proposed, c)
 			return pending{}
-		}, memory)
+		}, memory, 0)
 		test(m)
 	})
 }
@@ -170,7 +170,7 @@ func TestFullLaneRejectsOnlyItsSender(t *testing.T) {
 	}
 }
 
-// The backlog of publishes counts as full from a rejection until a write has left it.
+// The backlog of publishes counts as full from the rejection of a small write until one has left it.
 func TestBacklogOfPublishes(t *testing.T) {
 	withModel(t, 9<<20, func(m *model) {
 		want := func(when string, want service.Backlog) {
@@ -186,9 +186,36 @@ func TestBacklogOfPublishes(t *testing.T) {
 		if _, err := m.send(service.Publishers, putOf("k", 1_000_000)); !errors.Is(err, errQueueFull) {
 			m.t.Fatalf("another write returned %v, want %v", err, errQueueFull)
 		}
-		want("after a rejection", service.FullBacklog)
+		want("after a large write was rejected", service.LongBacklog)
+		for err := error(nil); err == nil; {
+			_, err = m.send(service.Publishers, putOf("k", 100))
+		}
+		want("after a small one was", service.FullBacklog)
 		m.commit(1)
 		want("after one has started", service.LongBacklog)
+	})
+}
+
+// A rejected publish is lost, so publishes also get the memory of the subscription that they have
+// left. Other senders lose nothing by that.
+func TestPublishesHaveSpareMemory(t *testing.T) {
+	withModel(t, 9<<20, func(m *model) {
+		m.spare = 64 << 20
+		m.flood("huge", 1, maxInFlight)
+		for _, c := range []struct {
+			sender string
+			fit    int
+		}{{"first", 8}, {service.Publishers, 68}} {
+			m.flood(c.sender, c.fit, 1_000_000)
+			if _, err := m.send(c.sender, putOf("k", 1_000_000)); !errors.Is(err, errQueueFull) {
+				m.t.Errorf("write %d of %s returned %v, want %v", c.fit+1, c.sender, err, errQueueFull)
+			}
+		}
+		for m.commit(maxWaiting) > 0 {
+		}
+		if m.held != 0 {
+			m.t.Errorf("the empty queue holds %d bytes", m.held)
+		}
 	})
 }
 
