@@ -81,8 +81,12 @@ func (r *responder) endpoint(name, subject string, handle nats.MsgHandler) error
 		return err
 	}
 	d.endpoints, d.bySub[sub] = append(d.endpoints, stats), stats
-	return sub.SetPendingLimits(nats.DefaultSubPendingMsgsLimit, int(SubscriptionBytes(r.memory)))
+	// The limit in bytes omits about 400 for each request, so small ones could exhaust the memory.
+	requests := min(r.memory/memoryPerRequest, nats.DefaultSubPendingMsgsLimit)
+	return sub.SetPendingLimits(int(requests), int(SubscriptionBytes(r.memory)))
 }
+
+const memoryPerRequest = 2 << 10
 
 // SubscriptionBytes limits the requests that wait for an endpoint's handler, in a process with this
 // much memory. Further ones are dropped without a reply, so it allows as many bytes as the embedded

@@ -216,11 +216,12 @@ func TestWhenTheServiceIsBehind(t *testing.T) {
 
 func TestRequestQueueFollowsTheMemory(t *testing.T) {
 	t.Parallel()
-	for memory, want := range map[int64]int{128: 64, 256: 64, 400: 100, 4096: 128} {
+	type limits struct{ requests, mib int }
+	for memory, want := range map[int64]limits{128: {65_536, 64}, 256: {131_072, 64}, 400: {204_800, 100}, 4096: {500_000, 128}} {
 		s := startScripted(t, memory<<20)
 		s.send(1, "")
-		if _, got, _ := s.subscription().PendingLimits(); got != want<<20 {
-			t.Errorf("with %d MiB, the queue holds %d MiB, want %d", memory, got>>20, want)
+		if requests, bytes, _ := s.subscription().PendingLimits(); (limits{requests, bytes >> 20}) != want {
+			t.Errorf("with %d MiB, the queue holds %d requests and %d MiB, want %+v", memory, requests, bytes>>20, want)
 		}
 	}
 }
