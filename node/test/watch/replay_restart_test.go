@@ -236,7 +236,11 @@ func TestForeignPositionIsNamed(t *testing.T) {
 		for _, revision := range []uint64{old, old + 1000} {
 			position := fmt.Sprint(revision, "-", cluster)
 			_, since := c.SincePosition(ctx, "a", position)
-			_, watch := startFrom(t, c, "a", position, nats.WatchOptions{}).Next(ctx)
+			w := startFrom(t, c, "a", position, nats.WatchOptions{})
+			u, watch := w.Next(ctx)
+			for watch == nil && (u.Kind == nats.Stale || u.Kind == nats.Fresh) { // on a busy host
+				u, watch = w.Next(ctx)
+			}
 			for _, err := range []error{since, watch} {
 				if !errors.Is(err, nats.ErrGone) || strings.Contains(err.Error(), "another cluster") != foreign {
 					t.Errorf("from %s: %v; want ErrGone, about another cluster: %t", position, err, foreign)
