@@ -81,7 +81,7 @@ func (r *responder) endpoint(name, subject string, handle nats.MsgHandler) error
 		return err
 	}
 	d.endpoints, d.bySub[sub] = append(d.endpoints, stats), stats
-	// The limit in bytes omits about 400 for each request, so small ones could exhaust the memory.
+	// The limit in bytes counts only payloads, so many small requests could exhaust the memory.
 	requests := min(r.memory/memoryPerRequest, nats.DefaultSubPendingMsgsLimit)
 	return sub.SetPendingLimits(int(requests), int(SubscriptionBytes(r.memory)))
 }
