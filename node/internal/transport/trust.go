@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"sync"
@@ -19,6 +20,7 @@ type trust struct {
 	// Only [TLS.CloseUntrusted] uses these.
 	cas     *x509.CertPool
 	changed time.Time
+	renewed map[string]bool // the members' public keys that cas vouched for at that time
 }
 
 // trackedConn is a connection that [TLS.CloseUntrusted] can find.
@@ -44,21 +46,34 @@ func (c *trackedConn) Close() error {
 // longer vouch for. closeRoutes does the same for routes, and may be nil. Only one goroutine may
 // call it, about once a second. t may be nil.
 //
+// A connection knows only the certificates of its handshake. It stays open if members, which returns
+// those that each member presents now, has a trusted one for the same key. A node keeps its key when
+// the secret changes, so a rotation closes no route, which nats-server would redial only after a
+// second.
+//
 // Nothing is checked while the CAs stay the same, so a certificate that expires closes no
 // connection.
-func (t *TLS) CloseUntrusted(closeRoutes func(trusted func(tls.ConnectionState) bool) int) {
+func (t *TLS) CloseUntrusted(members func() [][]*x509.Certificate, closeRoutes func(trusted func(tls.ConnectionState) bool) int) {
 	if t == nil {
 		return
 	}
 	c := t.files.Get()
+	valid := func(shown []*x509.Certificate) bool {
+		return len(shown) > 0 && c.verify(shown, "", x509.ExtKeyUsageAny) == nil // the handshake has checked host and usage
+	}
 	if !c.ca.Equal(t.trust.cas) {
-		t.trust.cas, t.trust.changed = c.ca, time.Now()
+		t.trust.cas, t.trust.changed, t.trust.renewed = c.ca, time.Now(), make(map[string]bool)
+		for _, shown := range members() {
+			if valid(shown) {
+				t.trust.renewed[string(shown[0].RawSubjectPublicKeyInfo)] = true
+			}
+		}
 	}
 	if time.Since(t.trust.changed) > recheckTime {
 		return
 	}
 	trusted := func(peer tls.ConnectionState) bool {
-		return c.verify(peer.PeerCertificates, "", x509.ExtKeyUsageAny) == nil // the handshake has checked host and usage
+		return t.trust.renewed[string(peer.PeerCertificates[0].RawSubjectPublicKeyInfo)] || valid(peer.PeerCertificates)
 	}
 	var closed int
 	for key := range t.trust.open.Range {
@@ -74,4 +89,25 @@ func (t *TLS) CloseUntrusted(closeRoutes func(trusted func(tls.ConnectionState) 
 	if closed > 0 {
 		t.log.Info("closed the connections to other nodes that were made with a CA or secret that is no longer trusted", "connections", closed)
 	}
+}
+
+// Certificates connects to each of these Raft addresses, and returns the certificates that its node
+// presents, or nil if there was no TLS handshake within [Timeout].
+func (c *Client) Certificates(addresses []string) [][]*x509.Certificate {
+	shown := make([][]*x509.Certificate, len(addresses))
+	var handshakes sync.WaitGroup
+	for i, address := range addresses {
+		handshakes.Go(func() {
+			conn, err := c.dial(context.Background(), "tcp", address)
+			if err != nil {
+				return
+			}
+			defer conn.Close()
+			if secure, ok := conn.(*trackedConn); ok {
+				shown[i] = secure.ConnectionState().PeerCertificates
+			}
+		})
+	}
+	handshakes.Wait()
+	return shown
 }

@@ -1,13 +1,18 @@
 package access_test
 
 import (
+	"crypto/x509"
 	"errors"
 	"log/slog"
+	"net"
 	"path/filepath"
+	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/network/certs"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -105,4 +110,41 @@ func TestMemberNeedsACommonSecret(t *testing.T) {
 	})
 	replace(t, first.ClusterSecretFile, secretOld+"\n"+secretNew)
 	wait.Eventually(t, "the member catches up", caughtUp)
+}
+
+// TestSecretRotationKeepsConnections: two nodes follow the manual's steps, and keep their route and
+// Raft's connections. The third stays with the old secret, and loses its own.
+func TestSecretRotationKeepsConnections(t *testing.T) {
+	t.Parallel()
+	var log natstest.LogBuffer
+	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, func(c *node.Config) {
+		c.ClusterSecret, c.ClusterSecretFile = "", clustertest.WriteTemp(t, "secrets", []byte(secretOld))
+		c.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		// Certs turns on TLS on loopback addresses. With a CA for each node, only the secret connects them.
+		var f node.RaftTLS
+		c.Certs = t.TempDir()
+		f.Cert, f.Key, f.CA = certs.Files(c.Certs)
+		clustertest.NewAuthority(t).Into(f, func(c *x509.Certificate) { c.DNSNames = []string{certs.NodeName} })
+	}))
+	outdated, follower := clustertest.Inside(others[0]), clustertest.Inside(others[1])
+	setSecrets := func(text string) {
+		for _, n := range []*node.Node{leader, others[1]} {
+			replace(t, clustertest.ConfigOf(n).ClusterSecretFile, text)
+		}
+	}
+	setSecrets(secretOld + "\n" + secretNew)
+	wait.Eventually(t, "both have the new secret", func() bool { return strings.Count(log.String(), "reloaded the cluster secrets") == 2 })
+	route, sockets := follower.Broker.Routes()[leader.ID()], follower.Consensus.Sockets()
+
+	setSecrets(secretNew)
+	wait.Eventually(t, "both close their connections with the third", func() bool {
+		return strings.Count(log.String(), "no longer trusted") >= 2 && len(outdated.Consensus.Sockets())+len(outdated.Broker.Routes()) == 0
+	})
+	if now := follower.Broker.Routes()[leader.ID()]; route == 0 || now != route {
+		t.Errorf("the route to the leader was number %d, and is %d", route, now)
+	}
+	kept := slices.ContainsFunc(follower.Consensus.Sockets(), func(c net.Conn) bool { return slices.Contains(sockets, c) })
+	if !kept && runtime.GOOS == "linux" { // other systems list no sockets
+		t.Error("all of the follower's Raft connections were closed")
+	}
 }
