@@ -1,6 +1,7 @@
 package clustertest
 
 import (
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -23,12 +24,14 @@ type Authority struct {
 	key  *ecdsa.PrivateKey
 	Cert *x509.Certificate
 	PEM  []byte
+
+	NodeKey *ecdsa.PrivateKey // for all nodes; if nil, each gets a new one
 }
 
 // NewAuthority generates a CA.
 func NewAuthority(t *testing.T) *Authority {
 	t.Helper()
-	a := &Authority{t: t, key: newKey(t)}
+	a := &Authority{t: t, key: NewKey(t)}
 	template := &x509.Certificate{
 		SerialNumber:          big.NewInt(1),
 		Subject:               pkix.Name{CommonName: "CA of " + t.Name()},
@@ -42,7 +45,8 @@ func NewAuthority(t *testing.T) *Authority {
 	return a
 }
 
-func newKey(t *testing.T) *ecdsa.PrivateKey {
+// NewKey generates a private key.
+func NewKey(t *testing.T) *ecdsa.PrivateKey {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -92,7 +96,7 @@ func (a *Authority) Into(f node.RaftTLS, changes ...func(*x509.Certificate)) {
 	for _, change := range changes {
 		change(template)
 	}
-	key := newKey(a.t)
+	key := cmp.Or(a.NodeKey, NewKey(a.t))
 	_, cert := a.sign(template, a.Cert, key)
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {

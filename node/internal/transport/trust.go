@@ -43,13 +43,12 @@ func (c *trackedConn) Close() error {
 }
 
 // CloseUntrusted reads the files, and closes the Raft port's connections whose peers the CAs no
-// longer vouch for. closeRoutes does the same for routes, and may be nil. Only one goroutine may
-// call it, about once a second. t may be nil.
+// longer vouch for. closeRoutes does the same for routes. Only one goroutine may call it, about once
+// a second. t and both functions may be nil.
 //
-// A connection knows only the certificates of its handshake. It stays open if members, which returns
-// those that each member presents now, has a trusted one for the same key. A node keeps its key when
-// the secret changes, so a rotation closes no route, which nats-server would redial only after a
-// second.
+// members returns the certificates that each member presents now. A connection with older ones stays
+// open if one of these is trusted and has the same key. A node keeps its key when the secret changes,
+// so a rotation closes no route, which nats-server would redial only after a second.
 //
 // Nothing is checked while the CAs stay the same, so a certificate that expires closes no
 // connection.
@@ -62,14 +61,16 @@ func (t *TLS) CloseUntrusted(members func() [][]*x509.Certificate, closeRoutes f
 		return len(shown) > 0 && c.verify(shown, "", x509.ExtKeyUsageAny) == nil // the handshake has checked host and usage
 	}
 	if !c.ca.Equal(t.trust.cas) {
-		t.trust.cas, t.trust.changed, t.trust.renewed = c.ca, time.Now(), make(map[string]bool)
-		for _, shown := range members() {
-			if valid(shown) {
-				t.trust.renewed[string(shown[0].RawSubjectPublicKeyInfo)] = true
+		t.trust.renewed = make(map[string]bool)
+		if members != nil {
+			for _, shown := range members() {
+				if valid(shown) {
+					t.trust.renewed[string(shown[0].RawSubjectPublicKeyInfo)] = true
+				}
 			}
 		}
-	}
-	if time.Since(t.trust.changed) > recheckTime {
+		t.trust.cas, t.trust.changed = c.ca, time.Now()
+	} else if time.Since(t.trust.changed) > recheckTime {
 		return
 	}
 	trusted := func(peer tls.ConnectionState) bool {

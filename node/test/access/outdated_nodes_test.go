@@ -81,13 +81,16 @@ func TestRemovedNodeServesNoNATSClient(t *testing.T) {
 }
 
 // TestReplacedCAClosesConnectionsBetweenNodes: two nodes follow the manual's steps, and reconnect to
-// each other. The third keeps its old certificate, and loses its routes and Raft's connections.
+// each other. The third keeps its old certificate, and loses its routes and Raft's connections,
+// even if all nodes have the same private key.
 func TestReplacedCAClosesConnectionsBetweenNodes(t *testing.T) {
 	t.Parallel()
 	for _, custom := range []bool{false, true} {
 		t.Run(fmt.Sprint("custom certificates ", custom), func(t *testing.T) {
 			t.Parallel()
 			old, next := clustertest.NewAuthority(t), clustertest.NewAuthority(t)
+			key := clustertest.NewKey(t)
+			old.NodeKey, next.NodeKey = key, key
 			asNode := func(c *x509.Certificate) { c.DNSNames = []string{certs.NodeName} }
 			files := make(map[string]node.RaftTLS)
 			leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, func(c *node.Config) {
