@@ -2,10 +2,14 @@ package raftstore
 
 import (
 	"encoding/binary"
+	"errors"
+	"os"
 	"syscall"
 	"testing"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
 // wantDirSync fails unless do opens dir and closes it again with no access in between. Only a sync
@@ -45,4 +49,20 @@ func TestSnapshotDirectoriesAreSynced(t *testing.T) {
 	id := s.snapshot(8, 2)
 	wantDirSync(t, "a start", s.dir.Snapshots(), func() { must(t, s.reopen()) })
 	wantDirSync(t, "removing a snapshot", s.dir.Snapshots(), func() { must(t, s.snapshots.remove(id)) })
+}
+
+// TestRemovalDoesNotWaitForTheSpace: a snapshot is gone, and the next one can be stored, while its
+// file still takes space.
+func TestRemovalDoesNotWaitForTheSpace(t *testing.T) {
+	t.Parallel()
+	s := newDiskStore(t)
+	id := s.snapshot(8, 2)
+	freeing := make(chan *os.File)
+	s.snapshots.contents.(*fileSnapshots).reclaimer.Shrink = func(f *os.File) { freeing <- f }
+	must(t, wait.Within(t, "the removal", func() error { return s.snapshots.remove(id) }))
+	s.snapshot(9, 2)
+	if _, err := os.Stat(s.snapshotFile(id, StateFile)); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the removed snapshot's file: %v; want it gone", err)
+	}
+	wait.Receive(t, "its space is freed afterward", freeing)
 }
