@@ -20,7 +20,7 @@ from .store import Store
 from .values import encode
 from .watch import Feed, Watch
 
-_VERSION = "0.21.0"
+_VERSION = "0.22.0"
 MAX_TIMEOUT = 240  # nodes deduplicate retries for five minutes
 MAX_AUTHOR = 128  # bytes
 
