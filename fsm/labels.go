@@ -8,6 +8,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/kv/authorname"
 	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/internal/kv/sizes"
 )
 
 // labels are the author and the form of an [Entry]. Many entries have the same ones, so they are
@@ -45,6 +46,37 @@ func (l labels) withForm(f form.Form) labels {
 		return l
 	}
 	return newLabels(l.author(), f)
+}
+
+// withoutMessage returns the same labels, apart from the author's message.
+func (l labels) withoutMessage() labels {
+	v := l.values()
+	if v.author.Message == "" {
+		return l
+	}
+	v.author.Message = ""
+	return newLabels(v.author, v.form)
+}
+
+// messageSize returns what a message counts for each entry that holds it. Entries share its memory
+// only if their forms are also the same, and a delete must free a predictable amount.
+func messageSize(message string) int64 {
+	if message == "" {
+		return 0
+	}
+	return sizes.MessageOverhead + int64(len(message))
+}
+
+// messageBytes returns what the messages of e count, or 0 if e is nil.
+func (e *Entry) messageBytes() int64 {
+	if e == nil {
+		return 0
+	}
+	size := messageSize(e.labels.author().Message)
+	if e.origin != nil {
+		size += messageSize(e.origin.labels.author().Message)
+	}
+	return size
 }
 
 // form reads a field that holds a packed form.

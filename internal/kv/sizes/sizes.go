@@ -15,6 +15,10 @@ const EventOverhead = 192
 // toward the quota, so all nodes must agree on it.
 const KeyOverhead = 200
 
+// MessageOverhead is the approximate memory of the message of a write, apart from its text. It counts
+// toward the quota and the history's budget, so all nodes must agree on it.
+const MessageOverhead = 150
+
 // PrefixMarginShare divides a prefix's quota to give the margin by which locks, held keys and
 // reports may exceed it.
 const PrefixMarginShare = 10
