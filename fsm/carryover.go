@@ -88,7 +88,7 @@ func (b *Backup) Renumber(floor uint64) uint64 {
 
 // revisions returns the distinct revisions that [Backup.Renumber] changes, in ascending order.
 func (s *snapshot) revisions() []uint64 {
-	all := []uint64{s.revision, s.floor, s.history.floor}
+	all := []uint64{s.revision, s.floor, s.history.floors.common}
 	for e := range s.entries.all {
 		all = append(all, e.Revision)
 		if e.origin != nil {
@@ -103,7 +103,7 @@ func (s *snapshot) revisions() []uint64 {
 			all = append(all, v.entry.Revision, v.added)
 		}
 	}
-	for _, floor := range s.history.floors.All("", "", 0) {
+	for _, floor := range s.history.floors.own.All("", "", 0) {
 		all = append(all, floor)
 	}
 	for _, g := range s.gaps {
@@ -123,9 +123,9 @@ func (e *Entry) renumbered(renumber func(uint64) uint64) *Entry {
 }
 
 func (c historyCopy) renumbered(renumber func(uint64) uint64) historyCopy {
-	moved := historyCopy{limits: c.limits, floor: renumber(c.floor)}
-	for prefix, floor := range c.floors.All("", "", 0) {
-		moved.floors.Set(prefix, renumber(floor), renumber(floor))
+	moved := historyCopy{limits: c.limits, floors: prefixFloors{common: renumber(c.floors.common)}}
+	for prefix, floor := range c.floors.own.All("", "", 0) {
+		moved.floors.own.Set(prefix, renumber(floor), renumber(floor))
 	}
 	for key, t := range c.trails.All("", "", 0) {
 		versions := make([]*version, len(t.versions))

@@ -49,7 +49,11 @@ func (h *history) evict() {
 			// truncated.
 			h.set(key, trail{versions: slices.Clone(rest)})
 		}
-		h.raiseFloor(q.prefix, revision)
+		if h.format < prefixHistoryFormat {
+			h.floors.common = max(h.floors.common, revision)
+		} else {
+			h.floors.raise(q.prefix, revision)
+		}
 	}
 }
 
@@ -68,50 +72,6 @@ func (h *history) nextToEvict() *queue {
 	// Either the pool is larger than all recent versions, or it holds all the others. In both
 	// cases, its oldest version is not recent.
 	return h.queues.oldestSmall()
-}
-
-// maxFloors is the number of prefixes that can have their own floor. All replicas must agree on it.
-const maxFloors = 4096
-
-// raiseFloor records that the versions of prefix were evicted up to revision. If too many prefixes
-// have a floor, the lower half merges into the common one. That drops no version, but below the
-// common floor the history can no longer tell that a key did not exist.
-func (h *history) raiseFloor(prefix string, revision uint64) {
-	if h.format < prefixHistoryFormat || revision <= h.floor {
-		h.floor = max(h.floor, revision)
-		return
-	}
-	h.floors.Set(prefix, revision, revision)
-	if h.floors.Len() <= maxFloors {
-		return
-	}
-	all := h.floors
-	var revisions []uint64
-	for _, floor := range all.All("", "", 0) {
-		revisions = append(revisions, floor)
-	}
-	slices.Sort(revisions)
-	h.floor, h.floors = revisions[maxFloors/2], tree[uint64]{}
-	for prefix, floor := range all.All("", "", h.floor+1) {
-		h.floors.Set(prefix, floor, floor)
-	}
-}
-
-// floorOf returns the revision from which the history of key is complete, unless its trail is
-// truncated.
-func (h *history) floorOf(key string) uint64 { return max(h.floor, h.floors.Get(prefixOf(key))) }
-
-// floorUnder returns a revision from which the history is complete for all keys that begin with
-// start.
-func (h *history) floorUnder(start string) uint64 {
-	if prefixOf(start+"x") != "" { // start includes the whole first token
-		return h.floorOf(start + "x")
-	}
-	floor := max(h.floor, h.floors.Get(""))
-	for _, own := range h.floors.All(start, "", 0) {
-		floor = max(floor, own)
-	}
-	return floor
 }
 
 // link makes v subject to eviction. No version may have been added later.

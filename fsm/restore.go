@@ -102,7 +102,9 @@ func (r *snapshotReader) read() error {
 		case recordGap:
 			err = r.gap(f)
 		case recordFloor:
-			err = r.floor(f)
+			err = r.floor(f, &r.history.floors, prefixHistoryFormat)
+		case recordOmitted:
+			err = r.floor(f, &r.history.omitted, ResumeFormat)
 		case recordVersion:
 			err = r.version(f)
 		case recordTrailer:
@@ -183,7 +185,7 @@ func (r *snapshotReader) limit(kind protowire.Number) uint64 {
 		return 2*(recordOverhead+maxLabelBytes) + fanout.MaxKeyBytes + uint64(r.store.cluster.MaxValueBytes)
 	case recordVersion: // it may come from the backup of a cluster with a higher limit for values
 		return recordOverhead + fanout.MaxKeyBytes + maxLabelBytes + MaxValueLimit
-	case recordTombstone, recordFloor, recordRetired:
+	case recordTombstone, recordFloor, recordOmitted, recordRetired:
 		return recordOverhead + fanout.MaxKeyBytes
 	case recordRequest:
 		return 2*recordOverhead + MaxRequestIDBytes + fanout.MaxKeyBytes
@@ -242,11 +244,13 @@ func (r *snapshotReader) header(f *fields) error {
 		case headerMaxBytes:
 			maxBytes = f.notZero()
 		case headerHistoryFloor:
-			r.history.floor = f.notZero()
+			r.history.floors.common = f.notZero()
 		case headerForgotten:
 			s.requests.forgotten = time.Duration(f.notZero())
 		case headerRetiredSince:
 			s.retired.since = f.notZero()
+		case headerOmitted:
+			r.history.omitted.common = f.notZero()
 		default:
 			f.unknown()
 		}
@@ -263,6 +267,9 @@ func (r *snapshotReader) header(f *fields) error {
 	if f.seen&cluster != 0 && s.format >= WindowFormat {
 		optional |= setOf(headerForgotten, headerRetiredSince)
 	}
+	if f.seen.has(headerVersions) && s.format >= ResumeFormat {
+		optional |= setOf(headerOmitted)
+	}
 	err := f.finish(required, optional)
 	if err == nil {
 		r.history.limits, err = newHistoryLimits(versions, maxBytes)
@@ -270,8 +277,10 @@ func (r *snapshotReader) header(f *fields) error {
 	switch {
 	case err != nil:
 		return err
-	case r.history.floor > s.revision:
-		return fmt.Errorf("its history starts at revision %d, after its own revision, %d", r.history.floor, s.revision)
+	case r.history.floors.common > s.revision:
+		return fmt.Errorf("its history starts at revision %d, after its own revision, %d", r.history.floors.common, s.revision)
+	case r.history.omitted.common > s.revision:
+		return fmt.Errorf("its history omits changes up to revision %d, after its own revision, %d", r.history.omitted.common, s.revision)
 	case !f.seen.has(headerFloor):
 		s.floor = s.revision
 	case s.floor >= s.revision:
