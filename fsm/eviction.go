@@ -74,26 +74,34 @@ func (h *history) nextToEvict() *queue {
 	return h.queues.oldestSmall()
 }
 
+// sizeOf returns what v counts toward the budget. All replicas must agree on it.
+func (h *history) sizeOf(v *version) int64 {
+	if h.format < ResumeFormat {
+		return v.entry.size()
+	}
+	return v.entry.charged()
+}
+
 // link makes v subject to eviction. No version may have been added later.
 func (h *history) link(v *version) {
-	size := v.entry.size()
-	h.queues.push(h.queueOf(v.entry.Key), v)
+	size := h.sizeOf(v)
+	h.queues.push(h.queueOf(v.entry.Key), v, size)
 	h.recent.add(v.added, size)
 	h.bytes += size
 }
 
 // linkAfter makes v subject to eviction right after older, a version of the same key and revision.
 func (h *history) linkAfter(older, v *version) {
-	size := v.entry.size()
-	h.queues.insertAfter(h.queues.byPrefix[h.queueOf(v.entry.Key)], older, v)
+	size := h.sizeOf(v)
+	h.queues.insertAfter(h.queues.byPrefix[h.queueOf(v.entry.Key)], older, v, size)
 	h.recent.grow(h.recent.indexOf(v.added), size)
 	h.bytes += size
 }
 
 // unlink is the reverse of link, for any version.
 func (h *history) unlink(v *version) {
-	size := v.entry.size()
-	h.queues.remove(h.queueOf(v.entry.Key), v)
+	size := h.sizeOf(v)
+	h.queues.remove(h.queueOf(v.entry.Key), v, size)
 	h.recent.remove(v.added, size)
 	h.bytes -= size
 }

@@ -25,34 +25,34 @@ type queues struct {
 }
 
 // push appends v to the queue of prefix.
-func (s *queues) push(prefix string, v *version) {
+func (s *queues) push(prefix string, v *version, size int64) {
 	q := s.byPrefix[prefix]
 	if q != nil {
-		s.insertAfter(q, q.newest, v)
+		s.insertAfter(q, q.newest, v, size)
 		return
 	}
 	if s.byPrefix == nil {
 		s.byPrefix = make(map[string]*queue)
 	}
 	// A substring would keep its key in memory.
-	q = &queue{prefix: strings.Clone(prefix), oldest: v, newest: v, bytes: v.entry.size()}
+	q = &queue{prefix: strings.Clone(prefix), oldest: v, newest: v, bytes: size}
 	s.byPrefix[q.prefix] = q
 	s.enter(q)
 }
 
 // insertAfter adds v to q, which holds older.
-func (s *queues) insertAfter(q *queue, older, v *version) {
+func (s *queues) insertAfter(q *queue, older, v *version, size int64) {
 	v.older, v.newer, older.newer = older, older.newer, v
 	if v.newer != nil {
 		v.newer.older = v
 	} else {
 		q.newest = v
 	}
-	s.resize(q, q.bytes+v.entry.size())
+	s.resize(q, q.bytes+size)
 }
 
 // remove takes v out of the queue of prefix.
-func (s *queues) remove(prefix string, v *version) {
+func (s *queues) remove(prefix string, v *version, size int64) {
 	q := s.byPrefix[prefix]
 	if q.oldest == q.newest {
 		s.leave(q)
@@ -71,7 +71,7 @@ func (s *queues) remove(prefix string, v *version) {
 		q.newest = v.older
 	}
 	v.older, v.newer = nil, nil
-	s.resize(q, q.bytes-v.entry.size())
+	s.resize(q, q.bytes-size)
 }
 
 // resize sets the size of q, whose versions have changed, and moves it to its new place.
