@@ -24,8 +24,38 @@ func (c *replay) withoutPurged(e *Event) *Event {
 // withoutPrevValue returns a copy, because other watchers share the event.
 func (e *Event) withoutPrevValue() *Event {
 	stripped := *e
-	stripped.PrevValue = nil
+	stripped.PrevValue, stripped.PrevPurged = nil, e.PrevValue != nil || e.PrevPurged
 	return &stripped
+}
+
+// HidePurged makes a watcher withhold every previous value that has been purged by the time that
+// its event is received. It costs a lookup per event. Call it before the first one.
+func (internal) HidePurged(w *Watcher) {
+	w.inner.mu.Lock()
+	defer w.inner.mu.Unlock()
+	w.inner.ensureExtra().hidesPurged = true
+}
+
+// purgeFloor returns the revision from which a purge of e's key hides its previous value, or 0 if
+// that needs no lookup. replayed reports that e is from the history. The caller holds mu.
+func (w *watcher) purgeFloor(e *Event, replayed bool) uint64 {
+	switch x := w.extra; {
+	case x == nil || e.PrevValue == nil:
+	case replayed && x.resumed && w.buf.policy == Conflate: // the value may be from an earlier change
+		return w.startRevision + 1
+	case x.hidesPurged:
+		return e.Revision
+	}
+	return 0
+}
+
+// hidePurged returns e without its previous value if the key was purged at or after floor. The
+// lookup can wait for the producer, so the caller must not hold mu.
+func (w *watcher) hidePurged(e *Event, floor uint64) *Event {
+	if f := w.registry.feed.Load(); f != nil && f.ring.purgedSince != nil && f.ring.purgedSince(e.Key, floor) {
+		return e.withoutPrevValue()
+	}
+	return e
 }
 
 // parkWhileHeld parks the cursor and returns true if the history may not be read yet; see

@@ -216,7 +216,7 @@ func (h *history) differs(e, committed *fanout.Event) string {
 		return fmt.Sprintf("it was %v", committed.Op)
 	case !bytes.Equal(e.Value, committed.Value):
 		return fmt.Sprintf("its value is %q, want %q", e.Value, committed.Value)
-	case !h.atLeastOnce && !bytes.Equal(e.PrevValue, committed.PrevValue):
+	case !h.atLeastOnce && !h.conflated && !bytes.Equal(e.PrevValue, committed.PrevValue):
 		return fmt.Sprintf("its PrevValue is %q, want %q", e.PrevValue, committed.PrevValue)
 	case e.PrevRevision != committed.PrevRevision:
 		return fmt.Sprintf("its PrevRevision is %d, want %d", e.PrevRevision, committed.PrevRevision)
