@@ -4,16 +4,20 @@
 package form
 
 import (
+	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"math"
 	"unicode/utf8"
 )
 
 // Form is the type of a value and the spelling of its key. In what is stored or read, a zero field
 // means that the key has none. In a write, it keeps the key's own; see [Form.Over].
 type Form struct {
-	Type     Type     `json:"type,omitzero"`
+	Type Type `json:"type,omitzero"`
+	// Blank marks a null that its file did not spell out, such as "db:" in YAML. It needs the type
+	// JSON and an empty value, and no put keeps it.
+	Blank    bool     `json:"blank,omitzero"`
 	Spelling Spelling `json:"spelling,omitzero"`
 }
 
@@ -85,6 +89,20 @@ func (f Form) Over(current Form, value []byte) Form {
 	return f
 }
 
+// IsNull reports whether a value with the form f is a null of type JSON, which includes a blank.
+func (f Form) IsNull(value []byte) bool {
+	return f.Type == JSON && (len(value) == 0 || string(bytes.Trim(value, " \t\r\n")) == "null")
+}
+
+// PassedOn returns the form that a value leaves to the put or the layer that replaces it. A null
+// says nothing about the type of a later value. Like [Form.Over], this rule must never change.
+func (f Form) PassedOn(value []byte) Form {
+	if f.IsNull(value) {
+		f.Type, f.Blank = 0, false
+	}
+	return f
+}
+
 // Replacing returns the form with which a put gives a key exactly the form f, in place of current.
 // It clears only what the key has, so keys without forms need no support from the cluster.
 func (f Form) Replacing(current Form) Form {
@@ -100,23 +118,35 @@ func (f Form) Replacing(current Form) Form {
 // IsRedundant reports whether f only sets a type with which a typed reader gets the same value as
 // without one. A cluster that cannot store forms yet can then take the put without it.
 func (f Form) IsRedundant(value []byte) bool {
-	if f.Type == 0 || f.Spelling != 0 {
+	if f.Type == 0 || f.Spelling != 0 || f.Blank {
 		return false
 	}
 	isJSON := json.Valid(value) && utf8.Valid(value)
 	return f.Type == None || f.Type == JSON && isJSON || f.Type == String && !isJSON
 }
 
-const typeBits = 3
+// A packed form holds the type, the spelling, and from bit [LayoutShift] on, the layout: the parts
+// that log format 8 added, which clients of 0.21 reject. The bits above blankBit are free.
+const (
+	typeBits    = 3
+	LayoutShift = typeBits + 32
+	blankBit    = 1 << LayoutShift
+)
 
 // Pack returns the form as a number for the log, snapshots and messages. The zero Form is 0, and one
-// without dots in its names is below 32.
-func (f Form) Pack() uint64 { return uint64(f.Spelling)<<typeBits | uint64(f.Type) }
+// without a layout or dots in its names is below 32.
+func (f Form) Pack() uint64 {
+	n := uint64(f.Spelling)<<typeBits | uint64(f.Type)
+	if f.Blank {
+		n |= blankBit
+	}
+	return n
+}
 
 // Unpack is the inverse of [Form.Pack].
 func Unpack(n uint64) (Form, error) {
-	f := Form{Type(n & (1<<typeBits - 1)), Spelling(n >> typeBits)}
-	if n>>typeBits > math.MaxUint32 || f.Check() != nil {
+	f := Form{Type: Type(n & (1<<typeBits - 1)), Spelling: Spelling(n >> typeBits), Blank: n&blankBit != 0}
+	if f.Pack() != n || f.Check() != nil {
 		return Form{}, fmt.Errorf("form %d is unknown", n)
 	}
 	return f, nil
@@ -126,6 +156,14 @@ func Unpack(n uint64) (Form, error) {
 func (f Form) Check() error {
 	if f.Type > None || f.Spelling&Plain == 0 && f.Spelling > NoSpelling {
 		return fmt.Errorf("type %d or spelling %d is unknown; use the constants", f.Type, f.Spelling)
+	}
+	return f.CheckBlank(nil)
+}
+
+// CheckBlank returns an error if f marks a value as a blank that cannot be one.
+func (f Form) CheckBlank(value []byte) error {
+	if f.Blank && (f.Type != JSON || len(value) > 0) {
+		return errors.New("a blank needs the type json and an empty value; set both, or omit blank")
 	}
 	return nil
 }

@@ -10,10 +10,11 @@ func TestEncodingsAreStable(t *testing.T) {
 		typ, spelling string
 	}{
 		{Form{}, 0, "", ""},
-		{Form{String, Plain}, 9, "string", "plain"},
-		{Form{JSON, InnerDot(1) | InnerDot(3)}, 170, "json", "1,3"},
-		{Form{Bare, Variable | InnerDot(MaxDot)}, 1<<34 | 27, "bare", "variable,30"},
-		{Form{None, NoSpelling}, 20, "none", "none"},
+		{Form{Type: String, Spelling: Plain}, 9, "string", "plain"},
+		{Form{Type: JSON, Spelling: InnerDot(1) | InnerDot(3)}, 170, "json", "1,3"},
+		{Form{Type: Bare, Spelling: Variable | InnerDot(MaxDot)}, 1<<34 | 27, "bare", "variable,30"},
+		{Form{Type: None, Spelling: NoSpelling}, 20, "none", "none"},
+		{Form{Type: JSON, Spelling: Plain, Blank: true}, 1<<35 | 10, "json", "plain"},
 	} {
 		if f := c.form; f.Pack() != c.packed || f.Type.String() != c.typ || f.Spelling.String() != c.spelling {
 			t.Errorf("%+v is packed as %d; want %d, %q and %q", f, f.Pack(), c.packed, c.typ, c.spelling)
@@ -33,7 +34,7 @@ func TestEncodingsAreStable(t *testing.T) {
 }
 
 func TestReplacingGivesExactlyThatForm(t *testing.T) {
-	forms := []Form{{}, {String, 0}, {0, Variable}, {JSON, InnerDot(2)}}
+	forms := []Form{{}, {Type: String}, {Spelling: Variable}, {Type: JSON, Spelling: InnerDot(2)}, {Type: JSON, Blank: true}}
 	for _, want := range forms {
 		for _, current := range forms {
 			for _, value := range []string{"1", `"1"`} {

@@ -104,9 +104,7 @@ func (s *session) publishBundle(b *bundle) error {
 	if len(b.matching) > 0 {
 		m.Header.Set(protocol.HeaderMatching, string(b.matching[1:]))
 	}
-	if forms != "" {
-		m.Header.Set(protocol.HeaderForms, forms)
-	}
+	protocol.SetForms(m.Header, forms)
 	err := s.p.o.Conn.PublishMsg(&m)
 	b.data, b.matching = b.data[:0], b.matching[:0]
 	if cap(b.data) > 2*maxBundle {

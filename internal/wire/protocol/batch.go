@@ -29,7 +29,7 @@ type wireOperation struct {
 	IfRev     *uint64 `json:"if_rev,omitempty"`   // like the header Kv-If-Rev
 	TTL       *string `json:"ttl,omitempty"`      // of a put, like the header Kv-TTL
 	KeepTTL   bool    `json:"keep_ttl,omitempty"` // of a put, like the header Kv-Keep-TTL
-	form.Form         // of a put, like the headers Kv-Type and Kv-Spelling
+	form.Form         // of a put, like the headers Kv-Type, Kv-Blank and Kv-Spelling
 	Purge     bool    `json:"purge,omitempty"` // of a delete, like the header Kv-Purge
 	Match     *string `json:"match,omitempty"` // of an unchanged, instead of Key
 	Since     *uint64 `json:"since,omitempty"` // of an unchanged, instead of IfRev
@@ -242,7 +242,7 @@ func (w wireOperation) target(f *shape) (key string, revision *uint64, err error
 }
 
 // fields are the JSON field names of a [wireOperation].
-var fields = []string{"op", "key", "value", "base64", "if_rev", "ttl", "keep_ttl", "type", "spelling", "purge", "match", "since"}
+var fields = []string{"op", "key", "value", "base64", "if_rev", "ttl", "keep_ttl", "type", "blank", "spelling", "purge", "match", "since"}
 
 // checkFields rejects a batch in which an operation has a duplicate field, or a field name in the
 // wrong case. encoding/json accepts both and uses the last value, which could silently drop a

@@ -55,6 +55,7 @@ func (r *plainReader) operation() (o Operation, ok bool) {
 			return o, false
 		}
 	}
+	o.Blank = !o.Delete && r.skip(`,"blank":true`)
 	if !o.Delete && r.skip(`,"spelling":"`) {
 		if name, ok := r.text(); !ok || o.Spelling.UnmarshalText(name) != nil {
 			return o, false

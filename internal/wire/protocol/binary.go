@@ -36,9 +36,9 @@ func detach(value []byte, payload int) []byte {
 
 // reader reads the fields of a payload. After the first error it returns zero values.
 type reader struct {
-	rest  []byte
-	forms []byte // the rest of [HeaderForms], decoded
-	err   error
+	rest           []byte
+	forms, layouts []byte // the rest of [HeaderForms] and [HeaderLayouts], decoded
+	err            error
 }
 
 var errTruncated = errors.New("it is truncated, or a number is out of range")

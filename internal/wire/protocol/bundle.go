@@ -81,7 +81,7 @@ func AppendEvent(b []byte, e *fanout.Event) []byte {
 // copied.
 func DecodeBundle(m *nats.Msg) iter.Seq2[*fanout.Event, error] {
 	return func(yield func(*fanout.Event, error) bool) {
-		r := newReader(m.Data, m.Header.Get(HeaderForms))
+		r := newReader(m.Data, FormsOf(m.Header))
 		for n := 1; len(r.rest) > 0; n++ {
 			e := r.event()
 			if r.err != nil {

@@ -81,7 +81,7 @@ func EventMessage(subject string, e *fanout.Event) *nats.Msg {
 		},
 		Data: e.Value,
 	}
-	SetForm(m.Header, HeaderType, HeaderSpelling, e.Form)
+	ReadForm.Set(m.Header, e.Form)
 	if e.BatchSize > 1 {
 		m.Header[HeaderBatch] = []string{fmt.Sprintf("%d/%d", e.Batch, e.BatchSize)}
 	}

@@ -48,7 +48,7 @@ type Operation struct {
 
 // shapes lists all operations, and so defines what requests and batches accept.
 var shapes = []shape{
-	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL, HeaderKeepTTL, HeaderSetType, HeaderSetSpelling, HeaderMessage}, must, may, may, "a put takes one value; set either value or base64"},
+	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL, HeaderKeepTTL, HeaderSetBlank, HeaderSetType, HeaderSetSpelling, HeaderMessage}, must, may, may, "a put takes one value; set either value or base64"},
 	{"delete", Operation{Delete: true}, []string{HeaderIfRev, HeaderRequestID, HeaderPurge, HeaderMessage}, never, never, may, "a delete takes no value or ttl; omit them"},
 	{"renew", Operation{Kind: OpRenew}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL, HeaderMessage}, never, must, may, "a renew takes a ttl and no value"},
 	{"check", Operation{Kind: OpCheck}, nil, never, never, must, "a check takes if_rev, and no value or ttl; use revision 0 for a key that must not exist"},
