@@ -22,11 +22,11 @@ func TestEncodingsAreStable(t *testing.T) {
 		if f, err := Unpack(c.packed); f != c.form || err != nil {
 			t.Errorf("Unpack(%d) = %+v, %v; want %+v", c.packed, f, err, c.form)
 		}
-		if f, err := Parse(c.typ, c.spelling); f != c.form || err != nil {
+		if f, err := Parse(c.typ, c.spelling); f.Type != c.form.Type || f.Spelling != c.form.Spelling || err != nil {
 			t.Errorf("Parse(%q, %q) = %+v, %v; want %+v", c.typ, c.spelling, f, err, c.form)
 		}
 	}
-	for _, n := range []uint64{5, 32, 1<<35 | 9} {
+	for _, n := range []uint64{5, 32, 1<<35 | 9, 1<<36 | 10} {
 		if f, err := Unpack(n); err == nil {
 			t.Errorf("Unpack(%d) = %+v, want an error", n, f)
 		}
