@@ -60,6 +60,13 @@ export class Endpoint {
     if (due.push(this) === 1) this.#refreshSoon(refreshDelay);
   }
 
+  /** Returns an address for each node behind the name, or none if there is only one. */
+  async addresses() {
+    await this.#lookUp();
+    const nodes = this.#onePerNode;
+    return nodes.length > 1 ? nodes : [];
+  }
+
   /** Finds out whether the last addresses are needed, if there are any. */
   async checkDNS() {
     if (this.#known.length > 0) await this.#lookUp();
@@ -141,12 +148,18 @@ export class Endpoint {
     if (this.#pinned && !answer.includes(this.#pinned)) this.#pinned = undefined;
   }
 
+  /** The known addresses of one family, because a node may have both. */
+  get #onePerNode() {
+    const ipv4 = this.#known.filter(address => !isIPv6(address)), ipv6 = this.#known.filter(isIPv6);
+    return ipv4.length >= ipv6.length ? ipv4 : ipv6;
+  }
+
   /** Pins the address that has gone longest without a failure. */
   #choose() {
     const ipv4 = this.#known.filter(address => !isIPv6(address)), ipv6 = this.#known.filter(isIPv6);
-    this.size = Math.max(1, ipv4.length, ipv6.length); // a node may have both
+    const candidates = this.#onePerNode;
+    this.size = Math.max(1, candidates.length);
     if (!this.#pinned) this.#markFailed([...ipv4.slice(0, 1), ...ipv6.slice(0, 1)]); // fetch has probably used one of them
-    const candidates = ipv4.length === this.size ? ipv4 : ipv6;
     const untried = candidates.find(address => !this.#failed.includes(address));
     const oldest = this.#pinned ? undefined : this.#failed.find(address => candidates.includes(address));
     this.#pinned = this.size > 1 ? untried ?? oldest : undefined;

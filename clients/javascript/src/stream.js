@@ -54,6 +54,9 @@ class FellBehind extends Error {}
 /** The node has been stale for a while, and a load balancer may know a healthy one. */
 class StillStale extends Error {}
 
+/** The node cannot continue from the stream's position, but another one may. */
+class ChangesGone extends Error {}
+
 /**
  * Converts the times in one connection's stream, which count from its request, to those of performance.now().
  *
@@ -123,9 +126,14 @@ export class Stream {
   #nextRefresh = 0;
   #clusters = new Set([""]); // of all updates, even if they were rejected
   #reset = false; // the next complete update follows a gap
+  /** @type {import("./nodes.js").Node[] | undefined} once a node has sent a reset at this position */
+  #untried;
 
   /**
    * Unless everyChange is set, a stream that has fallen behind skips to the current values.
+   *
+   * With it, the stream accepts a reset only after it has tried every node, because one that is new, has crashed or has
+   * installed a snapshot may lack changes that the others hold.
    * @param {import("./nodes.js").Nodes} nodes
    * @param {string[]} patterns
    */
@@ -169,7 +177,7 @@ export class Stream {
     const rounds = Math.floor(this.#failures / this.#nodes.size);
     /** @type {Connection} */
     const connection = this.#connection ??= {
-      node: this.#nodes.current,
+      node: this.#untried?.shift() ?? this.#nodes.current,
       attempt: new Attempt(Math.min(this.#maxSilence * 2 ** rounds, defaultSilence), signal),
       clock: new NodeClock(),
       overdue: () => 0,
@@ -191,6 +199,7 @@ export class Stream {
     } catch (/** @type {any} */ error) {
       connection.attempt.end();
       this.#connection = undefined;
+      if (error instanceof ChangesGone) return;
       const confirmed = this.#failures > 0 && !connection.node.address; // a proxy may reject only a pinned address
       const rejected = error.status < 500 && !isOutage(error) && (confirmed || !isFromProxy(error));
       if (rejected && !this.persistent) throw error;
@@ -223,12 +232,25 @@ export class Stream {
   }
 
   /**
+   * Throws ChangesGone unless it is time to accept a reset. No node resumes from revision 0.
+   * @param {import("./nodes.js").Node} node
+   */
+  async #tryOtherNodes(node) {
+    if (!this.#everyChange || !parseInt(this.#position, 10) || this.#untried?.length === 0) return;
+    this.#warn(`${redact(node.endpoint.url)}: the node lacks some of the changes`);
+    this.#untried ??= await this.#nodes.roundAfter(node);
+    throw new ChangesGone();
+  }
+
+  /**
    * @param {Connection} connection
    * @param {Update} update
    * @param {number} waited
    */
   #advance(connection, { changes, revision, cluster, stale, expires }, waited) {
-    this.#position = `${revision}-${cluster}`;
+    const position = `${revision}-${cluster}`;
+    if (position !== this.#position) this.#untried = undefined; // a node may confirm it, and only then find a purged value
+    this.#position = position;
     this.expires = expires;
     this.#reset = false;
     this.persistent = true;
@@ -340,6 +362,7 @@ export class Stream {
       }
       for (const change of earlier) changes.push(change);
       if (event === "lost") throw new FellBehind("this client was too slow, and is catching up");
+      if (event === "reset") await this.#tryOtherNodes(node);
       if (event === "reset" && this.#initial) {
         this.#position = "";
         this.#reset = reset = true;

@@ -4,6 +4,7 @@ export class Endpoint {
     url: string;
     get address(): string | undefined;
     refresh(): void;
+    addresses(): Promise<string[]>;
     checkDNS(): Promise<void>;
     leave(address: string | undefined, failure: "stuck" | "refused" | "other"): Promise<void>;
     route(address: string | undefined, dispatcher?: any): {

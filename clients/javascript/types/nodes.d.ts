@@ -7,6 +7,7 @@ export class Nodes {
     get urls(): string[];
     get current(): Node;
     isCurrent({ endpoint, address }: Node): boolean;
+    roundAfter(node: Node): Promise<Node[]>;
     leave({ endpoint, address }: Node, error: any, lasting: boolean): Promise<void>;
     send({ endpoint, address }: Node, path: string, request: Request, attempt: Attempt): Promise<Response>;
     request<T>(path: string, request: Request, limits: Limits, parse: (body: Uint8Array, headers: Headers) => T, write?: import("./writes.js").Write | undefined): Promise<T>;

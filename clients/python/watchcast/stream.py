@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from http.client import HTTPException, HTTPResponse
@@ -58,6 +59,10 @@ class StillStale(ConnectionError):
     """The node has been stale for a while, and a load balancer may know a healthy one."""
 
 
+class ChangesGone(Exception):
+    """The node cannot continue from the stream's position, but another one may."""
+
+
 class NodeClock:
     """Converts the times in one connection's stream, which count from its request, to the monotonic clock.
 
@@ -102,7 +107,11 @@ class Stream:
         self, nodes: Nodes, patterns: list[str], closed: Signal, *, initial: bool = True, position: str = "",
         every_change: bool = False, max_silence: float = 5.0, quiet: bool = False,
     ) -> None:
-        """Unless every_change is set, a stream that has fallen behind skips to the current values."""
+        """Unless every_change is set, a stream that has fallen behind skips to the current values.
+
+        With it, the stream accepts a reset only after it has tried every node, because one that is new, has crashed or
+        has installed a snapshot may lack changes that the others hold.
+        """
         self.position = position  # ID of the last update; without one the node starts from its current state
         self.persistent = False  # keep trying if a node rejects the watch; set by the first update
         self.failures = 0  # since the stream was last current
@@ -122,6 +131,7 @@ class Stream:
         self._next_refresh = 0.0
         self._clusters = {""}  # of all updates, even if they were rejected
         self._reset = False  # the next complete update follows a gap
+        self._untried: deque[str] | None = None  # URLs, once a node has sent a reset at this position
 
     @property
     def stale(self) -> str:
@@ -149,7 +159,7 @@ class Stream:
             self._closed.wait(min(self._backoff.remaining, deadline - time.monotonic()))
         if self._closed.fired or time.monotonic() >= deadline:
             return
-        url = self._connection.url if self._connection else self._nodes.current
+        url = self._connection.url if self._connection else self._next_url()
         try:
             with self._closed.calls(self.reconnect):
                 self._updates = self._updates or self._connect(url, deadline)
@@ -169,6 +179,9 @@ class Stream:
             apply(update)
             if update.cluster:
                 self._advance(url, update, waited)
+        except ChangesGone:
+            self.disconnect()
+            self._warn(f"{redact(url)}: the node lacks some of the changes")
         except (Error, OSError, ValueError, HTTPException, FellBehind) as e:
             connection = self._connection
             self.disconnect()
@@ -209,7 +222,20 @@ class Stream:
         connection = self._connection
         return max(self._fresh_until, connection.last_received + connection.max_silence if connection else 0)
 
+    def _next_url(self) -> str:
+        return self._untried.popleft() if self._untried else self._nodes.current
+
+    def _try_other_nodes(self, connection: Connection) -> None:
+        """Raises ChangesGone unless it is time to accept a reset. No node resumes from revision 0."""
+        if self._untried is None and self._every_change and int(self.position.partition("-")[0] or 0):
+            self._untried = self._nodes.round_after(connection.url)
+        if self._untried:
+            self._nodes.skip(connection)
+            raise ChangesGone
+
     def _advance(self, url: str, update: Update, waited: float) -> None:
+        if update.position != self.position:  # a node may confirm the position, and only then find a purged value
+            self._untried = None
         self.position, self.expires, self._reset = update.position, update.expires, False
         self._served_since = min(self._served_since, time.monotonic())
         if update.stale:
@@ -279,6 +305,8 @@ class Stream:
             name = event.get("event")
             if name == "lost":
                 raise FellBehind("this client was too slow, and is catching up")
+            if name == "reset":
+                self._try_other_nodes(connection)
             if name == "reset" and self._initial:
                 self.position, self._reset = "", True
                 update = Update(complete=True, reset=True, stale=update.stale)
