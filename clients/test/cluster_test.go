@@ -25,6 +25,13 @@ type member struct {
 
 func (m member) signal(s os.Signal) { m.Signal(s) }
 
+// restart stops the node as planned, and starts it again.
+func (m *member) restart(t *testing.T) {
+	m.Stop()
+	m.Process = proctest.Start(t, exec.Command(m.Cmd.Path, m.Cmd.Args[1:]...))
+	wait.Eventually(t, "the node is ready", func() bool { return m.get("/readyz", nil) })
+}
+
 // recoverFrom replaces the only node of a cluster with one that starts from a backup, at the same
 // addresses.
 func (m member) recoverFrom(t *testing.T, backup string) {

@@ -176,6 +176,43 @@ func (s *shop) awaitEvents() {
 	s.awaitCached("marker")
 }
 
+// expectKept checks that a row stays in the cache during a fault. It changes the row without an
+// invalidation, so only the cache can return the old value afterward.
+func (s *shop) expectKept(id string, fault func()) {
+	s.t.Helper()
+	s.awaitCached(id)
+	old := s.db.update(id) - 1
+	fault()
+	wait.Eventually(s.t, "the process returns the row that it had cached", func() bool { return s.read(id) == old })
+}
+
+// disconnect interrupts the watch, and waits until the process bypasses its cache.
+func (s *shop) disconnect() {
+	s.t.Helper()
+	s.awaitCached("probe")
+	s.links[0].Refuse()
+	want := s.db.update("probe")
+	wait.Eventually(s.t, "the process bypasses its cache", func() bool { return s.read("probe") == want })
+	s.writeElsewhere("probe")
+}
+
+// reconnect ends an outage in which a row has changed, and reads that row until it is cached again.
+// No read may return the old value.
+func (s *shop) reconnect(id string) {
+	s.t.Helper()
+	want, queries := s.db.state(id)
+	s.links[0].Allow()
+	for ctx := wait.Bounded(s.t); ctx.Err() == nil; queries++ {
+		if got := s.read(id); got != want {
+			s.t.Fatalf("row %s = %d after the outage, want %d", id, got, want)
+		}
+		if _, now := s.db.state(id); now == queries {
+			return
+		}
+	}
+	s.t.Fatal("the process still bypasses its cache")
+}
+
 // writeConcurrently has a reader and two writers, one of them in the process, compete for each of
 // several rows. It calls fault when they are half done.
 func (s *shop) writeConcurrently(fault func()) {
@@ -265,15 +302,29 @@ var invalidationScenarios = map[string]func(*testing.T, *shop){
 	},
 	"outage": func(t *testing.T, s *shop) {
 		s.awaitCached("missed")
-		s.links[0].Refuse()
-		s.db.update("missed") // no event follows, as if the key had come and gone
-		wait.Eventually(t, "the process bypasses its cache", func() bool { return s.read("missed") == 1 })
-		want := s.db.update("missed")
-		if got := s.read("missed"); got != want {
-			t.Errorf("row = %d during the outage, want %d", got, want)
+		s.expectKept("kept", func() {
+			s.disconnect()
+			for range 20 { // the replay takes a while to reach the row
+				if _, err := s.other.Put(wait.Bounded(t), "rows.product.large", make([]byte, 200_000)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			s.writeElsewhere("missed")
+			if _, err := s.other.Delete(wait.Bounded(t), "rows.product.missed"); err != nil { // as if it had expired
+				t.Fatal(err)
+			}
+			s.reconnect("missed")
+		})
+	},
+	"lost invalidation": func(t *testing.T, s *shop) {
+		s.awaitCached("lost")
+		s.disconnect()
+		s.db.update("lost")
+		s.writeElsewhere("purged") // no node can replay this put, so any row may be affected
+		if _, err := s.other.Delete(wait.Bounded(t), "rows.product.purged", nats.Purge()); err != nil {
+			t.Fatal(err)
 		}
-		s.links[0].Allow()
-		s.awaitCached("missed")
+		s.reconnect("lost")
 	},
 	"more rows than fit": func(t *testing.T, s *shop) {
 		cached := 0
@@ -309,6 +360,16 @@ func TestCacheInvalidationRecipe(t *testing.T) {
 			s := startShop(t, l, c)
 			s.awaitEvents()
 			s.writeConcurrently(c[c.leader(t)].Kill)
+		})
+		t.Run("rolling restart", func(t *testing.T) {
+			c := startCluster(t, 3)
+			s := startShop(t, l, c)
+			s.expectKept("kept", func() {
+				for i := range c {
+					c[i].restart(t)
+					s.awaitEvents()
+				}
+			})
 		})
 	}, golang, python, javascript)
 }

@@ -6,9 +6,10 @@ import { Client } from "watchcast";
 const client = new Client("http://localhost:8080");
 const rows = await client.watch("rows.product.>", { staleEvents: true });
 const slots = new Map();
+let behind = false;
 
 async function product(id) {
-  if (rows.stale) return database.product(id); // invalidations may be missing
+  if (rows.stale || behind) return database.product(id); // invalidations may be missing
   const key = `rows.product.${id}`, slot = slots.get(key) ?? [];
   slots.delete(key);
   slots.set(key, slot); // now the most recently used
@@ -24,9 +25,10 @@ async function invalidate(id) {
 }
 
 async function follow() {
-  for await (const { key } of rows) {
+  for await (const { op, key } of rows) {
     if (key) slots.delete(key);
-    else slots.clear(); // stale, fresh or reset
+    else if (op === "reset") slots.clear(); // invalidations were lost
+    else behind = op === "stale"; // until fresh
   }
 }
 

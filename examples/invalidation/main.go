@@ -7,6 +7,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -23,32 +24,61 @@ const prefix = "rows.product."
 type slot = atomic.Pointer[string]
 
 type cache struct {
-	client *nats.Client
-	mu     sync.Mutex
-	slots  map[string]*slot // nil while invalidations may be missing
+	client  *nats.Client
+	current atomic.Bool // false while invalidations may be missing
+	mu      sync.Mutex
+	slots   map[string]*slot
 }
 
 func openCache(ctx context.Context, client *nats.Client) (*cache, error) {
-	w, err := client.Watch(ctx, prefix+">", nats.WatchOptions{})
+	c := &cache{client: client, slots: make(map[string]*slot)}
+	w, err := c.watch(ctx)
 	if err != nil {
 		return nil, err
 	}
-	c := &cache{client: client}
 	go func() {
-		for u := range w.Updates() {
-			switch u.Kind {
-			case nats.Changed:
-				c.drop(u.Event.Key)
-			case nats.Stale:
-				c.replace(nil)
-			case nats.Synced, nats.Fresh:
-				c.replace(make(map[string]*slot))
+		for {
+			if err == nil {
+				err = c.follow(w)
 			}
+			if ctx.Err() != nil || errors.Is(err, nats.ErrClientClosed) {
+				return
+			}
+			log.Print("the cache is off: ", err)
+			time.Sleep(time.Second)
+			w, err = c.watch(ctx)
 		}
-		c.replace(nil)
-		log.Print("the cache is off: ", w.Err())
 	}()
 	return c, nil
+}
+
+// watch follows every change from now on. The default watch can skip short-lived keys.
+func (c *cache) watch(ctx context.Context) (*nats.Watch, error) {
+	list, err := c.client.List(ctx, prefix+">")
+	if err != nil {
+		return nil, err
+	}
+	list.Close() // only its position is needed
+	return c.client.WatchFrom(ctx, prefix+">", list.Position(), nats.WatchOptions{})
+}
+
+// follow starts with an empty cache, and drops rows until the watch ends, as it does after a loss.
+func (c *cache) follow(w *nats.Watch) error {
+	c.clear()
+	defer c.current.Store(false)
+	var synced, stale bool
+	for u := range w.Updates() {
+		switch u.Kind {
+		case nats.Changed:
+			c.drop(u.Event.Key)
+		case nats.Synced:
+			synced = true
+		case nats.Stale, nats.Fresh:
+			stale = u.Kind == nats.Stale
+		}
+		c.current.Store(synced && !stale)
+	}
+	return w.Err()
 }
 
 func (c *cache) product(id string, query func(id string) (string, error)) (string, error) {
@@ -72,7 +102,7 @@ func (c *cache) invalidate(ctx context.Context, id string) error {
 func (c *cache) slot(key string) *slot {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.slots == nil {
+	if !c.current.Load() {
 		return new(slot)
 	}
 	if c.slots[key] == nil {
@@ -93,10 +123,10 @@ func (c *cache) drop(key string) {
 	delete(c.slots, key)
 }
 
-func (c *cache) replace(slots map[string]*slot) {
+func (c *cache) clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.slots = slots
+	clear(c.slots)
 }
 
 func main() {
