@@ -29,6 +29,8 @@ type Options struct {
 	Cluster func() string
 	// StoresForms reports whether the store accepts writes with forms. Default: it does not.
 	StoresForms func() bool
+	// StoresBlanks reports whether the store keeps the flag of a blank. Default: it does not.
+	StoresBlanks func() bool
 	// WithTTLs serves the stale lists that ask for TTLs. Default: the service's own store.
 	WithTTLs Store
 	// Logger gets problems that cannot be reported in a reply. Default: nothing is logged.
@@ -222,7 +224,7 @@ func (r *responder) answer(c caller, e protocol.Entry) {
 	if e.TTL > 0 {
 		header[protocol.HeaderTTL] = []string{shownTTL(e.TTL).String()}
 	}
-	protocol.SetForm(header, protocol.HeaderType, protocol.HeaderSpelling, e.Form)
+	protocol.ReadForm.Set(header, e.Form)
 	if errors.Is(r.sendWithClock(c, header, e.Value), nats.ErrMaxPayload) {
 		r.fail(c, &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the value is %d bytes, more than this NATS server accepts", len(e.Value))})
 	}
