@@ -42,7 +42,7 @@ func ExitCode(name string, err error, stderr io.Writer) int {
 		cli.PrintUsageError(stderr, name, err)
 		return cli.Usage
 	}
-	fmt.Fprintf(stderr, "%s: %s\n", name, err)
+	fmt.Fprintf(stderr, "%s: %s\n", name, cli.OneLine(err))
 	return cli.Failed
 }
 

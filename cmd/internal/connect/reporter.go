@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"sync"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/logging"
 	"github.com/watchcast/watchcast/nats"
@@ -33,11 +34,11 @@ type Reporter struct {
 // NewReporter returns a reporter that prefixes each line with the name of the command.
 func NewReporter(name string, w io.Writer) *Reporter { return &Reporter{name: name, Output: w} }
 
-// Printf prints one line.
+// Printf prints one line, with unprintable characters escaped.
 func (s *Reporter) Printf(format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	fmt.Fprintf(s.Output, s.name+": "+format+"\n", args...)
+	fmt.Fprintf(s.Output, "%s: %s\n", s.name, cli.JoinLines(fmt.Sprintf(format, args...)))
 	s.interrupted = true
 }
 

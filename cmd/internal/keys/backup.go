@@ -30,7 +30,7 @@ func (f *listFlags) fromBackup(ctx context.Context, name string, read ReadBackup
 			empty = false
 		}
 		if empty && connect.IsKey(f.Pattern) {
-			fmt.Fprintf(stderr, "%s: there is no key %q in %s\n", name, f.Pattern, *f.Backup)
+			fmt.Fprintf(stderr, "%s: there is no key %q in %s\n", name, f.Pattern, cli.Printable(*f.Backup))
 		}
 		return cli.OK
 	})
@@ -45,7 +45,7 @@ func (f *getFlags) fromBackup(ctx context.Context, name, key string, read ReadBa
 		for e := range keys {
 			return connect.ExitCode(name, f.print(stdout, key, nats.Entry{Value: e.Value, Revision: e.Revision, TTL: e.TTL, Form: e.Form}), stderr)
 		}
-		fmt.Fprintf(stderr, "%s: there is no key %q in %s\n", name, f.Key, *f.Backup)
+		fmt.Fprintf(stderr, "%s: there is no key %q in %s\n", name, f.Key, cli.Printable(*f.Backup))
 		return cli.NotFound
 	})
 }

@@ -44,7 +44,8 @@ func readTree(ctx context.Context, from, root string, raw []string) (*tree, erro
 		return nil, err
 	}
 	if len(t.entries) == 0 {
-		return nil, fmt.Errorf("%s contains no keys, so all keys under %s would be deleted; to do that, run: watchcast delete --all '%[2]s.>'", from, fanout.SubjectForm(root))
+		return nil, fmt.Errorf("%s contains no keys, so all keys under %s would be deleted; to do that, run: watchcast delete --all %s",
+			from, fanout.SubjectForm(root), cli.ShellOperand(fanout.SubjectForm(root)+".>"))
 	}
 	return t, nil
 }

@@ -3,12 +3,12 @@ package keys
 import (
 	"bytes"
 	"fmt"
-	"strconv"
 	"strings"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/aymanbagabas/go-udiff"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
 // unifiedDiff returns a unified diff without a header and with three lines of context, or "" if the
@@ -31,7 +31,7 @@ func unifiedDiff(before, after []byte) string {
 	const headerLines = 2
 	var out strings.Builder
 	for _, line := range strings.Split(strings.TrimSuffix(udiff.Unified("a", "b", old, changed), "\n"), "\n")[headerLines:] {
-		out.WriteString(escapeLine(line) + "\n")
+		out.WriteString(cli.Printable(line) + "\n")
 	}
 	return out.String()
 }
@@ -43,17 +43,4 @@ func terminate(text string) string {
 		return ""
 	}
 	return text + "\n"
-}
-
-// escape replaces unprintable characters other than tabs with Go escapes.
-func escapeLine(line string) string {
-	var b strings.Builder
-	for _, r := range line {
-		if r == '\t' || unicode.IsPrint(r) {
-			b.WriteRune(r)
-		} else {
-			b.WriteString(strings.Trim(strconv.QuoteRune(r), "'"))
-		}
-	}
-	return b.String()
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
@@ -68,7 +69,7 @@ func Export(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			return err
 		}
 		if f.To != "" {
-			fmt.Fprintf(stderr, "%s: wrote %s of revision %d to %s\n", name, count(len(entries), "key"), revision, f.To)
+			fmt.Fprintf(stderr, "%s: wrote %s of revision %d to %s\n", name, count(len(entries), "key"), revision, cli.Printable(f.To))
 		}
 		return nil
 	})

@@ -50,14 +50,14 @@ func check(name, text string, args []string, stdout, stderr io.Writer) int {
 		problems = append(problems, explain(err))
 	}
 	for _, line := range config.Warnings() {
-		fmt.Fprintln(stderr, name+": warning:", line)
+		fmt.Fprintln(stderr, name+": warning:", cli.Printable(line))
 	}
 	return printProblems(problems, name, stdout, stderr)
 }
 
 func printProblems(problems []string, name string, stdout, stderr io.Writer) int {
 	for _, line := range problems {
-		fmt.Fprintln(stderr, name+":", line)
+		fmt.Fprintln(stderr, name+":", cli.Printable(line))
 	}
 	if len(problems) > 0 {
 		return cli.Usage
