@@ -53,11 +53,11 @@ func TestCheckWithoutTemporaryDirectory(t *testing.T) {
 			t.Errorf("the copy is %s, want it in TMPDIR", got)
 		}
 		missing := "TMPDIR=" + dir + "/missing"
-		crashed := startScript(t, dir, url, "rm conf/k*;"+sync+`'test -e {} && echo conf/* $(stat -c %a conf/.watchcast-tmp-*) > seen; exec sleep 1000'`, missing)
+		crashed := startScript(t, dir, url, "rm conf/k*;"+sync+`'test -e {} && echo conf/* $(stat -c %a conf/.watchcast-*/checking/*) > seen; exec sleep 1000'`, missing)
 		wait.Eventually(t, "the check finds only a hidden, private copy", wrote(dir, "seen", "conf/* 700\n"))
 		crashed.Signal(syscall.SIGKILL)
 		mustRunScript(t, dir, url, sync+"'cd / && grep -rq 1 {}'", missing)
-		if left, _ := filepath.Glob(dir + "/conf/.watchcast-tmp-*"); len(left) > 0 {
+		if left, _ := filepath.Glob(dir + "/conf/.watchcast-*/checking"); len(left) > 0 {
 			t.Errorf("%s: the copies %v are left", target, left)
 		}
 	}

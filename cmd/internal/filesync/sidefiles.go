@@ -23,6 +23,7 @@ const (
 	undoFile     = "undo"     // the last good files, while unchecked ones are in place
 	rejectedMark = "rejected" // the digest of the last update that failed the check
 	writerLock   = "writer"   // locked by the running sync that writes the target; see claim
+	checkLock    = "checking" // a directory, locked while a private copy is checked; see lockTarget
 	savedCopy    = "saved"    // of a single file: its content before sync first replaced it
 )
 

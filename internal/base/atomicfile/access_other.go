@@ -15,5 +15,7 @@ func copyAccess(file *os.File, _ string, old fs.FileInfo) error { return file.Ch
 
 func lock(*os.File) bool { return false }
 
+func unlock(*os.File) {}
+
 // TryLock is not supported on this system.
 func TryLock(*os.File) error { return errors.ErrUnsupported }

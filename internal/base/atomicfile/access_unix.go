@@ -67,6 +67,9 @@ func lock(dir *os.File) bool {
 	}
 }
 
+// unlock fails only if there is no lock.
+func unlock(dir *os.File) { unix.Flock(int(dir.Fd()), unix.LOCK_UN) }
+
 // TryLock locks a file until it is closed. It returns [ErrLocked] if another process has locked it.
 func TryLock(file *os.File) error {
 	err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB)

@@ -54,6 +54,14 @@ func (d *Dir) Close() error {
 	return d.Root.Close()
 }
 
+// RunUnlocked releases the lock, calls f, and waits for the lock again. Other processes may change
+// the directory in the meantime, and remove its temporary files.
+func (d *Dir) RunUnlocked(f func() error) error {
+	unlock(d.self)
+	defer func() { d.locked = lock(d.self) }()
+	return f()
+}
+
 // Path returns the path of a file in the directory.
 func (d *Dir) Path(name string) string { return filepath.Join(d.Name(), name) }
 
