@@ -106,6 +106,7 @@ func TestMirrorIsCurrentSoon(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(m.Close)
+batches:
 	for i := range 20 {
 		want := fmt.Sprint(i)
 		revision, err := c.Batch(wait.Bounded(t), []nats.Operation{{Key: "app.a", Value: []byte(want)}, {Key: "other"}})
@@ -113,16 +114,15 @@ func TestMirrorIsCurrentSoon(t *testing.T) {
 			t.Fatal(err)
 		}
 		for changes := range m.Changes(wait.Bounded(t)) {
-			if v, _ := m.Get("app.a"); string(v) == want {
-				if s := m.State(); len(changes) == 0 || s.Revision() < revision {
-					t.Errorf("the state is at revision %d after %d changes; want %d", s.Revision(), len(changes), revision)
+			// The mirror may already be ahead of what the loop has received.
+			if len(changes) == 1 && string(changes[0].Value) == want {
+				if s := m.State(); s.Revision() < revision || string(s.Entry("app.a").Value) != want {
+					t.Errorf("the state is at revision %d with %v; want %d with %q", s.Revision(), s.Entry("app.a"), revision, want)
 				}
-				break
+				continue batches
 			}
 		}
-		if v, _ := m.Get("app.a"); string(v) != want {
-			t.Fatalf("the mirror has %q, want %q", v, want)
-		}
+		t.Fatalf("the mirror did not deliver %q", want)
 	}
 }
 
