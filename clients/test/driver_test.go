@@ -30,6 +30,7 @@ import (
 //	unchanged PATTERN REVISION KEY VALUE  a put on condition that the pattern is unchanged
 //	interrupt KEY VALUE  a put that is canceled at the signal SIGUSR2
 //	watch PATTERN [OPTIONS], event, revision, position, stale
+//	previous  the next event's previous value
 //	mirror PATTERN [OPTIONS], next, peek, wait REVISION [TIMEOUT], close  next waits for a change, and returns the state
 //	report PATTERN PREFIX NAME [OPTIONS]  a mirror that rejects "bad" and never returns from "hang"
 //	  the option identity of mirror and report is a file of age, or "keep" for the ciphertext

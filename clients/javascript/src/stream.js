@@ -20,7 +20,8 @@ export const late = "this process is too far behind the node";
 
 /**
  * @typedef {{op: "put" | "delete" | "expire", key: string, value?: string, base64?: string, revision: number, time?: string,
- *   type?: import("./values.js").Type, spelling?: string}} Change
+ *   type?: import("./values.js").Type, spelling?: string, blank?: boolean, prev_value?: string, prev_base64?: string,
+ *   prev_purged?: boolean}} Change
  */
 
 /**
@@ -137,9 +138,12 @@ export class Stream {
    * @param {import("./nodes.js").Nodes} nodes
    * @param {string[]} patterns
    */
-  constructor(nodes, patterns, { initial = true, position = "", everyChange = false, maxSilence = 5000, quiet = false } = {}) {
+  constructor(nodes, patterns, {
+    initial = true, position = "", everyChange = false, prev = false, maxSilence = 5000, quiet = false,
+  } = {}) {
     this.#nodes = nodes;
     this.#path = `/v1/watch?${new URLSearchParams(patterns.map(match => ["match", match]))}${initial ? "&initial=true" : ""}`;
+    if (prev) this.#path += "&prev=true";
     this.#initial = initial;
     this.#position = position;
     this.#everyChange = everyChange;

@@ -1,10 +1,11 @@
 export const arriving: "values are still arriving";
 export const late: "this process is too far behind the node";
 export class Stream {
-    constructor(nodes: import("./nodes.js").Nodes, patterns: string[], { initial, position, everyChange, maxSilence, quiet }?: {
+    constructor(nodes: import("./nodes.js").Nodes, patterns: string[], { initial, position, everyChange, prev, maxSilence, quiet, }?: {
         initial?: boolean | undefined;
         position?: string | undefined;
         everyChange?: boolean | undefined;
+        prev?: boolean | undefined;
         maxSilence?: number | undefined;
         quiet?: boolean | undefined;
     });
@@ -30,6 +31,10 @@ export type Change = {
     time?: string;
     type?: import("./values.js").Type;
     spelling?: string;
+    blank?: boolean;
+    prev_value?: string;
+    prev_base64?: string;
+    prev_purged?: boolean;
 };
 export type Update = {
     changes: Change[];

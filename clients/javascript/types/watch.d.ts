@@ -20,10 +20,14 @@ export type WatchEvent = {
     bytes?: Uint8Array | undefined;
     type?: import("./values.js").Type | undefined;
     revision: number;
+    prevValue?: string | undefined;
+    prevBytes?: Uint8Array | undefined;
+    prevPurged?: boolean | undefined;
 };
 export type WatchOptions = {
     initial?: boolean | undefined;
     after?: string | number | undefined;
     staleEvents?: boolean | undefined;
+    prev?: boolean | undefined;
     signal?: AbortSignal | undefined;
 };

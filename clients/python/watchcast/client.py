@@ -59,13 +59,15 @@ class Client(Store):
 
     def watch(
         self, match: str = ">", *, initial: bool = False, after: int | str | None = None, stale_events: bool = False,
+        prev: bool = False,
     ) -> Watch:
         """Returns an iterator over every change to the keys that match a pattern, from now on or after a position.
 
         With initial it yields the current values first, and again after each reset. With stale_events it also yields
-        stale when it loses contact with the cluster, and fresh when it has caught up.
+        stale when it loses contact with the cluster, and fresh when it has caught up. With prev, each change
+        includes the value that it replaces.
         """
-        feed = Feed(self._nodes, match, self._typed, initial=initial, after=after, stale_events=stale_events)
+        feed = Feed(self._nodes, match, self._typed, initial=initial, after=after, stale_events=stale_events, prev=prev)
         return Watch(feed, self._limits)
 
     def mirror(

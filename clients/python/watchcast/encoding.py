@@ -40,6 +40,13 @@ def key_of(line: dict[str, Any]) -> str:
     return unquote(key, errors="surrogateescape") if "%" in key else key
 
 
+def prev_bytes_of(line: dict[str, Any]) -> bytes | None:
+    """Returns the previous value in an event, or None if it has none."""
+    if "prev_base64" in line:
+        return base64.b64decode(line["prev_base64"])
+    return line["prev_value"].encode() if "prev_value" in line else None
+
+
 def bytes_of(line: dict[str, Any]) -> bytes | None:
     """Returns the value of a list entry or event, or None for a deletion."""
     if "base64" in line:

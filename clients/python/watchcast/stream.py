@@ -105,7 +105,7 @@ class Stream:
 
     def __init__(
         self, nodes: Nodes, patterns: list[str], closed: Signal, *, initial: bool = True, position: str = "",
-        every_change: bool = False, max_silence: float = 5.0, quiet: bool = False,
+        every_change: bool = False, prev: bool = False, max_silence: float = 5.0, quiet: bool = False,
     ) -> None:
         """Unless every_change is set, a stream that has fallen behind skips to the current values.
 
@@ -120,6 +120,7 @@ class Stream:
         self.replaying = False  # the node may still be sending changes that preceded the connection
         self._nodes, self._closed, self._initial, self._every_change = nodes, closed, initial, every_change
         self._path = "/v1/watch?" + urlencode({"match": patterns}, doseq=True) + ("&initial=true" if initial else "")
+        self._path += "&prev=true" if prev else ""
         self._max_silence = max_silence
         self._log = None if quiet else StreamLog(" ".join(patterns), closed)
         self._backoff = Backoff(FIRST_PAUSE)

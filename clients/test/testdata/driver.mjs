@@ -63,6 +63,10 @@ const commands = {
     watch = await client.watch(match, options);
   },
   event: async () => ({ ...(await watch.next()).value, bytes: undefined }),
+  async previous() {
+    const { op, prevValue, prevBytes, prevPurged } = (await watch.next()).value;
+    return { op, value: prevValue, hex: prevBytes && Buffer.from(prevBytes).toString("hex"), purged: prevPurged };
+  },
   revision: () => watch.revision,
   position: () => watch.position,
   stale: () => watch.stale,

@@ -129,6 +129,11 @@ class Driver:
         event = await following(self.events)
         return {"op": event.op, "key": event.key, "value": event.value, "revision": event.revision, "type": event.type}
 
+    async def previous(self) -> dict[str, Any]:
+        event = await following(self.events)
+        data = None if event.prev_data is None else event.prev_data.hex()
+        return {"op": event.op, "value": event.prev_value, "hex": data, "purged": event.prev_purged}
+
     def revision(self) -> Any:
         return self.events.revision
 

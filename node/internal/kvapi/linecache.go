@@ -39,6 +39,7 @@ type pieceID struct {
 	revision uint64
 	key      string
 	number   int
+	purged   bool // after a purge, the text with the previous value must not be sent again
 }
 
 const largeValue = 8 << 10 // larger values go to the smaller cache
@@ -46,12 +47,12 @@ const largeValue = 8 << 10 // larger values go to the smaller cache
 // nextPiece returns the next of the pieces of a change.
 func (c *lineCache) nextPiece(e *fanout.Event, p *pieces) []byte {
 	slots := c.recent[:]
-	if len(e.Value) > largeValue {
+	if p.size() > largeValue {
 		slots = c.long[:]
 	} else if e.BatchSize > protocol.MaxOperations {
 		slots = c.cacheOfBatch(e)
 	}
-	id := pieceID{e.Revision, e.Key, p.next}
+	id := pieceID{e.Revision, e.Key, p.next, p.prevPurged}
 	slot := &slots[((e.Revision+uint64(e.Batch))*uint64(p.count)+uint64(p.next))%uint64(len(slots))]
 	if known := slot.Load(); known != nil && known.id == id {
 		p.next, p.binary = p.next+1, known.binary
@@ -90,7 +91,7 @@ type wholeLine struct {
 	id    pieceID
 	users atomic.Int32
 	once  sync.Once
-	text  []byte // nil if the line exceeds both 1 MiB and twice the size of the value
+	text  []byte // nil if the line exceeds both 1 MiB and twice the size of the values
 }
 
 // maxWholeLines bounds what slow clients keep in memory, because a line that is in use is never
@@ -99,17 +100,17 @@ const maxWholeLines = 4
 
 // borrow returns the whole line of a change, which the caller must release. It returns nil if the
 // change must be sent in pieces.
-func (c *lineCache) borrow(e *fanout.Event) *wholeLine {
-	l := c.reserve(pieceID{revision: e.Revision, key: e.Key})
+func (c *lineCache) borrow(e *fanout.Event, p pieces) *wholeLine {
+	l := c.reserve(pieceID{revision: e.Revision, key: e.Key, purged: p.prevPurged})
 	if l == nil {
 		return nil
 	}
 	l.once.Do(func() {
 		parts, size := [][]byte{[]byte("data: ")}, 0
-		for p := lineOf(e).pieces(); p.left(); {
+		for p.left() {
 			piece := c.nextPiece(e, &p)
 			size += len(piece)
-			if size > max(2*len(e.Value), 1<<20) {
+			if size > max(2*p.size(), 1<<20) {
 				return
 			}
 			parts = append(parts, piece)

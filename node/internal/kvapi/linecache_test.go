@@ -151,7 +151,8 @@ func TestHeavilyEscapedLinesAreNotKept(t *testing.T) {
 	const size = 1 << 20
 	var c lineCache
 	borrow := func(revision uint64, b byte) *wholeLine {
-		return c.borrow(&fanout.Event{Op: fanout.Put, Key: "k", Revision: revision, Value: bytes.Repeat([]byte{b}, size)})
+		e := &fanout.Event{Op: fanout.Put, Key: "k", Revision: revision, Value: bytes.Repeat([]byte{b}, size)}
+		return c.borrow(e, lineOf(e).pieces())
 	}
 	for revision := range uint64(maxWholeLines) {
 		if l := borrow(revision, 0x01); l != nil {
