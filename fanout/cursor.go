@@ -207,9 +207,14 @@ func (c *Cursor) skip(revision uint64) bool {
 	if revision <= c.last {
 		return false
 	}
+	c.seek(revision)
+	return true
+}
+
+// seek makes the cursor continue above revision.
+func (c *Cursor) seek(revision uint64) {
 	c.last = revision
 	c.pos, c.lost = c.ring.search(revision)
-	return true
 }
 
 // atHead reports whether the cursor has read, or reported as lost, everything published.

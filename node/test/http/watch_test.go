@@ -126,6 +126,7 @@ func TestHTTPWatchFromCompactedRevision(t *testing.T) {
 func TestQuietHTTPWatchResumes(t *testing.T) {
 	t.Parallel()
 	c := clustertest.SingleWithHTTP(t)
+	clustertest.NoHistory(&c)
 	c.Ring = fanout.RingOptions{Slots: 16}
 	n := clustertest.StartReady(t, c)
 	id := fmt.Sprint(clustertest.Put(t, n, "a.seen", "1"))

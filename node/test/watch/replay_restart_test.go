@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -19,13 +20,16 @@ import (
 
 func eventsFile(n *node.Node) string { return clustertest.Inside(n).Dir.Events() }
 
-// overwriteBeforeSnapshot sets a.k to 1 and 2, which only the ring remembers. It returns the
-// position before them.
+// overwriteBeforeSnapshot sets a.k to 1 and 2, which only the ring remembers, because they have a
+// TTL. It returns the position before them.
 func overwriteBeforeSnapshot(t *testing.T, n *node.Node) (from uint64) {
 	t.Helper()
 	from = n.Revision()
-	clustertest.Put(t, n, "a.k", "1")
-	clustertest.Put(t, n, "a.k", "2")
+	for _, value := range []string{"1", "2"} {
+		if _, err := n.Put(wait.Bounded(t), "a.k", []byte(value), node.TTL(time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+	}
 	clustertest.TakeSnapshot(t, n)
 	return from
 }
