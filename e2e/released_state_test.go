@@ -27,13 +27,13 @@ func (m *machines) wantSameState(when string) {
 }
 
 // churn makes writes that evict and purge versions, given a history budget of 8 KiB, and one whose
-// rule changes with log format 7.
+// rule changes with log format 8.
 func (n node) churn() {
 	n.t.Helper()
 	for _, value := range []string{"good", "typo", "typo"} {
 		n.mustPut("app.k", value)
 	}
-	n.fillWithKeptTTLs()
+	fillForms(n, "")
 	for i := range 8 {
 		n.mustPut(fmt.Sprintf("junk.%d", i%2), strings.Repeat(fmt.Sprint(i), 2000))
 	}
