@@ -22,6 +22,9 @@ import (
 	"github.com/watchcast/watchcast/nats/lock"
 )
 
+// releasedFormat is the latest log format of the previous release.
+const releasedFormat = fsm.FormFormat
+
 // steadyLeader lets the chosen node stay the leader on a busy host.
 const steadyLeader = "--election-timeout=3s"
 
@@ -42,10 +45,9 @@ func (m *machines) format(i int) int {
 }
 
 // TestRollingUpgrade upgrades all but one node of the previous release, rolls them back, and then
-// upgrades all, after which the cluster reaches the latest log format. No write that a client makes
-// in the meantime is lost or applied twice, and both a subscriber of the release and a mirror of this
-// version show each of them. Clients of both versions keep their locks. A write with a type is
-// rejected until the last node is upgraded, and then also reaches the release's subscriber.
+// upgrades all. The cluster keeps the release's log format until then, and moves to the latest. No
+// write that a client makes in the meantime is lost or applied twice, and both a subscriber of the
+// release and a mirror of this version show each of them. Clients of both versions keep their locks.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	m, previous, current := newMachines(t), released(t, "node"), filepath.Join(bin, "node")
@@ -55,6 +57,7 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 	for i := range nodes {
 		m.awaitReady(i)
+		eventually(t, fmt.Sprintf("n%d has the release's format", i+1), func() bool { return m.format(i) == releasedFormat })
 	}
 	all := m.all()
 	mustMatch(t, "a key with a TTL", all.nats("req", "kv.put.lease", "x", "-H", "Kv-TTL:1h"), `Watch-Rev`)
@@ -74,21 +77,17 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 	defer ours.Release()
 	wantCounted := startCounter(t, client)
-	putTyped := func() error {
-		_, err := client.Put(t.Context(), "e2e.typed", []byte("8080"), nats.WithType(nats.TypeString))
-		return err
-	}
 	for _, round := range []struct {
 		program string
 		nodes   int
 	}{{current, 2}, {previous, 2}, {current, 3}} {
 		program := round.program
 		for i := range round.nodes {
-			if format := m.format(i); format >= fsm.LatestFormat {
-				t.Fatalf("n%d has format %d while a member runs the previous release", i+1, format)
+			if format := m.format(i); format != releasedFormat {
+				t.Fatalf("n%d has format %d while a member runs the previous release, want %d", i+1, format, releasedFormat)
 			}
-			if err := putTyped(); !errors.Is(err, &nats.Error{Code: nats.CodeOldMember}) && !errors.Is(err, &nats.Error{Code: nats.CodeBadRequest}) {
-				t.Fatalf("a put with a type returns %v while a member runs the previous release, want a rejection", err)
+			if _, err := client.Put(t.Context(), "e2e.typed", []byte("8080"), nats.WithType(nats.TypeString)); err != nil {
+				t.Errorf("a put with a type while a member runs the previous release: %v", err)
 			}
 			if code := nodes[i].stop(); code != 0 {
 				t.Errorf("n%d exits with code %d", i+1, code)
@@ -110,9 +109,6 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 	for i := range nodes {
 		eventually(t, fmt.Sprintf("n%d has the latest format", i+1), func() bool { return m.format(i) == fsm.LatestFormat })
-	}
-	if err := putTyped(); err != nil {
-		t.Errorf("a put with a type after the upgrade: %v", err)
 	}
 	w.goesOn(5)
 	wantCounted()

@@ -43,7 +43,7 @@ func TestMembersCommands(t *testing.T) {
 	third.AwaitReady()
 	awaitMembers(t, addr, `^ID +RAFT +ROLE +HEARD +LOG\nn1 +127\.0\.0\.1:\d+ +leader *\nn2 +127\.0\.0\.1:\d+ +voter +\d+(ms|s) ago +\d+\nn3 +127\.0\.0\.1:\d+ +non-voter +\S+ ago +\d+\n$`)
 	awaitMembers(t, third.HTTPAddr(), `(?m)^n1 .* leader *$\n^n2 .* voter +\S+ ago +\d+$\n^n3 .* non-voter +\S+ ago +\d+$`)
-	if _, said := clitest.MustRun(t, nil, cli.OK, "members", "--http", addr); said != "Voters: 2. Quorum: 2. Log format: 7.\n" {
+	if _, said := clitest.MustRun(t, nil, cli.OK, "members", "--http", addr); said != "Voters: 2. Quorum: 2. Log format: 8.\n" {
 		t.Errorf("node members: stderr %q, want 2 voters and a quorum of 2", said)
 	}
 

@@ -155,12 +155,10 @@ func decode[T any](e *fanout.Event) (T, bool) {
 	return read[T](e)
 }
 
-// read decodes a value according to its type. This module also builds with the library of 0.20,
-// whose events have neither types nor the method.
+// read decodes a value according to its type.
 func read[T any](e *fanout.Event) (value T, ok bool) {
-	typed, hasTypes := any(e).(interface{ Decode(target any) error })
-	ok = hasTypes && typed.Decode(&value) == nil
-	return value, ok
+	err := e.Decode(&value)
+	return value, err == nil
 }
 
 func unmarshal[T any](e *fanout.Event) (value T, ok bool) {

@@ -104,7 +104,7 @@ func TestRestartGetsItsTurnInAFullStore(t *testing.T) {
 // wobbly fakes the parts of node n1 of three that taking a turn needs.
 type wobbly struct {
 	down, lost, silent bool // n3 goes down when n1 has its turn; the first response to a write is lost; there are no metrics
-	old                bool // it runs a release before 0.20
+	old                bool // it runs a release before 0.21
 
 	mu     sync.Mutex
 	holder string // value of the key
@@ -126,9 +126,9 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path == "/metrics" && n.silent:
 		w.WriteHeader(http.StatusInternalServerError)
 	case r.URL.Path == "/metrics" && n.old:
-		io.WriteString(w, "watchcast_clients_throttled_seconds_total 0\n")
+		io.WriteString(w, "# HELP watchcast_users_differ 1 while another member has other users or rights.\n")
 	case r.URL.Path == "/metrics":
-		io.WriteString(w, releaseMetric+" 0\n")
+		io.WriteString(w, "# HELP "+releaseMetric+"\n")
 	case r.Method == http.MethodDelete:
 		n.holder = ""
 	case r.Method == http.MethodGet:

@@ -25,7 +25,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
-const upgradeRemedy = "stop all nodes and then upgrade them all, or upgrade them to 0.19 and then to 0.20 first"
+const upgradeRemedy = "stop all nodes and then upgrade them all, or upgrade them to 0.19"
 
 // supports makes a node lead in these log formats only. Zeros select this release's.
 func supports(oldest, latest int) func(*node.Config) {
