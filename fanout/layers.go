@@ -1,6 +1,8 @@
 package fanout
 
 import (
+	"iter"
+	"slices"
 	"strings"
 
 	"github.com/watchcast/watchcast/internal/kv/form"
@@ -35,10 +37,12 @@ func (l *layer) has(key string) bool {
 
 // merger turns the changes of stored keys into those of their names. Besides overriding a name, a
 // key takes what its form lacks from the one that it overrides, and may clear those under it.
+// A blank or {} can instead yield to the earlier layers.
 type merger struct {
 	layers   []layer
 	stored   []keytree.Tree[*Event] // for each layer, including the keys that are overridden
 	clearing map[layerName]bool     // the stored keys for which [clears] is true
+	empty    map[layerName]bool     // those after the first layer for which [isEmpty] is true
 	newest   uint64                 // the highest revision of any change
 }
 
@@ -48,28 +52,85 @@ type layerName struct {
 }
 
 func newMerger(layers []layer) *merger {
-	return &merger{layers: layers, stored: make([]keytree.Tree[*Event], len(layers)), clearing: make(map[layerName]bool)}
+	return &merger{
+		layers: layers, stored: make([]keytree.Tree[*Event], len(layers)),
+		clearing: make(map[layerName]bool), empty: make(map[layerName]bool),
+	}
 }
 
 // clears reports whether a stored key removes the keys that earlier layers have under it. Without
-// a type of its own, null or {} is only a placeholder, as it was before there were types.
-func clears(e *Event) bool {
-	return e.Op == Put && e.Type == form.JSON && typed.Plain.Read(e.Value, e.Type).IsPlaceholder()
+// a type of its own, null is only a placeholder, as it was before there were types.
+func clears(e *Event) bool { return e.Op == Put && e.IsNull(e.Value) && !e.Blank }
+
+// isEmpty reports whether a stored key is a blank, or {} with a type of its own.
+func isEmpty(e *Event) bool {
+	return e.Op == Put && e.Type == form.JSON && !clears(e) && typed.Plain.Read(e.Value, e.Type).IsPlaceholder()
+}
+
+// parents yields what precedes each dot of a name, with the number of that dot from the end.
+func parents(name string) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		for dot, rest := 1, name; ; dot++ {
+			end := strings.LastIndexByte(rest, '.')
+			if end < 0 || !yield(dot, rest[:end]) {
+				return
+			}
+			rest = rest[:end]
+		}
+	}
 }
 
 // isCleared reports whether a layer removes a name that an earlier one has with this spelling.
 func (m *merger) isCleared(layer int, name string, spelling form.Spelling) bool {
-	for dot := 1; len(m.clearing) > 0; dot++ {
-		end := strings.LastIndexByte(name, '.')
-		if end < 0 {
-			break
-		}
-		name = name[:end]
-		if m.clearing[layerName{layer, name}] && !spelling.IsInnerDot(dot) {
+	if len(m.clearing) == 0 {
+		return false
+	}
+	for dot, parent := range parents(name) {
+		if m.clearing[layerName{layer, parent}] && !spelling.IsInnerDot(dot) {
 			return true
 		}
 	}
 	return false
+}
+
+// yields reports whether the stored key e changes nothing: it is a blank over an earlier value, or
+// is empty and over an earlier map.
+func (m *merger) yields(at layerName, e *Event, overValue bool) bool {
+	return m.empty[at] && (e.Blank && overValue || m.hasMap(at))
+}
+
+// hasMap reports whether an earlier layer has a key inside a name that no layer up to this one removes.
+func (m *merger) hasMap(at layerName) bool {
+	for i, l := range m.layers[:at.layer] {
+		for key, e := range m.stored[i].All(l.prefix+at.name+".", "", 0) {
+			name := key[len(l.prefix):]
+			remains := !e.Spelling.IsInnerDot(strings.Count(name[len(at.name):], "."))
+			for later := i + 1; remains && later <= at.layer; later++ {
+				remains = !m.isCleared(later, name, e.Spelling)
+			}
+			if remains {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// emptyAbove returns the names above these that are empty in any layer, and so depend on them.
+func (m *merger) emptyAbove(names []string) (found []string) {
+	if len(m.empty) == 0 {
+		return nil
+	}
+	for _, name := range names {
+		for _, parent := range parents(name) {
+			for i := range m.layers {
+				if m.empty[layerName{i, parent}] {
+					found = append(found, parent)
+				}
+			}
+		}
+	}
+	return found
 }
 
 // under returns the names that the layers before this one have under a name. One may repeat.
@@ -94,8 +155,14 @@ func (m *merger) load(i int, keys *State, merged *keytree.Tree[*Event]) {
 		renamed := &block[0]
 		*renamed, block = *e, block[1:]
 		renamed.Key, renamed.layer = key[len(m.layers[i].prefix):], uint8(i)
+		if at := (layerName{i, renamed.Key}); i > 0 && isEmpty(e) {
+			m.empty[at] = true
+			if m.yields(at, e, merged.Get(at.name) != nil) {
+				continue
+			}
+		}
 		if overridden := merged.Set(renamed.Key, e.Revision, renamed); overridden != nil {
-			renamed.Form = e.Over(overridden.Form, e.Value)
+			renamed.Form = e.Over(overridden.PassedOn(overridden.Value), e.Value)
 		}
 		if !clears(e) {
 			continue
@@ -132,7 +199,14 @@ func (m *merger) apply(e *Event, w *MirrorWriter) (changed bool) {
 			delete(m.clearing, at)
 		}
 	}
-	for _, name := range names {
+	if i > 0 && isEmpty(e) {
+		m.empty[at] = true
+	} else {
+		delete(m.empty, at)
+	}
+	names = append(names, m.emptyAbove(names)...)
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
 		shown, next := w.entries.Get(name), m.resolve(name)
 		switch {
 		case shown == nil && next == nil:
@@ -160,9 +234,14 @@ func (m *merger) resolve(name string) *Event {
 		if top != nil && m.isCleared(i, name, inherited.Spelling) {
 			top, inherited = nil, form.Form{}
 		}
-		if e := m.stored[i].Get(m.layers[i].prefix + name); e != nil {
-			top, layer, inherited = e, i, e.Over(inherited, e.Value)
+		e := m.stored[i].Get(m.layers[i].prefix + name)
+		if e == nil || m.yields(layerName{i, name}, e, top != nil) {
+			continue
 		}
+		if top != nil {
+			inherited = inherited.PassedOn(top.Value)
+		}
+		top, layer, inherited = e, i, e.Over(inherited, e.Value)
 	}
 	if top == nil {
 		return nil

@@ -443,9 +443,9 @@ function lacksForms({ forms, cluster, revision }, state) {
  * @param {Snapshot} state
  */
 function encode(pattern, servers, { values, cluster, revision, isFormless, saved = Date.now() }) {
-  const keys = [...values].sort(([a], [b]) => (a < b ? -1 : 1)).map(([key, { stored, revision, type, spelling }]) => {
+  const keys = [...values].sort(([a], [b]) => (a < b ? -1 : 1)).map(([key, { stored, revision, type, blank, spelling }]) => {
     const value = typeof stored === "string" ? { value: stored } : { base64: toBase64(stored) };
-    return { key: subjectForm(key), ...value, revision, type, spelling };
+    return { key: subjectForm(key), ...value, revision, type, blank, spelling };
   });
   const time = new Date(saved).toISOString().slice(0, 19) + "Z";
   const forms = isFormless ? undefined : true;

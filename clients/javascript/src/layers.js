@@ -6,8 +6,9 @@ import { decode } from "./values.js";
 /** @typedef {import("./encoding.js").Stored} Stored */
 
 /**
- * The type of a value, and the spelling of its key, which lists the dots that are inside a name, from the end.
- * @typedef {{type?: import("./values.js").Type, spelling?: string}} Form
+ * The type of a value, and the spelling of its key, which lists the dots that are inside a name, from the end. A blank is
+ * a null that its file did not spell out.
+ * @typedef {{type?: import("./values.js").Type, spelling?: string, blank?: boolean}} Form
  */
 
 /** @typedef {{stored: Stored, revision: number, layer: number, checksum: number} & Form} Value */
@@ -18,14 +19,16 @@ import { decode } from "./values.js";
  */
 
 const maxLayers = 16;
-const empty = /^([ \t\r\n]*(null|\{[ \t\r\n]*\})[ \t\r\n]*)?$/; // null or {} of type json
+const nullText = /^([ \t\r\n]*null[ \t\r\n]*)?$/; // of type json
+const emptyMap = /^[ \t\r\n]*\{[ \t\r\n]*\}[ \t\r\n]*$/;
 const wildcards = new Map([["*", "[^.]+"], [">", ".+"]]); // as regular expressions
 
 /**
  * Translates between stored keys, which is all that a mirror keeps, and the names that the application sees.
  *
  * In a list of patterns, a name lacks its pattern's prefix, and the last layer with that name provides it. With a string,
- * the names are the stored keys. A null or {} of type json also removes what earlier layers have under it.
+ * the names are the stored keys. A null of type json also removes what earlier layers have under it. A blank changes
+ * nothing over an earlier value or map, and neither does {} over a map.
  */
 export class Layers {
   #merges;
@@ -67,7 +70,8 @@ export class Layers {
     for (let layer = 0; layer < this.#prefixes.length; layer++) {
       if (found && this.#removes(values, layer, name, found)) found = undefined;
       const value = this.#get(values, layer, name);
-      if (value) found = over(value, found);
+      if (!value || found && value.blank) continue;
+      if (!(layer > 0 && isEmpty(value) && this.#hasMap(values, layer, name))) found = over(value, found);
     }
     return found;
   }
@@ -119,7 +123,8 @@ export class Layers {
     const merged = new Map();
     const hasRemovals = [...values.values()].some(value => value.layer > 0 && isRemoval(value));
     for (const [key, value] of values) {
-      const name = this.nameOf(key, value), found = hasRemovals || merged.has(name) ? this.find(values, name) : value;
+      const name = this.nameOf(key, value), mayBeHidden = hasRemovals || merged.has(name) || isEmpty(value);
+      const found = mayBeHidden ? this.find(values, name) : value;
       if (found) merged.set(name, found);
     }
     return merged;
@@ -132,9 +137,10 @@ export class Layers {
    */
   affected(values, changes) {
     const mayRemove = this.#merges && [...changes].some(([key, value]) => isRemoval(value) || isRemoval(values.get(key)));
-    return [...changes, ...mayRemove ? values : []].flatMap(([key, value = values.get(key)]) => (
+    const names = [...changes, ...mayRemove ? values : []].flatMap(([key, value = values.get(key)]) => (
       value ? this.nameOf(key, value) : []
     ));
+    return this.#merges ? [...new Set(names.concat(names.flatMap(parentsOf)))] : names; // a blank or {} depends on its keys
   }
 
   /**
@@ -169,10 +175,24 @@ export class Layers {
    * @param {string} name
    * @param {Form} form
    */
-  #removes(values, layer, name, { spelling = "" }) {
-    for (let dot = 1; name.includes("."); dot++) {
-      name = name.slice(0, name.lastIndexOf("."));
-      if (isRemoval(this.#get(values, layer, name)) && !spelling.split(",").includes(String(dot))) return true;
+  #removes(values, layer, name, form) {
+    return parentsOf(name).some((parent, i) => isRemoval(this.#get(values, layer, parent)) && !isInnerDot(form, i + 1));
+  }
+
+  /**
+   * Reports whether an earlier layer has a key inside a name that no layer up to this one removes.
+   * @param {Map<string, Value>} values
+   * @param {number} layer
+   * @param {string} name
+   */
+  #hasMap(values, layer, name) {
+    const starts = this.#prefixes.map(prefix => `${prefix}${name}.`);
+    for (const [key, value] of values) {
+      if (value.layer >= layer || !key.startsWith(starts[value.layer])) continue;
+      const inner = this.nameOf(key, value);
+      let remains = !isInnerDot(value, parentsOf(inner).indexOf(name) + 1);
+      for (let later = value.layer + 1; remains && later <= layer; later++) remains = !this.#removes(values, later, inner, value);
+      if (remains) return true;
     }
     return false;
   }
@@ -184,8 +204,8 @@ export class Layers {
  * @param {Form} form
  * @returns {Value}
  */
-export function withForm(value, { type, spelling }) {
-  return type || spelling ? { ...value, type, spelling } : value;
+export function withForm(value, { type, spelling, blank }) {
+  return type || spelling ? { ...value, type, spelling, blank: blank === true || undefined } : value;
 }
 
 /**
@@ -194,7 +214,7 @@ export function withForm(value, { type, spelling }) {
  * @param {Value | undefined} b
  */
 export function sameContent(a, b) {
-  return same(a?.stored, b?.stored) && a?.type === b?.type && a?.spelling === b?.spelling;
+  return same(a?.stored, b?.stored) && a?.type === b?.type && a?.spelling === b?.spelling && a?.blank === b?.blank;
 }
 
 /**
@@ -205,12 +225,44 @@ export function sameContent(a, b) {
 function over(value, below) {
   if (!below?.type && !below?.spelling) return value;
   const isQuoted = /^".*"$/s.test(decode(value.stored, false));
-  return withForm(value, { type: value.type ?? (isQuoted ? undefined : below.type), spelling: value.spelling ?? below.spelling });
+  const type = value.type ?? (isQuoted || isNull(below) ? undefined : below.type);
+  return withForm(value, { type, spelling: value.spelling ?? below.spelling, blank: value.blank });
+}
+
+/** @param {Value | undefined} value */
+function isNull(value) {
+  return value?.type === "json" && nullText.test(decode(value.stored, false));
 }
 
 /** @param {Value | undefined} value */
 function isRemoval(value) {
-  return value?.type === "json" && empty.test(decode(value.stored, false));
+  return isNull(value) && !value?.blank;
+}
+
+/**
+ * Reports whether a value is a blank, or {} of type json.
+ * @param {Value} value
+ */
+function isEmpty(value) {
+  return value.blank || value.type === "json" && emptyMap.test(decode(value.stored, false));
+}
+
+/**
+ * @param {Form} form
+ * @param {number} dot
+ */
+function isInnerDot({ spelling = "" }, dot) {
+  return spelling.split(",").includes(String(dot));
+}
+
+/**
+ * Returns what precedes each dot of a name, from the last.
+ * @param {string} name
+ */
+function parentsOf(name) {
+  const parents = [];
+  while (name.includes(".")) parents.push(name = name.slice(0, name.lastIndexOf(".")));
+  return parents;
 }
 
 /** @param {string[]} patterns */

@@ -13,6 +13,7 @@ const strict = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
 // JSON.stringify turns most other built-in objects, such as a Map or a Blob, into {}.
 const plainKinds = ["Null", "Object", "Array", "Number", "String", "Boolean"];
 
+const capitalBooleans = ["True", "TRUE", "False", "FALSE"];
 const jsonNumber = /^-?(0|[1-9]\d*)(\.\d+)?([eE][-+]?\d+)?$/;
 const decimal = /^[-+]?((0|[1-9]\d*)(\.\d*)?|\.\d+)([eE][-+]?\d+)?$/;
 const radix = /^0(x[\da-fA-F]+|o[0-7]+)$/;
@@ -28,7 +29,7 @@ export function decode(stored, typed, type) {
   try {
     if (typed && type !== "string") {
       const text = typeof stored === "string" ? stored : strict.decode(stored);
-      if (type === "bare") return parseBare(text);
+      if (type === "bare" || type === "json" && capitalBooleans.includes(text)) return parseBare(text);
       return type === "json" && text === "" ? null : JSON.parse(text);
     }
   } catch { /* a string */ }
@@ -75,7 +76,7 @@ export function needsType({ stored, type }) {
  * @param {string} text
  */
 function parseBare(text) {
-  if (["True", "TRUE", "False", "FALSE"].includes(text)) return text.startsWith("T");
+  if (capitalBooleans.includes(text)) return text.startsWith("T");
   if (radix.test(text) && BigInt(text) < 2 ** 64) return Number(text);
   if (jsonNumber.test(text)) return String(Number(text)) === text ? Number(text) : text;
   if (decimal.test(text)) return Number(text); // such as +1 or .5

@@ -1,4 +1,4 @@
-export function withForm(value: Value, { type, spelling }: Form): Value;
+export function withForm(value: Value, { type, spelling, blank }: Form): Value;
 export function sameContent(a: Value | undefined, b: Value | undefined): boolean;
 export class Layers {
     constructor(match: string | readonly string[]);
@@ -19,6 +19,7 @@ export type Stored = import("./encoding.js").Stored;
 export type Form = {
     type?: import("./values.js").Type;
     spelling?: string;
+    blank?: boolean;
 };
 export type Value = {
     stored: Stored;

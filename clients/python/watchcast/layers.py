@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections import ChainMap
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import combinations, takewhile
 from typing import Any, NamedTuple, cast
 from urllib.parse import unquote
@@ -17,7 +18,8 @@ from .values import Type, decode
 MAX_LAYERS = 16
 WILDCARDS = {"*": "[^.]+", ">": ".+"}  # as regular expressions
 
-_EMPTY = re.compile(rb"([ \t\r\n]*(null|\{[ \t\r\n]*\})[ \t\r\n]*)?")  # null or {} of type json
+_NULL = re.compile(rb"([ \t\r\n]*null[ \t\r\n]*)?")  # of type json
+_EMPTY_MAP = re.compile(rb"[ \t\r\n]*\{[ \t\r\n]*\}[ \t\r\n]*")
 
 
 class Form(NamedTuple):
@@ -25,11 +27,14 @@ class Form(NamedTuple):
 
     type: Type | None = None
     spelling: str | None = None
+    blank: bool = False
+    """The value is a null that its file did not spell out."""
 
 
 NO_FORM = Form()
 
 Content = tuple[bytes, Form]
+SortedKeys = Callable[[], list[str]]  # sorts only when called, which few lookups need
 
 
 @dataclass
@@ -52,8 +57,8 @@ class Stored:
         if not below or below.form == NO_FORM:
             return self
         is_quoted = len(self.data) >= 2 and self.data[:1] == self.data[-1:] == b'"'
-        kind = self.form.type or (None if is_quoted else below.form.type)
-        return self.with_form(Form(kind, self.form.spelling or below.form.spelling))
+        kind = self.form.type or (None if is_quoted or _is_null(below) else below.form.type)
+        return self.with_form(Form(kind, self.form.spelling or below.form.spelling, self.form.blank))
 
 
 @dataclass
@@ -66,7 +71,7 @@ class _Formed(Stored):
 
 def form_of(line: dict[str, Any]) -> Form:
     """Returns the form of a list entry or event."""
-    return _shared_form(line.get("type"), line.get("spelling"))
+    return _shared_form(line.get("type"), line.get("spelling"), line.get("blank") is True)
 
 
 _shared_form = lru_cache(Form)
@@ -86,7 +91,8 @@ class Layers:
     """Translates between stored keys, which is all that a mirror keeps, and the names that the application sees.
 
     In a list of patterns, a name lacks its pattern's prefix, and the last layer with that name provides it. With a
-    string, the names are the stored keys. A null or {} of type json also removes what earlier layers have under it.
+    string, the names are the stored keys. A null of type json also removes what earlier layers have under it. A blank
+    changes nothing over an earlier value or map, and neither does {} over a map.
     """
 
     def __init__(self, match: str | Sequence[str]) -> None:
@@ -107,15 +113,18 @@ class Layers:
             raise ValueError(f"the key {subject} does not match {self}")
         return found.lastindex - 1
 
-    def find(self, values: Mapping[str, Stored | None], name: object) -> Stored | None:
-        """Returns the value of a name."""
+    def find(self, values: Mapping[str, Stored | None], name: object, keys: SortedKeys | None = None) -> Stored | None:
+        """Returns the value of a name. Many calls can share keys, which must include all those of values."""
         if not isinstance(name, str):
             return None
         found = None
         for layer in range(len(self._prefixes)):
             if found and self._removes(values, layer, name, found.form):
                 found = None
-            if stored := self._get(values, layer, name):
+            stored = self._get(values, layer, name)
+            if not stored or found and stored.form.blank:
+                continue
+            if not (layer and _is_empty(stored) and self._has_map(values, layer, name, keys() if keys else sorted(values))):
                 found = stored.over(found)
         return found
 
@@ -144,8 +153,9 @@ class Layers:
         for key, stored in by_layer:
             name = self._name(key, stored)
             merged[name] = stored.over(merged[name]) if name in merged else stored
-        if any(stored.layer and _is_removal(stored) for stored in values.values()):
-            return {name: found for name in merged if (found := self.find(values, name))}
+        if any(stored.layer and (_is_null(stored) or _is_empty(stored)) for stored in values.values()):
+            keys = cache(lambda: sorted(values))
+            return {name: found for name in merged if (found := self.find(values, name, keys))}
         return merged
 
     def decode(self, values: Mapping[str, Stored], typed: bool) -> dict[str, Any]:
@@ -166,7 +176,9 @@ class Layers:
         names = {self._name(key, new or old[key]) for key, new in changed.items()}
         if any(_is_removal(new) or _is_removal(old.get(key)) for key, new in changed.items()):
             names.update(self._name(key, stored) for key, stored in old.items())
-        return {name for name in names if content(self.find(old, name)) != content(self.find(after, name))}
+        names.update({parent for name in names for parent in _parents(name)})  # a blank or {} depends on its keys
+        keys = cache(lambda: sorted(after))
+        return {name for name in names if content(self.find(old, name, keys)) != content(self.find(after, name, keys))}
 
     def _name(self, key: str, stored: Stored) -> str:
         return key[len(self._prefixes[stored.layer]):]
@@ -177,10 +189,21 @@ class Layers:
 
     def _removes(self, values: Mapping[str, Stored | None], layer: int, name: str, form: Form) -> bool:
         """Reports whether a layer removes a name that an earlier one has with this form."""
-        for dot in range(1, name.count(".") + 1):
-            name = name.rpartition(".")[0]
-            if _is_removal(self._get(values, layer, name)) and str(dot) not in (form.spelling or "").split(","):
+        for dot, parent in enumerate(_parents(name), 1):
+            if _is_removal(self._get(values, layer, parent)) and not _is_inner_dot(form, dot):
                 return True
+        return False
+
+    def _has_map(self, values: Mapping[str, Stored | None], layer: int, name: str, keys: list[str]) -> bool:
+        """Reports whether an earlier layer has a key inside a name that no layer up to this one removes."""
+        for earlier, prefix in enumerate(self._prefixes[:layer]):
+            for i in range(bisect_left(keys, prefix + name + "."), bisect_left(keys, prefix + name + "/")):  # / follows .
+                inner = keys[i][len(prefix):]
+                stored = self._get(values, earlier, inner)
+                if not stored or _is_inner_dot(stored.form, inner.count(".", len(name))):
+                    continue
+                if not any(self._removes(values, later, inner, stored.form) for later in range(earlier + 1, layer + 1)):
+                    return True
         return False
 
 
@@ -189,8 +212,28 @@ def content(stored: Stored | None) -> Content | None:
     return (stored.data, stored.form) if stored else None
 
 
+def _is_null(stored: Stored) -> bool:
+    return stored.form.type == "json" and bool(_NULL.fullmatch(stored.data))
+
+
 def _is_removal(stored: Stored | None) -> bool:
-    return stored is not None and stored.form.type == "json" and bool(_EMPTY.fullmatch(stored.data))
+    return stored is not None and _is_null(stored) and not stored.form.blank
+
+
+def _is_empty(stored: Stored) -> bool:
+    """Reports whether a value is a blank, or {} of type json."""
+    return stored.form.blank or stored.form.type == "json" and bool(_EMPTY_MAP.fullmatch(stored.data))
+
+
+def _is_inner_dot(form: Form, dot: int) -> bool:
+    return str(dot) in (form.spelling or "").split(",")
+
+
+def _parents(name: str) -> Iterator[str]:
+    """Yields what precedes each dot of a name, from the last."""
+    while "." in name:
+        name = name.rpartition(".")[0]
+        yield name
 
 
 def _check(patterns: list[str]) -> None:

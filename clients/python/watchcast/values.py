@@ -38,7 +38,9 @@ def decode(data: bytes, typed: bool, kind: str | None) -> Any:
             text = data.decode()
             if kind == "bare":
                 return _parse_bare(text)
-            return None if kind == "json" and not text else _parse_json(text)
+            if kind == "json" and (not text or text in _BOOLEANS):
+                return _BOOLEANS.get(text)
+            return _parse_json(text)
     return data.decode(errors="surrogateescape")
 
 

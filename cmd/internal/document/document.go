@@ -40,6 +40,7 @@ type Node struct {
 	Line     int32  // 0 if unknown
 	Kind     Kind
 	Plain    bool // an unquoted YAML scalar, whose type depends on the parser
+	Blank    bool // a YAML null that is not spelled out
 	// Bare and BareName are set for YAML text that is not in double quotes, so its quotes and
 	// backslashes are not escaped.
 	Bare, BareName bool

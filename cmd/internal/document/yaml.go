@@ -139,7 +139,7 @@ func yamlScalar(y *yaml.Node, flow bool) (Node, error) {
 	n := Node{Line: int32(y.Line), Kind: kind, Text: y.Value, Plain: y.Style == 0, Bare: isBare(y)}
 	switch {
 	case kind == Null:
-		n.Text = ""
+		n.Text, n.Blank = "", n.Plain && y.Value == ""
 	case kind == Binary:
 		raw, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(y.Value), ""))
 		if err != nil {

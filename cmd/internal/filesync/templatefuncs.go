@@ -26,7 +26,6 @@ import (
 // so that it can be piped.
 var textFunctions = template.FuncMap{
 	"env":          os.Getenv,
-	"default":      orDefault,
 	"split":        split,
 	"join":         join,
 	"sortByNumber": sortByNumber,

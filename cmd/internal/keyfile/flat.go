@@ -16,7 +16,8 @@ type Variable struct {
 }
 
 // Variables returns the entries as environment variables, or as properties if that is the format. If
-// two have the same name, the later layer wins. Within a layer, the error is a [*SameNameError].
+// two have the same name, the later layer wins, unless it has a blank. Within a layer, the error is
+// a [*SameNameError].
 func (c Codec) Variables(entries []Entry) ([]Variable, error) {
 	all, top := make([]Variable, len(entries)), make(map[string]int, len(entries))
 	for i, e := range entries {
@@ -26,7 +27,7 @@ func (c Codec) Variables(entries []Entry) ([]Variable, error) {
 		}
 		e.Value = c.Rule().Text(e.Value, e.Type)
 		all[i] = Variable{name, e}
-		if other, taken := top[name]; !taken || e.Layer > entries[other].Layer {
+		if other, taken := top[name]; !taken || e.overrides(entries[other]) {
 			top[name] = i
 		}
 	}
@@ -39,6 +40,13 @@ func (c Codec) Variables(entries []Entry) ([]Variable, error) {
 		}
 	}
 	return winners, nil
+}
+
+func (e Entry) overrides(other Entry) bool {
+	if e.Blank != other.Blank {
+		return other.Blank
+	}
+	return e.Layer > other.Layer
 }
 
 // renamedPath is the variable of a key such as app.path, which is rarely meant as the search path.

@@ -20,6 +20,13 @@ func hasQuotedAction(text string) bool {
 	return slices.ContainsFunc(templateAction.FindAllString(text, -1), func(action string) bool { return strings.ContainsAny(action, `"\`) })
 }
 
+// avoidsEscapes reports whether a value is written without double quotes, whose escapes would break
+// its template code for a program that expands the file before parsing it. [checkQuoting] accepts
+// <% only in double quotes.
+func avoidsEscapes(text string) bool {
+	return strings.ContainsAny(text, `"\`) && templateAction.MatchString(text) && !strings.HasPrefix(text, "{{") && !strings.Contains(text, "<%")
+}
+
 // checkQuoting rejects a YAML name or scalar whose meaning depends on how it is quoted. Keys do not
 // record that, and [Codec.Encode] would write it in double quotes. Text that already has the form
 // that Encode writes is accepted, so every export can be imported.
@@ -30,8 +37,7 @@ func checkQuoting(key string, n document.Node) error {
 	)
 	switch {
 	case n.BareName && (strings.Contains(n.Name, "<%") || hasQuotedAction(n.Name)),
-		n.Bare && n.Kind == document.String && strings.Contains(n.Text, "<%") && !blockYAML(n.Text),
-		n.Plain && hasQuotedAction(n.Text):
+		n.Bare && n.Kind == document.String && strings.Contains(n.Text, "<%") && !blockYAML(n.Text):
 		return document.Errorf(n.Line, template, fanout.SubjectForm(key))
 	case n.BareName && rubySymbol.MatchString(n.Name), n.Plain && rubySymbol.MatchString(n.Text):
 		return document.Errorf(n.Line, symbol, fanout.SubjectForm(key))

@@ -95,14 +95,15 @@ func mapScalars(n document.Node, f func(document.Node) document.Node) document.N
 // the format allows that.
 func (c Codec) valueNode(e Entry) document.Node {
 	v, text := c.Rule().Read(e.Value, e.Type), borrowString(e.Value)
-	if v.Bare && isAmbiguous(text) && (c.Format == YAML || v.Kind == typed.String) {
+	keepsCase := c.Exact && v.Kind == typed.Bool // so that an export of False needs no wrapper
+	if (v.Bare || keepsCase) && isAmbiguous(text) && (c.Format == YAML || v.Kind == typed.String) {
 		return document.Node{Kind: document.String, Text: text, Plain: true}
 	}
 	switch v.Kind {
 	case typed.String:
 		return stringNode("", borrowString(v.Data))
 	case typed.Null:
-		return document.Node{}
+		return document.Node{Blank: e.Blank}
 	case typed.Number:
 		return document.Node{Kind: document.Number, Text: borrowString(bytes.TrimSpace(v.Data))}
 	case typed.Bool:

@@ -22,6 +22,10 @@ const (
 	ttlName    = "$ttl"
 )
 
+// blankType is the type of a blank in a wrapper. Only YAML has a notation for it, and a null would
+// remove the keys of earlier layers.
+const blankType = "blank"
+
 // wrap returns the node to write for an entry: its value, or a wrapper.
 func (c Codec) wrap(e Entry) document.Node {
 	value := c.valueNode(e)
@@ -33,6 +37,8 @@ func (c Codec) wrap(e Entry) document.Node {
 		return document.Node{Kind: document.Binary, Text: borrowString(e.Value)}
 	case !utf8.Valid(e.Value):
 		members = []document.Node{stringNode(base64Name, base64.StdEncoding.EncodeToString(e.Value))}
+	case exact && value.Blank && (c.Format != YAML || e.TTL != 0):
+		members = []document.Node{stringNode(valueName, ""), stringNode(typeName, blankType)}
 	case exact && !c.reproduces(value, e.Value):
 		members = []document.Node{stringNode(valueName, borrowString(e.Value)), stringNode(typeName, cmp.Or(e.Type, form.None).String())}
 	case e.TTL != 0, exact && isBranch(value):
@@ -80,6 +86,8 @@ func isWrapper(n document.Node) bool {
 	case has(base64Name):
 		raw, err := base64.StdEncoding.DecodeString(n.Member(base64Name).Text)
 		return hasOnly(n, base64Name, ttlName) && (hasTTL || err == nil && !utf8.Valid(raw))
+	case n.Member(typeName).Text == blankType:
+		return hasOnly(n, valueName, typeName, ttlName) && value.Kind == document.String && value.Text == ""
 	case has(typeName):
 		f, err := form.Parse(n.Member(typeName).Text, "")
 		return hasOnly(n, valueName, typeName, ttlName) && value.Kind == document.String && err == nil && f.Type > form.String
@@ -99,7 +107,11 @@ func unwrap(e *Entry, wrapper document.Node) error {
 			e.Value, err = base64.StdEncoding.DecodeString(m.Text)
 			e.Type, ok = form.String, m.Kind < document.Map
 		case typeName:
-			err = e.Type.UnmarshalText([]byte(m.Text))
+			if e.Blank = m.Text == blankType; e.Blank {
+				e.Type = form.JSON
+			} else {
+				err = e.Type.UnmarshalText([]byte(m.Text))
+			}
 		case ttlName:
 			e.TTL, ok = protocol.ParseTTL(m.Text)
 		}

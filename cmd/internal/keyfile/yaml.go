@@ -24,6 +24,8 @@ func appendYAML(data []byte, n document.Node, indent string) []byte {
 			data = append(data, yamlName(child.Name, indent)+":"...)
 		}
 		switch {
+		case child.Blank:
+			data = append(data, '\n')
 		case inline(child, inner):
 			data = append(appendYAMLValue(append(data, ' '), child, inner), '\n')
 		case n.Kind == document.List: // the first line of the item follows the dash
@@ -47,12 +49,15 @@ func yamlName(name, indent string) string {
 
 // appendYAMLValue appends an inline value. indent starts each line of a multi-line string.
 func appendYAMLValue(data []byte, n document.Node, indent string) []byte {
+	unescaped := n.Kind == document.String && avoidsEscapes(n.Text) && !strings.ContainsFunc(n.Text, needsEscape)
 	switch {
 	case n.Kind == document.Binary:
 		return base64.StdEncoding.AppendEncode(append(data, "!!binary "...), []byte(n.Text))
-	case n.Kind == document.String && plainYAML(n.Text):
+	case n.Kind == document.String && plainYAML(n.Text), unescaped && !needsQuotes.MatchString(n.Text):
 		return append(data, n.Text...)
-	case n.Kind == document.String && blockYAML(n.Text):
+	case unescaped && !strings.ContainsAny(n.Text, "'\n"):
+		return append(data, "'"+n.Text+"'"...)
+	case n.Kind == document.String && blockYAML(n.Text), unescaped && !needsBlockHints.MatchString(n.Text):
 		body, newline := strings.CutSuffix(n.Text, "\n")
 		data = append(data, '|')
 		if !newline {
@@ -97,7 +102,16 @@ func plainYAML(text string) bool {
 var (
 	plainWord       = regexp.MustCompile(`^[A-Za-z/][A-Za-z0-9_./@+-]*$`)
 	otherThanString = regexp.MustCompile(`(?i)^(true|false|yes|no|on|off|y|n|null|inf|nan)$`)
+	// needsQuotes matches the text that YAML's syntax does not allow as a plain scalar in a block.
+	needsQuotes = regexp.MustCompile("^([ ?:,\\[\\]{}#&*!|>'\"%@`]|- )|: | #|[: ]$|[\t\n]")
+	// needsBlockHints matches the text that starts with whitespace, or whose last line has nothing else.
+	needsBlockHints = regexp.MustCompile(`^\s|\n[ \t]*\n$|\n[ \t]+$`)
 )
+
+// needsEscape reports whether YAML can represent r only in double quotes.
+func needsEscape(r rune) bool {
+	return r == unicode.ReplacementChar || r != '\t' && r != '\n' && !unicode.IsPrint(r)
+}
 
 // blockYAML reports whether text can be written as a block scalar, which is easier to read than
 // escapes.
@@ -106,7 +120,6 @@ func blockYAML(text string) bool {
 	if !strings.Contains(text, "\n") || strings.IndexByte(" \t\n", text[0]) >= 0 {
 		return false
 	}
-	needsEscape := func(r rune) bool { return r == unicode.ReplacementChar || r != '\t' && !unicode.IsPrint(r) }
 	for line := range strings.SplitSeq(body, "\n") {
 		if strings.TrimSpace(line) == "" || strings.ContainsFunc(line, needsEscape) {
 			return false

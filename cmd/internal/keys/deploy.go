@@ -291,7 +291,7 @@ func (d *deployment) change(plan *Differences) rollout.Change {
 // printAdvice prints the commands that may follow a successful deploy.
 func (d *deployment) printAdvice(ctx context.Context) {
 	d.printUndo(ctx, nil)
-	d.importer.printPurgeHint(d.reporter, d.written.sealedKeys()...)
+	d.importer.printPurgeHints(ctx, d.client, d.reporter, d.written.Changes...)
 }
 
 func (d *deployment) printUndo(ctx context.Context, failure error) {

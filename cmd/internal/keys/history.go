@@ -157,11 +157,19 @@ func messageLine(message string) string {
 }
 
 // typeSuffix returns what follows a key or a change that has a type.
-func typeSuffix(t form.Type) string {
-	if t == 0 {
+func typeSuffix(f form.Form) string {
+	if f.Type == 0 {
 		return ""
 	}
-	return fmt.Sprintf(" (%v)", t)
+	return " (" + typeName(f) + ")"
+}
+
+// typeName returns the type of a value for people, who see a blank as a type of its own.
+func typeName(f form.Form) string {
+	if f.Blank {
+		return "blank"
+	}
+	return cmp.Or(f.Type, form.None).String()
 }
 
 func authorName(name string) string {
@@ -177,7 +185,7 @@ func printVersionDiffs(out io.Writer, versions []nats.Version) {
 		if v.Author.Verified {
 			role = "verified author"
 		}
-		fmt.Fprintf(out, "revision %d, %s, %s%s, %s: %s\n", v.Revision, v.Time.Format(time.RFC3339), v.Kind, typeSuffix(v.Type), role, authorName(v.Author.Name))
+		fmt.Fprintf(out, "revision %d, %s, %s%s, %s: %s\n", v.Revision, v.Time.Format(time.RFC3339), v.Kind, typeSuffix(v.Form), role, authorName(v.Author.Name))
 		fmt.Fprint(out, messageLine(v.Author.Message), diffOf(versions, i))
 	}
 }

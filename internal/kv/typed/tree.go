@@ -27,7 +27,8 @@ type Member struct {
 //   - A key's spelling divides it into names. A key without one joins the longest name that the
 //     spelling of a sibling has established, and otherwise each dot starts a level.
 //   - Keys under null or {} replace it.
-//   - A value replaces the map of an earlier layer, and a map replaces its value.
+//   - A value replaces the map of an earlier layer, and a map replaces its value. A blank and {}
+//     replace no map.
 //   - If a key is still both a value and a map, the keys under it get flat names beside it.
 func (r Rule) Tree(entries []Entry) []Member {
 	items := make([]item, len(entries))
@@ -67,6 +68,9 @@ type item struct {
 
 // overrides reports whether it wins over another item that has the same names.
 func (it *item) overrides(other *item) bool {
+	if it.Blank != other.Blank {
+		return other.Blank
+	}
 	if it.Layer != other.Layer {
 		return it.Layer > other.Layer
 	}
@@ -153,7 +157,7 @@ func (r Rule) settle(b *branch) {
 		return
 	}
 	v, layer := r.Read(b.own.Value, b.own.Type), b.own.Layer
-	if !v.IsPlaceholder() || b.own.Type == form.JSON {
+	if !v.IsPlaceholder() || b.own.IsNull(b.own.Value) && !b.own.Blank {
 		b.under = slices.DeleteFunc(slices.Clone(b.under), func(it item) bool { return it.Layer < layer })
 	}
 	// Later keys only add to a map that is stored in one key.

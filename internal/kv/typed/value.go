@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"regexp"
 	"strconv"
-	"strings"
 	"unicode/utf8"
 
 	"github.com/watchcast/watchcast/internal/base/jsonerr"
@@ -47,6 +46,8 @@ func (r Rule) Read(stored []byte, t form.Type) Value {
 	case r == Strings, t == form.String, IsSealed(stored):
 	case t == form.JSON && len(stored) == 0:
 		return Value{Kind: Null, Data: []byte("null")}
+	case t == form.JSON && isCapitalBool(stored): // as a put over a boolean may spell it
+		return Value{Kind: Bool, Data: bytes.ToLower(stored)}
 	case t == form.JSON, t == 0 && r == Typed:
 		return readJSON(stored)
 	case t == form.Bare:
@@ -121,11 +122,10 @@ var (
 // readLiteral reads the booleans and numbers of YAML and TOML that JSON spells differently, such as
 // True, 0x1F, +1 and .5.
 func readLiteral(stored []byte) (v Value, ok bool) {
-	text := string(stored)
-	switch text {
-	case "True", "TRUE", "False", "FALSE":
-		return Value{Kind: Bool, Data: []byte(strings.ToLower(text))}, true
+	if isCapitalBool(stored) {
+		return Value{Kind: Bool, Data: bytes.ToLower(stored)}, true
 	}
+	text := string(stored)
 	if radixLiteral.MatchString(text) {
 		n, err := strconv.ParseUint(text, 0, 64)
 		return Value{Kind: Number, Data: strconv.AppendUint(nil, n, 10)}, err == nil
@@ -140,6 +140,14 @@ func readLiteral(stored []byte) (v Value, ok bool) {
 		number += point + cmp.Or(fraction, "0")
 	}
 	return Value{Kind: Number, Data: []byte(number + exponent)}, whole+fraction != ""
+}
+
+func isCapitalBool(stored []byte) bool {
+	switch string(stored) {
+	case "True", "TRUE", "False", "FALSE":
+		return true
+	}
+	return false
 }
 
 // IsJSON reports whether a value is valid JSON.

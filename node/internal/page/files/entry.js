@@ -9,7 +9,7 @@ import { current, edited, fill, lock, reset, settle } from "./editor.js";
 import { address, path, place, plain, subjectForm } from "./names.js";
 import { allRights, rightsFor } from "./rights.js";
 import { refresh } from "./tree.js";
-import { formOf, replacing } from "./types.js";
+import { formOf, isNull, replacing } from "./types.js";
 import { chooseVersion } from "./versions.js";
 import { write } from "./write.js";
 
@@ -257,7 +257,9 @@ const mayReplaceSealed = (key, bytes) => sure("Replace this sealed value?", plai
   (forms.sealed.fits(bytes) ? "" : " will hold clear text, which stays in logs and backups. To keep it sealed, use watchcast put --seal."), "Replace");
 
 // chosenType returns the type in the page. Like any edit, it lets a key keep the type json with a value that is not JSON.
-function chosenType(bytes) {
+// A new value does not keep that of a null, as in any other put.
+function chosenType(bytes, seen) {
+  if (isNull(seen) && !same(seen.bytes, bytes) && $("type").value === seen.type) $("type").value = "";
   const type = $("type").value;
   if (type === "json" && entry.type !== "json" && bytes.length && !forms.sealed.fits(bytes)) {
     try { JSON.parse(textOf(bytes) ?? ""); } catch { throw new Error("The value is not JSON. Correct it, or choose the type string."); }
@@ -271,8 +273,8 @@ async function put() {
   const known = key === entry.key;
   const seen = known ? theirs ?? entry : none, { revision: at, bytes: old } = seen;
   try {
-    const bytes = current(), text = $("value").value, type = chosenType(bytes);
-    const fields = { ...toJSON(bytes), ...replacing({ ...seen, type }, seen) };
+    const bytes = current(), text = $("value").value, type = chosenType(bytes, seen);
+    const fields = { ...toJSON(bytes), ...replacing({ ...seen, type, blank: seen.blank && type === "json" && !bytes.length }, seen) };
     if (forms.sealed.fits(old) && !same(old, bytes) && !await here(mayReplaceSealed(key, bytes))) return;
     const operation = Promise.all([ttl(), at || checkNotSealed(key)]).then(([ttl]) => ({ op: "put", key, if_rev: at, ttl, ...fields }));
     const revision = await change(operation, at && $("ttl").value === entry.ttlText ? keepingTTL : undefined);
