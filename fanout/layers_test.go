@@ -112,8 +112,6 @@ func TestLaterLayerOverridesWithoutARequest(t *testing.T) {
 	})
 }
 
-// TestLayersHoldChangesBehindAnIncompleteBatch: the mirror asks for the rest, is stale if that takes
-// long, and does not wait for the layers to stand still.
 // TestLayersInheritFormsAndClearMaps checks each step in a running mirror, in a loop over its
 // changes, and in a mirror that loads the same keys.
 func TestLayersInheritFormsAndClearMaps(t *testing.T) {
@@ -155,15 +153,31 @@ func TestLayersInheritFormsAndClearMaps(t *testing.T) {
 			{"a.x.port=1;json", "x=;json;plain x.org=1;;1"},
 			{"c.x.host=q", "x=;json;plain x.host=q x.org=1;;1"},
 			{"c.x={};json", "x={};json;plain x.host=q x.org=1;;1"},
-			{"b.x", "x={};json;plain x.host=q x.org=1;;1"},
-			{"c.x", "x=7;string;plain x.host=q;string x.org=1;;1 x.port=1;json"},
+			{"b.x", "x=7;string;plain x.host=q;string x.org=1;;1 x.port=1;json"}, // {} changes no map
+			{"c.x.host", "x=7;string;plain x.host=p;string x.org=1;;1 x.port=1;json"},
+			{"a.x.port", "x=7;string;plain x.host=p;string x.org=1;;1"},
+			{"a.x.host", "x={};json;plain x.org=1;;1"}, // but replaces a value
+			{"a.x.org", "x={};json;plain"},
+			{"c.x=;blank", "x=7;string;plain"},
+			{"b.x=;blank", "x=7;string;plain"},
+			{"c.x=8", "x=8;string;plain"},
+			{"a.x", "x=8"}, // a blank passes on no type
+			{"b.x=null;json", "x=8"},
+			{"c.x", "x=null;json"},
+			{"b.x=;blank", "x=;json"},
+			{"a.x.db.ssl=1", "x.db.ssl=1"},
+			{"c.x.db=;blank", "x.db.ssl=1"},
+			{"b.x=;json", "x=;json x.db=;json"},
+			{"b.x", "x.db.ssl=1"},
+			{"a.x.db.ssl", "x.db=;json"},
 		} {
 			parts, revision := strings.Split(step[0]+";;", ";"), uint64(2+i)
 			e := eventOf(parts[0], revision, 0)
 			var err error
-			if e.Form, err = form.Parse(parts[1], parts[2]); err != nil {
+			if e.Form, err = form.Parse(strings.Replace(parts[1], "blank", "json", 1), parts[2]); err != nil {
 				t.Fatal(err)
 			}
+			e.Blank = parts[1] == "blank"
 			record(stored, slices.Values([]*fanout.Event{e}))
 			l.commit(e.Key[:1], "", revision, 0, e)
 			loaded, err := hooks.MirrorLayers(t.Context(), []string{"a.>", "b.>", "c.>"}, func(ctx context.Context, pattern string) (*fanout.Mirror, error) {
@@ -208,6 +222,8 @@ func TestDecodeLetsTheLaterLayerWin(t *testing.T) {
 	}
 }
 
+// TestLayersHoldChangesBehindAnIncompleteBatch: the mirror asks for the rest, is stale if that takes
+// long, and does not wait for the layers to stand still.
 func TestLayersHoldChangesBehindAnIncompleteBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLayered(t)

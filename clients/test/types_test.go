@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -77,8 +78,8 @@ var readingRule = []struct {
 	{"string", nil, []string{"8080", "", "null", `"a"`, "[1]", "True"}},
 	{
 		"json",
-		map[string]any{"8080": 8080.0, "": nil, "null": nil, `"a"`: "a", " 1e3\n": 1000.0, `[false]`: []any{false}},
-		[]string{"db1", "True", " ", "NaN", "watchcast-sealed:YWdl"},
+		map[string]any{"8080": 8080.0, "": nil, "null": nil, `"a"`: "a", " 1e3\n": 1000.0, `[false]`: []any{false}, "True": true, "FALSE": false},
+		[]string{"db1", "off", "no", "tRUE", " ", "NaN", "watchcast-sealed:YWdl"},
 	},
 	{"", map[string]any{"8080": 8080.0, "1.10": 1.1, `"8080"`: "8080", "false": false}, []string{"", "007", "0x1F", "True"}},
 	{
@@ -162,14 +163,21 @@ var layerSteps = []struct {
 	{"b.zip", "", "type=json", readings{"zip": {nil, "json"}}},
 	{"c.zip.x.y", "5", "", readings{"zip": {nil, "json"}, "zip.x.y": {5.0, ""}}}, // a removed key passes on no type
 	{"c.zip.x.y", "delete", "", readings{"zip": {nil, "json"}}},
-	{"b.zip", "", "type=none", readings{"zip": {nil, "json"}, "zip.x.y": {"4", "string"}}}, // an inherited type removes nothing
-	{"b.zip", "{ }", "type=json", readings{"zip": {map[string]any{}, "json"}}},
-	{"a.zip.x.y", "4", "spelling=2", readings{"zip": {map[string]any{}, "json"}, "zip.x.y": {"4", "string"}}}, // under the name zip.x
-	{"a.zip.x.y", "4", "spelling=1", readings{"zip": {map[string]any{}, "json"}}},
-	{"b.zip", "delete", "", readings{"zip": {1.0, "json"}, "zip.x.y": {"4", "string"}}},
+	{"b.zip", "", "type=none", readings{"zip": {nil, "json"}, "zip.x.y": {"4", "string"}}},    // an inherited type removes nothing
+	{"b.zip", "{ }", "type=json", readings{"zip": {1.0, "json"}, "zip.x.y": {"4", "string"}}}, // {} changes no map
+	{"a.zip.x.y", "delete", "", readings{"zip": {map[string]any{}, "json"}}},
+	{"a.zip.x.y", "4", "type=string&spelling=2", readings{"zip": {map[string]any{}, "json"}, "zip.x.y": {"4", "string"}}}, // under the name zip.x
+	{"b.zip", "", "type=json", readings{"zip": {nil, "json"}, "zip.x.y": {"4", "string"}}},
+	{"c.zip", "2", "", readings{"zip": {2.0, ""}, "zip.x.y": {"4", "string"}}}, // a null passes on no type
+	{"b.zip", "", "type=json&blank", readings{"zip": {2.0, "json"}, "zip.x.y": {"4", "string"}}},
+	{"c.zip", "delete", "", readings{"zip": {1.0, "json"}, "zip.x.y": {"4", "string"}}}, // a blank changes no value
+	{"a.zip", "delete", "", readings{"zip": {nil, "json"}, "zip.x.y": {"4", "string"}}},
+	{"a.zip.x.y", "5", "spelling=1", readings{"zip.x.y": {"5", "string"}}}, // and no map
+	{"b.zip", "null", "type=json", readings{"zip": {nil, "json"}}},
+	{"b.zip", "", "type=json&blank", readings{"zip.x.y": {"5", "string"}}},
 }
 
-// TestLayersMergeForms: an override takes the type below it, a json null or {} removes the earlier
+// TestLayersMergeForms: an override takes the type below it, a json null removes the earlier
 // keys under it, and a change of the form alone reaches apply and changes.
 func TestLayersMergeForms(t *testing.T) {
 	eachOf(t, func(t *testing.T, l language) {
@@ -199,6 +207,30 @@ func TestLayersMergeForms(t *testing.T) {
 			plain.awaitReadings(step.want)
 			before = step.want
 		}
+	}, golang, python, javascript)
+}
+
+// TestCacheKeepsBlanks: or an outage would turn them into nulls, which remove keys.
+func TestCacheKeepsBlanks(t *testing.T) {
+	eachOf(t, func(t *testing.T, l language) {
+		s := newService(t, l)
+		at, want := s.newSite(nil), readings{"db.ssl": {"require", "string"}}
+		putForm(t, at.Node, "a.db.ssl", "require", "type=string")
+		putForm(t, at.Node, "b.db", "", "type=json&blank")
+		open := func(how string) *driver {
+			d := startTyped(t, l, at.url)
+			d.do("report", []string{"a.>", "b.>"}, "status", "", options{"cache": s.path})
+			d.wantReadings(how, result[readings](d, "readings"), want)
+			return d
+		}
+		first := open("a mirror")
+		wait.Eventually(t, "the file holds the blank", func() bool {
+			file, _ := os.ReadFile(s.path)
+			return strings.Contains(string(file), `"blank":true`)
+		})
+		first.stop()
+		at.Refuse()
+		open("the cache file")
 	}, golang, python, javascript)
 }
 

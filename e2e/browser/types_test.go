@@ -64,6 +64,29 @@ func TestEditKeepsOrSetsTheType(t *testing.T) {
 	awaitType(t, ctx, "")
 }
 
+// TestEditOfABlankSetsNoType: and reverting the edit brings back the blank.
+func TestEditOfABlankSetsNoType(t *testing.T) {
+	n, ctx := open(t)
+	c, blank := clientOf(t, n), form.Form{Type: form.JSON, Blank: true}
+	importInParts(t, n, []nats.Operation{{Key: "shop.tag", Form: blank}})
+	opens(t, ctx, "shop.tag", "")
+	awaitType(t, ctx, "json")
+	next := n.Revision() + 1
+	fill(t, ctx, "#value", "1.20")
+	do(t, ctx, click("#put"))
+	answers(t, ctx, fmt.Sprintf("Saved at revision %d.", next))
+	wantForm(t, c, "shop.tag", "1.20", form.Form{})
+
+	visit(t, ctx, "#history/shop.>")
+	awaitText(t, ctx, "#timeline article:first-child", "type: blank → none")
+	do(t, ctx, click("#timeline article:first-child .undo"))
+	awaitText(t, ctx, "#plan-note", "This changes 1 key.")
+	next = n.Revision() + 1
+	do(t, ctx, click("#plan-apply"))
+	awaitText(t, ctx, "#timeline article:first-child b", fmt.Sprint("Revision ", next))
+	wantForm(t, c, "shop.tag", "", blank)
+}
+
 // TestOverwriteKeepsTheirType: unless the user has chosen one.
 func TestOverwriteKeepsTheirType(t *testing.T) {
 	n, ctx := open(t)

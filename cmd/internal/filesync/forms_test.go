@@ -22,19 +22,25 @@ func TestTemplateFalse(t *testing.T) {
 		text string
 		form.Type
 	}{
-		"off": {"false", form.JSON}, "untyped": {"false", 0}, "bare": {"False", form.Bare}, "string": {"false", form.String},
-		"on": {"true", form.JSON}, "zero": {"0", form.JSON}, "zip": {"10115", form.String}, "names": {`{"false":"no"}`, form.JSON},
+		"off": {"false", form.JSON}, "untyped": {"false", 0}, "bare": {"False", form.Bare}, "edited": {"False", form.JSON}, "no": {"no", form.JSON},
+		"string": {"false", form.String},
+		"on":     {"true", form.JSON}, "zero": {"0", form.JSON}, "zip": {"10115", form.String}, "names": {`{"false":"no"}`, form.JSON},
 	} {
 		puts = append(puts, &fanout.Event{Op: fanout.Put, Key: "app." + key, Value: []byte(v.text), Revision: 1, Form: form.Form{Type: v.Type}})
 	}
 	const falseKeys = `{{ range keys "*" }}{{ if .Value }}{{ else }}{{ .Name }} {{ end }}{{ end }}`
+	const defaults = `{{ if key "x" "false" }}a{{ end }}{{ if key "x" "False" }}b{{ end }}{{ if "" | default "false" }}c{{ end }}` +
+		`{{ with key "x" "off" }}{{ . }}{{ end }} {{ key "x" "false" }}`
 	for _, c := range []struct {
 		rule       typed.Rule
 		text, want string
 	}{
-		{typed.Plain, falseKeys, "bare off untyped "},
+		{typed.Plain, falseKeys, "bare edited off untyped "},
 		{typed.Strings, falseKeys, ""},
-		{typed.Typed, falseKeys, "bare off untyped "},
+		{typed.Plain, defaults, "off false"},
+		{typed.Typed, defaults, "off false"},
+		{typed.Strings, defaults, "abcoff false"},
+		{typed.Typed, falseKeys, "bare edited off untyped "},
 		{typed.Typed, `{{ json (key "zip") }} {{ json (key "bare") }}`, `"10115" false`},
 		{typed.Plain, `{{ with key "off" }}a{{ else with key "zip" }}{{ . }}{{ end }}`, "10115"},
 		{typed.Plain, `{{ not (key "off") }} {{ key "off" | not }} {{ not (key "string") }}`, "true true false"},

@@ -15,10 +15,11 @@ func entriesOf(t *testing.T, text string) (entries []Entry) {
 		for field := range strings.FieldsSeq(keys) {
 			parts := strings.Split(field+";;", ";")
 			key, value, _ := strings.Cut(parts[0], "=")
-			f, err := form.Parse(parts[1], parts[2])
+			f, err := form.Parse(strings.Replace(parts[1], "blank", "json", 1), parts[2])
 			if err != nil {
 				t.Fatal(err)
 			}
+			f.Blank = parts[1] == "blank"
 			entries = append(entries, Entry{key, []byte(value), f, layer})
 		}
 	}

@@ -23,7 +23,7 @@ func TestRead(t *testing.T) {
 		}, []string{"", "db1", "1.10", "1.0", "01234", "1e3", "1e999", "-0", "12345678901234567890", "80\n", "True", "[1", "\"\xff\""}},
 		{Typed, 0, map[string]meaning{"1.10": {Number, "1.10"}, "80\n": {Number, "80"}, `"80"`: {String, "80"}}, []string{"", "01234", "True"}},
 		{Typed, form.String, nil, []string{"", "80", "null", `"80"`, "[]"}},
-		{Plain, form.JSON, map[string]meaning{"": {Null, "null"}, "1.10": {Number, "1.10"}, `"a"`: {String, "a"}}, []string{"many", SealedPrefix + "AA"}},
+		{Plain, form.JSON, map[string]meaning{"": {Null, "null"}, "1.10": {Number, "1.10"}, `"a"`: {String, "a"}, "False": {Bool, "false"}}, []string{"many", "off", "no", SealedPrefix + "AA"}},
 		{Typed, form.Bare, map[string]meaning{
 			"True": {Bool, "true"}, "0x1F": {Number, "31"}, "0o17": {Number, "15"}, "+1": {Number, "1"}, "-.5": {Number, "-0.5"},
 			"5.": {Number, "5.0"}, "+1.5e+3": {Number, "1.5e+3"}, "80": {Number, "80"},

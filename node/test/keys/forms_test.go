@@ -16,6 +16,8 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
+var blank = form.Form{Type: form.JSON, Blank: true}
+
 // TestFormsReachEveryReader: the keys fill several chunks and bundles, and only some have a form.
 func TestFormsReachEveryReader(t *testing.T) {
 	t.Parallel()
@@ -28,13 +30,17 @@ func TestFormsReachEveryReader(t *testing.T) {
 	}
 	defer live.Close()
 
-	forms := []form.Form{{Type: form.String, Spelling: form.InnerDot(form.MaxDot)}, {}, {}, {Type: form.JSON}, {Spelling: form.Variable}}
+	forms := []form.Form{{Type: form.String, Spelling: form.InnerDot(form.MaxDot)}, {}, {}, {Type: form.JSON}, {Spelling: form.Variable}, blank}
 	want := map[string]form.Form{}
 	var puts []nats.Operation
 	for i := range 1000 {
 		key := fmt.Sprintf("app.%03d", i)
 		want[key] = forms[i%len(forms)]
-		puts = append(puts, nats.Operation{Key: key, Value: make([]byte, 200), Form: want[key]})
+		put := nats.Operation{Key: key, Form: want[key]}
+		if !put.Blank {
+			put.Value = make([]byte, 250)
+		}
+		puts = append(puts, put)
 	}
 	revision, err := c.Batch(ctx, puts)
 	if err != nil {
@@ -156,6 +162,51 @@ func TestTypeAndMessageThroughEveryInterface(t *testing.T) {
 			t.Errorf("after a purge, the history is %+v, %v; want the current value and a marker", versions, err)
 		}
 	}
+}
+
+// TestBlankThroughEveryInterface: each can write and read a blank, and a put over it has no type.
+func TestBlankThroughEveryInterface(t *testing.T) {
+	t.Parallel()
+	_, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
+	url, ctx := others[0].HTTPURL(), wait.Bounded(t)
+	conn := clustertest.Connect(t, others[0].NATSURL())
+	c := clustertest.ClientOn(t, conn)
+	overNATS := func(value string, header natsgo.Header) error {
+		reply, err := conn.RequestMsgWithContext(ctx, &natsgo.Msg{Subject: "kv.put.tag", Data: []byte(value), Header: header})
+		if err != nil {
+			return err
+		}
+		return protocol.AnswerError(reply)
+	}
+	overHTTP := func(method, path, body string) error {
+		if r := clustertest.Do(t, method, url+path, body); r.Code != 200 {
+			return &nats.Error{Code: nats.Code(r.Code), Description: r.Body}
+		}
+		return nil
+	}
+	want := func(err error, f form.Form) {
+		t.Helper()
+		e, getErr := c.Get(ctx, "tag")
+		versions, historyErr := c.History(ctx, "tag")
+		if err := errors.Join(err, getErr, historyErr); err != nil || e.Form != f || versions[0].Form != f {
+			t.Fatalf("the key is %+v with the history %+v, %v; want the form %+v", e, versions, err, f)
+		}
+		if r := clustertest.Do(t, "GET", url+"/v1/kv/tag", ""); (r.Head.Get("Watch-Blank") == "true") != f.Blank {
+			t.Errorf("a get returns %+v, want the form %+v", r, f)
+		}
+		if r := clustertest.Do(t, "GET", url+"/v1/kv?match=tag", ""); strings.Contains(r.Body, `"blank":true`) != f.Blank {
+			t.Errorf("a list returns %+v, want the form %+v", r, f)
+		}
+	}
+	want(overNATS("", natsgo.Header{"Kv-Type": {"json"}, "Kv-Blank": {"true"}}), blank)
+	want(overHTTP("PUT", "/v1/kv/tag", "1.20"), form.Form{})
+	want(overHTTP("PUT", "/v1/kv/tag?type=json&blank", ""), blank)
+	want(overNATS("", natsgo.Header{"Kv-Type": {"json"}}), form.Form{Type: form.JSON})
+	want(overHTTP("POST", "/v1/batch", `[{"op":"put","key":"tag","blank":true,"value":"","type":"json"}]`), blank)
+	want(overNATS("1.20", nil), form.Form{})
+
+	clustertest.WantCode(t, "a blank with a value", overHTTP("PUT", "/v1/kv/tag?type=json&blank", "1"), nats.CodeBadRequest)
+	clustertest.WantCode(t, "a blank without a type", overNATS("", natsgo.Header{"Kv-Blank": {"true"}}), nats.CodeBadRequest)
 }
 
 func TestEventHasPlainTextAndAType(t *testing.T) {

@@ -1,0 +1,63 @@
+package fsm
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/watchcast/watchcast/internal/kv/form"
+)
+
+func putBlank(key string) Command {
+	c := put(key, "").as(form.JSON, form.Plain)
+	c.Blank = true
+	return c
+}
+
+func withFormat7(t *testing.T) *machine {
+	m := newMachine(t, 64)
+	m.must(t, Command{Op: CommandInit, Cluster: testCluster, Format: FormFormat})
+	return m
+}
+
+// TestNullPassesOnNoType: logs of format 7 replay under their own rule.
+func TestNullPassesOnNoType(t *testing.T) {
+	m := withFormat7(t)
+	check := func(null Command, want form.Type) {
+		t.Helper()
+		m.must(t, null, put("tag", "1.20"))
+		if e, _ := m.Get("tag"); e.Form() != (form.Form{Type: want, Spelling: form.Plain}) {
+			t.Errorf("in format %d, a put over %+v has the form %+v, want the type %q", m.Format(), null, e.Form(), want)
+		}
+	}
+	check(put("tag", "").as(form.JSON, form.Plain), form.JSON)
+	m.must(t, Command{Op: CommandUpgrade, Format: ResumeFormat})
+	check(put("tag", "").as(form.JSON, form.Plain), 0)
+	check(put("tag", "null\n").as(form.JSON, form.Plain), 0)
+	check(putBlank("tag"), 0)
+	check(put("tag", "null").as(form.String, form.Plain), form.String)
+}
+
+func TestBackupKeepsBlanks(t *testing.T) {
+	m, blank := withHistory(t, 5, 1<<20), putBlank("db")
+	m.must(t, blank, put("db", "").as(form.JSON, 0), batchOf(blank))
+	versions, err := m.reloaded(t).History("db")
+	if err != nil || len(versions) != 3 || !versions[0].Blank || versions[1].Blank || !versions[2].Blank {
+		t.Errorf("the history is %+v, %v; want a blank, a null and a blank", versions, err)
+	}
+}
+
+// TestBlankIsANullBeforeFormat8: a member of 0.21 would stop at an entry with the flag.
+func TestBlankIsANullBeforeFormat8(t *testing.T) {
+	m := withFormat7(t)
+	for _, c := range []Command{putBlank("db"), batchOf(putBlank("db"))} {
+		fitted := c
+		fitted.FitForms(m.Format())
+		m.must(t, fitted)
+		if e, _ := m.Get("db"); e.Form() != (form.Form{Type: form.JSON, Spelling: form.Plain}) {
+			t.Errorf("the key has the form %+v, want that of a null", e.Form())
+		}
+		if err := m.do(c).Err; !errors.Is(err, ErrOldFormat) {
+			t.Errorf("the original command returned %v, want ErrOldFormat", err)
+		}
+	}
+}
