@@ -65,10 +65,11 @@ type PanicError struct {
 func (e *PanicError) Error() string { return fmt.Sprintf("panic: %v", e.Value) }
 
 // CompactedError is returned for [FromRevision] if the ring has evicted events that the watch
-// needs. Read the current state and watch from its revision, or use [WithInitial].
+// needs, and a node's history lacks them too. Read the current state and watch from its revision,
+// or use [WithInitial].
 type CompactedError struct {
 	Revision uint64 // the requested revision
-	Oldest   uint64 // the lowest revision that a watch can start from
+	Oldest   uint64 // the lowest revision that the ring can start any watch from
 }
 
 // Error returns the requested revision and the oldest available one.

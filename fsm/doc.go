@@ -48,7 +48,7 @@
 // With [HistoryLimits] set, the store keeps the replaced values of keys without a TTL, and who
 // changed them. See [FSM.History] and [FSM.GetAt]. Versions are part of the state, so they are in
 // snapshots and backups. What is kept depends on the format, so all replicas change their rules at
-// the same log entry.
+// the same log entry. [FSM.Replay] and resumed watchers use them for events that the ring lacks.
 //
 // # Failure
 //
