@@ -36,19 +36,14 @@ var (
 
 // Set sets the headers for the fields of f that are not zero.
 func (names FormHeaders) Set(h map[string][]string, f form.Form) {
-	SetForm(h, names.typ, names.spelling, f)
-	if f.Blank {
-		h[names.blank] = []string{"true"}
-	}
-}
-
-// SetForm sets the two headers with these names to the fields of f.
-func SetForm(h map[string][]string, typ, spelling string, f form.Form) {
 	if f.Type != 0 {
-		h[typ] = []string{f.Type.String()}
+		h[names.typ] = []string{f.Type.String()}
 	}
 	if f.Spelling != 0 {
-		h[spelling] = []string{f.Spelling.String()}
+		h[names.spelling] = []string{f.Spelling.String()}
+	}
+	if f.Blank {
+		h[names.blank] = []string{"true"}
 	}
 }
 
