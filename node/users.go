@@ -40,7 +40,7 @@ func (c *Config) checkUsers(found *problems) {
 	}
 }
 
-// compareUsers asks the other voters about this node's users, before it admits any.
+// compareUsers compares this node's users with those of the other voters, before it admits any.
 func (n *Node) compareUsers(ctx context.Context) {
 	var members []raft.Server
 	if n.dir != nil && n.config.Raft != "" && n.config.clients.HasUsers() {
@@ -52,19 +52,18 @@ func (n *Node) compareUsers(ctx context.Context) {
 		Cluster: func() string { return n.identity.Get().Cluster },
 		Users:   func() rights.Definitions { return n.config.clients.Users().Definitions },
 		Logger:  logging.Unlimited(n.log),
-	}, members)
-}
-
-// followUsers keeps comparing the users, and applies the result.
-func (n *Node) followUsers(ctx context.Context) {
-	n.users.Run(ctx, userdiff.Node{
-		Members: n.servers,
+		Members: func() []raft.Server {
+			if n.members.Removed.Load() && !n.broker.ServesClients() { // its own users may now read its status and backups
+				return nil
+			}
+			return n.servers()
+		},
 		VersionOf: func(member string) (string, bool) {
 			report := n.health.ReportOf(member)
 			return report.UsersVersion, report.Node != ""
 		},
-		Refuse: n.broker.Refuse,
-	})
+	}, members)
+	n.config.clients.SetGate(n.users)
 }
 
 // checkRules rejects rules that can be bypassed, unless the node has data. It may then be restarting

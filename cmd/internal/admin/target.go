@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -135,11 +136,18 @@ func (f httpFlags) rank(ctx context.Context, needsLeader bool) int {
 		return nodeUnready
 	case resp.StatusCode != http.StatusOK:
 		return nodeSilent
-	case !needsLeader:
-		return nodeSuitable
+	}
+	// Unlike readiness, the status needs a login, which a node may hold back.
+	if resp, err = f.get(ctx, "/v1/status"); err == nil {
+		defer resp.Body.Close()
 	}
 	var s node.Status
-	if askNode(ctx, http.MethodGet, f, "/v1/status", nil, &s) != nil || s.Leader != s.ID {
+	switch {
+	case err == nil && resp.StatusCode == http.StatusServiceUnavailable:
+		return nodeUnready
+	case !needsLeader:
+		return nodeSuitable
+	case err != nil || resp.StatusCode != http.StatusOK || json.NewDecoder(resp.Body).Decode(&s) != nil || s.Leader != s.ID:
 		return nodeFollower
 	}
 	return nodeSuitable

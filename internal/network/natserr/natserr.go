@@ -31,6 +31,15 @@ var errLoginTimeout = errors.New("nats: authentication timeout")
 // That is no verdict on the credentials: a busy host on either side can cause it.
 func IsLoginTimeout(err error) bool { return errors.Is(err, errLoginTimeout) }
 
+// HeldBack is a node's response to the login of a user that it holds back. Unlike an authorization
+// error, it does not make a client stop reconnecting.
+const HeldBack = "this node holds back the user, because most nodes define it otherwise; try another node, and give every node the same users file"
+
+var errHeldBack = errors.New("nats: " + HeldBack)
+
+// IsHeldBack reports whether a login has failed with [HeldBack].
+func IsHeldBack(err error) bool { return errors.Is(err, errHeldBack) }
+
 // Action is what a user may do with a subject, in the words of the NATS server.
 type Action string
 

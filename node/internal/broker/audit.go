@@ -55,9 +55,6 @@ func (c *Config) logFlaws(log *slog.Logger) {
 
 // UsersState describes the users that are in effect.
 type UsersState struct {
-	// Digest is the same on nodes whose users have the same names and rights, in any order. It does
-	// not depend on passwords. It is empty without users.
-	Digest    string
 	LockedOut []string // the users with a rule that can be bypassed, sorted
 
 	Definitions rights.Definitions
@@ -84,29 +81,57 @@ func (c *Config) describeUsers() UsersState {
 	if !c.HasUsers() {
 		return UsersState{}
 	}
-	o := natsOptions(c)
-	var users []string
 	defined := rights.Definitions{Version: rand.Text(), ByName: make(map[string]rights.Definition)}
-	add := func(name string, p *server.Permissions, types map[string]struct{}) {
-		rules := [][]string{slices.Sorted(maps.Keys(types))}
-		if p != nil {
-			for _, side := range []*server.SubjectPermission{p.Publish, p.Subscribe} {
-				if side != nil {
-					rules = append(rules, sortedSet(side.Allow), sortedSet(side.Deny))
-				}
-			}
+	for name, stated := range c.stated {
+		defined.ByName[name] = rights.Definition{Rights: stated, Password: c.passwords[name]}
+	}
+	return UsersState{LockedOut: slices.Sorted(maps.Keys(c.lockedOut)), Definitions: defined}
+}
+
+// statedRights returns a digest of each user's rights as the file states them, in any order and
+// layout. It must run before rules are generated from them, because those depend on the release.
+func statedRights(o *server.Options, authorization any) map[string]string {
+	lines := make(map[string][]string)
+	add := func(user, setting string, values ...string) {
+		for _, value := range values {
+			lines[user] = append(lines[user], setting+" "+value)
 		}
-		line := fmt.Sprintf("%q %q", name, rules)
-		users = append(users, line)
-		defined.ByName[name] = rights.Definition{Rights: digest(line), Password: c.passwords[name]}
 	}
 	for _, u := range o.Users {
-		add(u.Username, u.Permissions, u.AllowedConnectionTypes)
+		add(u.Username, "connection", slices.Collect(maps.Keys(u.AllowedConnectionTypes))...)
 	}
 	for _, u := range o.Nkeys {
-		add(u.Nkey, u.Permissions, u.AllowedConnectionTypes)
+		add(u.Nkey, "connection", slices.Collect(maps.Keys(u.AllowedConnectionTypes))...)
 	}
-	return UsersState{Digest: digest(fmt.Sprint(sortedSet(users))), LockedOut: slices.Sorted(maps.Keys(c.lockedOut)), Definitions: defined}
+	usesOnlyKeys := make(map[string]bool)
+	for _, user := range userBlocks(authorization) {
+		if settings := lookup(user, "keys"); len(settings) > 0 {
+			name := userName(user)
+			keys, _ := parseKeys(settings) // expandKeys reports the error
+			add(name, "keys", "set")
+			add(name, "read", keys.Read...)
+			add(name, "write", keys.Write...)
+			usesOnlyKeys[name] = len(ownPermissions(user)) == 0 // default_permissions does not apply
+		}
+	}
+	digests, empty := make(map[string]string), emptyLists(authorization)
+	for name, p := range grants(o) {
+		addSide := func(side string, rules *server.SubjectPermission, allowsNothing bool) {
+			if allowsNothing {
+				add(name, side, "nothing")
+			}
+			if rules != nil {
+				add(name, side+" allow", rules.Allow...)
+				add(name, side+" deny", rules.Deny...)
+			}
+		}
+		if stated := cmp.Or(*p, new(server.Permissions)); !usesOnlyKeys[name] {
+			addSide("publish", stated.Publish, empty[name].publish)
+			addSide("subscribe", stated.Subscribe, empty[name].subscribe)
+		}
+		digests[name] = digest(fmt.Sprintf("%q", sortedSet(lines[name])))
+	}
+	return digests
 }
 
 func digest(text string) string {

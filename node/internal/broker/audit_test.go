@@ -71,29 +71,42 @@ func TestBypassesAreFound(t *testing.T) {
 	}
 }
 
-func TestDigestCoversOnlyNamesAndRights(t *testing.T) {
+// TestRightsAreComparedAsTheFileStatesThem: the rules that a node generates from a file depend on its
+// release and its subjects, so they must not affect the digest.
+func TestRightsAreComparedAsTheFileStatesThem(t *testing.T) {
 	t.Parallel()
-	digest := func(users string) string {
-		c, err := ReadConfig(configFile(t, "authorization { users = ["+users+"] }"), nats.Subjects{})
+	digest := func(user, defaults string, subjects nats.Subjects) string {
+		c, err := ReadConfig(configFile(t, "authorization { users = [{user: u, "+user+"}]\n"+defaults+"\n}"), subjects)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return c.Users().Digest
+		return c.Users().Definitions.ByName["u"].Rights
 	}
-	first := digest(`{user: a, password: p}, {user: b, password: p, keys: {read: [x, y]}}`)
-	if want := "54e12225a5b656b478d309bdda4d8e1b"; first != want {
-		t.Errorf("digest = %s, want %s; if the same file gives other rights than in the previous release, an upgraded node refuses its users", first, want)
+	const keys, defaults = `password: p, keys: {read: [x, y]}`, `default_permissions: {publish: a, subscribe: b}`
+	first := digest(keys, "", nats.Subjects{})
+	if want := "59be9b5086e5756671c6776c0c2421f3"; first != want {
+		t.Errorf("digest = %s, want %s; if the same file has another digest than in the previous release, an upgraded node holds back its users", first, want)
 	}
-	for users, same := range map[string]bool{
-		`{user: b, password: q, keys: {read: [y, x]}}, {user: a, password: r}`:  true,
-		`{user: a, password: p}, {user: c, password: p, keys: {read: [x, y]}}`:  false,
-		`{user: a, password: p}, {user: b, password: p, keys: {write: [x, y]}}`: false,
-		`{user: a, password: p}, {user: b, password: p}`:                        false,
-		`{user: a, password: p}`: false,
+	for why, got := range map[string]string{
+		"other generated rules":      digest(keys, "", nats.Subjects{KV: "store", Watch: "events"}),
+		"another password and order": digest(`password: q, KEYS: {read: [y, x, x]}`, "", nats.Subjects{}),
+		"defaults that do not apply": digest(keys, defaults, nats.Subjects{}),
 	} {
-		if got := digest(users) == first; got != same {
-			t.Errorf("%s: same digest: %v, want %v", users, got, same)
+		if got != first {
+			t.Errorf("the digest changes with %s", why)
 		}
+	}
+	seen := map[string]string{first: keys, digest("password: p", defaults, nats.Subjects{}): defaults}
+	for _, stated := range []string{
+		``, `keys: {write: [x, y]}`, `keys: {read: x}`, `keys: {read: [x, y]}, permissions: {publish: a}`,
+		`permissions: {publish: a}`, `permissions: {subscribe: a}`, `permissions: {publish: {deny: a}}`,
+		`permissions: {publish: []}`, `permissions: {subscribe: []}`, `allowed_connection_types: [WEBSOCKET]`,
+	} {
+		got := digest("password: p, "+stated, "", nats.Subjects{})
+		if other, ok := seen[got]; ok {
+			t.Errorf("%q and %q have the same digest", stated, other)
+		}
+		seen[got] = stated
 	}
 }
 

@@ -60,18 +60,18 @@ func (d *difference) problem(format string) string {
 	return ""
 }
 
-// compare updates the differences. A node without users has no digest, and differs from none.
+// compare updates the differences. A node without users differs from none.
 func (c *Checker) compare(now time.Time, peers []Peer) {
-	digest, otherPasswords := c.o.Broker.Users().Digest, c.o.Users().OtherPasswords
-	c.users.update(now, peers, func(p Peer) bool { return digest != "" && p.UsersDigest != "" && p.UsersDigest != digest })
-	c.passwords.update(now, peers, func(p Peer) bool { return slices.Contains(otherPasswords, p.ID) })
+	found := c.o.Users()
+	c.users.update(now, peers, func(p Peer) bool { return slices.Contains(found.OtherRights, p.ID) })
+	c.passwords.update(now, peers, func(p Peer) bool { return slices.Contains(found.OtherPasswords, p.ID) })
 	c.quotas.update(now, peers, func(p Peer) bool { return c.o.Quotas.differ(p.Quotas) })
 }
 
 func (c *Checker) usersProblem() string {
 	const remedy = "; give every node the same users file"
-	if refused := c.o.Users().Refused; refused != nil {
-		return "this node's users or their rights differ from those of the majority, so it refuses " + listSome(refused) + remedy
+	if held := c.o.Users().HeldBack; held != nil {
+		return "this node's users or their rights differ from those of the majority, so it holds back " + listSome(held) + remedy
 	}
 	return cmp.Or(
 		c.users.problem("this node's users or their rights differ from those of %s, so a revoked right may still work"+remedy),

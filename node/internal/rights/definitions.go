@@ -1,12 +1,9 @@
 package rights
 
 import (
-	"encoding/base64"
-	"strconv"
+	"crypto/sha256"
 
 	"golang.org/x/crypto/bcrypt"
-	//lint:ignore SA1019 bcrypt is built on Blowfish
-	"golang.org/x/crypto/blowfish"
 )
 
 // Definitions is one version of a node's users, in the form that nodes compare. It is immutable.
@@ -17,56 +14,52 @@ type Definitions struct {
 
 // Definition is one user. An NKey's name is its public key.
 type Definition struct {
-	Rights   string    // a digest of its permissions
+	Rights   string    // a digest of its rights, as the file states them
 	Password *Password // nil for an NKey
 }
 
-// A bcrypt hash is a version such as "$2a$", a cost such as "10$", a salt and a checksum.
-const (
-	versionLength  = 4
-	costLength     = 3
-	saltLength     = 22
-	checksumLength = 31
-)
-
-// Stored returns the password as the file has it, which is equal on two nodes if they have the same
-// salt and password. salt includes the cost, and is empty unless the password is hashed. p may be
-// nil.
-func (p *Password) Stored() (salt, stored string) {
-	switch {
-	case p == nil:
-		return "", ""
-	case !p.hashed || len(p.stored) < versionLength+costLength+saltLength+checksumLength:
-		return "", p.stored
-	}
-	stored = p.stored[versionLength:][:costLength+saltLength+checksumLength] // bcrypt ignores the rest
-	return stored[:costLength+saltLength], stored
+// Hash is a password in the form that the other members get. It is zero for an NKey.
+type Hash struct {
+	Bcrypt string `json:"bcrypt,omitempty"`
+	// Clear is set if the file has the password in clear text. Bcrypt is then the hash of its
+	// SHA-256 digest, because bcrypt reads only 72 bytes. It has the lowest cost, because a starting
+	// node checks the hash of every user.
+	Clear bool `json:"clear,omitempty"`
 }
 
-var bcryptBase64 = base64.NewEncoding("./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789").WithPadding(base64.NoPadding)
+// Hash returns p for the other members. p may be nil. For a password in clear text, the first call
+// takes about a millisecond.
+func (p *Password) Hash() Hash {
+	switch {
+	case p == nil:
+		return Hash{}
+	case p.hashed:
+		return Hash{Bcrypt: p.stored}
+	}
+	p.hashOnce.Do(func() {
+		sum := sha256.Sum256([]byte(p.stored))
+		p.hash, _ = bcrypt.GenerateFromPassword(sum[:], bcrypt.MinCost) // fails only for another length or cost
+	})
+	return Hash{Bcrypt: string(p.hash), Clear: true}
+}
 
-// StoredAs returns what [Password.Stored] returns for a password with that salt. Package bcrypt
-// always chooses the salt itself.
-func StoredAs(salt, password string) string {
-	if len(salt) != costLength+saltLength {
-		return password
+// Compare reports whether another member's hash is of the same password as p, which may be nil.
+// known is false if only a check of the clear text can tell, at the cost of a login.
+func (p *Password) Compare(other Hash) (same, known bool) {
+	switch {
+	case p == nil || other == Hash{}:
+		return p == nil && other == Hash{}, true
+	case !p.hashed && other.Clear:
+		sum := sha256.Sum256([]byte(p.stored))
+		return bcrypt.CompareHashAndPassword([]byte(other.Bcrypt), sum[:]) == nil, true
 	}
-	cost, _ := strconv.Atoi(salt[:costLength-1])
-	raw, _ := bcryptBase64.DecodeString(salt[costLength:])
-	key := bcryptKey(password)
-	cipher, err := blowfish.NewSaltedCipher(key, raw)
-	if err != nil || len(raw) == 0 || cost < bcrypt.MinCost || cost > bcrypt.MaxCost {
-		return "" // such a hash accepts no password
-	}
-	for range uint64(1) << cost {
-		blowfish.ExpandKey(key, cipher)
-		blowfish.ExpandKey(raw, cipher)
-	}
-	text := []byte("OrpheanBeholderScryDoubt") // what bcrypt encrypts, 64 times
-	for at := 0; at < len(text); at += blowfish.BlockSize {
-		for range 64 {
-			cipher.Encrypt(text[at:], text[at:])
-		}
-	}
-	return salt + bcryptBase64.EncodeToString(text[:len(text)-1])
+	same = p.stored == other.Bcrypt
+	return same, same
+}
+
+// Password returns the check for the password of which h is the hash.
+func (h Hash) Password() *Password {
+	p := NewPassword(h.Bcrypt)
+	p.ofDigest = h.Clear
+	return p
 }

@@ -7,21 +7,26 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-func TestStoredAsAgreesWithBcrypt(t *testing.T) {
+func TestHashChecksTheSamePasswords(t *testing.T) {
 	t.Parallel()
-	for _, password := range []string{"", "p", "pässword", strings.Repeat("x", 71), strings.Repeat("y", 72)} {
-		hash, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.MinCost+1)
-		if err != nil {
-			t.Fatal(err)
+	long := strings.Repeat("x", 72) // all that bcrypt reads
+	hashed, err := bcrypt.GenerateFromPassword([]byte("p"), bcrypt.MinCost)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for inFile, password := range map[string]string{"": "", "pässword": "pässword", long + "y": long + "y", string(hashed): "p"} {
+		hash := NewPassword(inFile).Hash()
+		if err := hash.Password().Check(t.Context(), password); err != nil {
+			t.Errorf("the hash of %q rejects it: %v", inFile, err)
 		}
-		for _, inFile := range []string{password, string(hash), "$2y" + string(hash[3:])} {
-			salt, stored := NewPassword(inFile).Stored()
-			if got := StoredAs(salt, password); got != stored {
-				t.Errorf("StoredAs(%q, %q) = %q, want %q", salt, password, got, stored)
-			}
-			if StoredAs(salt, "other") == stored {
-				t.Errorf("another password matches %q", inFile)
-			}
+		if hash.Password().Check(t.Context(), long+"z") == nil {
+			t.Errorf("the hash of %q accepts another password", inFile)
+		}
+		if same, known := NewPassword(inFile).Compare(hash); !same || !known {
+			t.Errorf("%q compared with its hash: same %v, known %v", inFile, same, known)
+		}
+		if same, known := NewPassword(long + "z").Compare(hash); same || known == Hashed(inFile) {
+			t.Errorf("another password compared with the hash of %q: same %v, known %v", inFile, same, known)
 		}
 	}
 }

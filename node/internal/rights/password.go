@@ -8,7 +8,6 @@ import (
 	"regexp"
 	"runtime"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/crypto/bcrypt"
@@ -45,11 +44,13 @@ type digest = [sha256.Size]byte
 // bcrypt takes about 0.1 s, so it runs once for each distinct password, in the order of arrival,
 // and never again once it has accepted one.
 type Password struct {
-	stored string // the password itself, or its bcrypt hash
-	hashed bool
-	turn   chan struct{} // held by the login that runs bcrypt, or waits for a slot
+	stored   string // the password itself, or its bcrypt hash
+	hashed   bool
+	ofDigest bool          // stored is the hash of the password's digest; see [Hash.Clear]
+	turn     chan struct{} // held by the login that runs bcrypt, or waits for a slot
 
-	veto atomic.Pointer[Veto]
+	hashOnce sync.Once
+	hash     []byte // see [Password.Hash]
 
 	mu       sync.Mutex
 	right    *digest // nil until bcrypt has accepted a password
@@ -71,27 +72,13 @@ func NewPassword(stored string) *Password {
 // Same reports whether p and other check against the same password or hash.
 func (p *Password) Same(other *Password) bool { return other != nil && p.stored == other.stored }
 
-// Veto reports whether to reject a password although it is correct on this node. It may block.
-type Veto func(ctx context.Context, password string) bool
-
-// SetVeto sets the veto, or with nil removes it. p may be nil.
-func (p *Password) SetVeto(veto Veto) {
-	if p != nil {
-		p.veto.Store(&veto)
-	}
-}
-
 // Check returns nil if a client has presented the correct password. Otherwise it returns
 // [ErrWrongPassword] or [ErrUnchecked]. It may wait for several runs of bcrypt.
 func (p *Password) Check(ctx context.Context, password string) error {
-	err := p.compare(ctx, password)
-	if veto := p.veto.Load(); err == nil && veto != nil && *veto != nil && (*veto)(ctx, password) {
-		return ErrWrongPassword
+	if p.ofDigest {
+		sum := sha256.Sum256([]byte(password))
+		password = string(sum[:])
 	}
-	return err
-}
-
-func (p *Password) compare(ctx context.Context, password string) error {
 	key := []byte(password)
 	if p.hashed {
 		key = bcryptKey(password)

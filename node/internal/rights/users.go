@@ -3,6 +3,7 @@ package rights
 import (
 	"context"
 	"reflect"
+	"slices"
 	"sync/atomic"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -13,6 +14,7 @@ import (
 // Users are the users who can log in over HTTP. They can be replaced at any time.
 type Users struct {
 	byName atomic.Pointer[map[string]*User]
+	gate   atomic.Pointer[Gate]
 }
 
 // Login is a user with a password.
@@ -56,6 +58,24 @@ func (u *Users) all() map[string]*User {
 
 // Find returns the user with a name, or nil.
 func (u *Users) Find(name string) *User { return u.all()[name] }
+
+// SetGate makes a gate review all further logins.
+func (u *Users) SetGate(gate Gate) { u.gate.Store(&gate) }
+
+// LogIn is [Password.Check] for a user, but may also return [ErrHeldBack].
+func (u *Users) LogIn(ctx context.Context, user *User, password string) error {
+	err := user.Password.Check(ctx, password)
+	if gate := u.gate.Load(); gate != nil {
+		return (*gate).Review(ctx, user.Name, password, err)
+	}
+	return err
+}
+
+// Admits reports whether a user who has logged in is still unchanged, and not held back.
+func (u *Users) Admits(user *User) bool {
+	gate := u.gate.Load()
+	return user.Changed().Err() == nil && (gate == nil || !slices.Contains((*gate).HeldBack(), user.Name))
+}
 
 // Any reports whether there are users.
 func (u *Users) Any() bool { return len(u.all()) > 0 }

@@ -1,13 +1,16 @@
 // Package userdiff compares a node's users with those of the other members, because users are not
-// replicated. It finds passwords that differ, and keeps a node that was down during a change from
-// admitting the users that the majority has revoked or changed.
+// replicated. It finds the members whose users differ, and keeps a node that was down during a change
+// from admitting the users that the majority has revoked or changed.
 //
-// Only the users that a node starts with are ever refused, and only until the other voters have
-// confirmed them once. A reload applies immediately, because a new file reaches one node at a time.
+// A node fetches a member's definitions whenever their version changes, so a login needs only local
+// state. Only the users that a node starts with are ever held back, and only until the other voters
+// have confirmed them once. A reload applies immediately, because a new file reaches one node at a
+// time. See ADR 17.
 package userdiff
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -32,235 +35,195 @@ type Options struct {
 	Users   func() rights.Definitions // those in effect
 	Logger  *slog.Logger
 
+	// [Start] calls neither of these.
+	Members func() []raft.Server // empty while the node is joining, and after its removal
+	// VersionOf returns the version of a member's users from its latest health report. It is empty
+	// if the member has no users, or runs 0.21.
+	VersionOf func(member string) (version string, responds bool)
+
 	timeout time.Duration // replaces requestTimeout in tests
 }
 
-// Node is what [Comparer.Run] needs from a running node.
-type Node struct {
-	Members func() []raft.Server
-	// VersionOf returns the version of a member's users from its latest health report. It is empty
-	// if the member has no users, or runs 0.20.
-	VersionOf func(member string) (version string, responds bool)
-	Refuse    func(users []string)
+// Comparer compares one node's users, and is their [rights.Gate]. Any goroutine may call its methods,
+// but only one may call Run.
+type Comparer struct {
+	o     Options
+	state atomic.Pointer[state]
 }
 
-// Comparer compares one node's users. Any goroutine may call its methods.
-type Comparer struct {
-	o      Options
-	result atomic.Pointer[Result]
-
-	mu       sync.Mutex // held while other nodes are asked
-	members  []raft.Server
-	version  string // of the users that suspects refers to
+// state is immutable, so a login never waits for an update.
+type state struct {
+	voters
+	Result
 	suspects map[string]*suspect
-	answers  map[raft.ServerID]*answer // the latest of each member
 }
 
 // Result is what the comparisons have found. Its lists are sorted.
 type Result struct {
-	Refused        []string // users that the majority lacks, or defines otherwise
+	HeldBack       []string // users that the majority lacks, or defines otherwise
+	OtherRights    []string // members that have other users, or other rights for a user
 	OtherPasswords []string // members that have another password or hash for a user
+}
+
+func (r Result) holdsBack(name string) bool {
+	_, found := slices.BinarySearch(r.HeldBack, name)
+	return found
 }
 
 // suspect is a user that the node has started with, and that the voters have not confirmed yet.
 type suspect struct {
 	definition rights.Definition
-	refused    atomic.Bool
-	// doubted is set if only the clear text can tell whether the majority has another password. The
-	// first login provides it, and waits for the verdict.
-	doubted  atomic.Bool
-	password atomic.Pointer[string] // nil before the first login
-	learn    sync.Once
+	password   atomic.Pointer[string] // from its last login, to check against hashes with other salts
 }
 
 // Start compares the users with those of the voters among members. It waits 2 s for silent ones, unless
 // the others confirm every user. Call it before the node admits clients.
+//
+// A voter that no longer lists this node counts against every user, because a removed node would
+// otherwise admit revoked users until it learns of its removal.
 func Start(ctx context.Context, o Options, members []raft.Server) *Comparer {
-	c := &Comparer{o: o, members: members, suspects: make(map[string]*suspect), answers: make(map[raft.ServerID]*answer)}
-	c.result.Store(new(Result))
-	own := o.Users()
-	c.version = own.Version
-	for name, definition := range own.ByName {
-		c.suspect(name, definition)
+	c, own := &Comparer{o: o}, o.Users()
+	c.state.Store(new(state))
+	v := voters{self: raft.ServerID(o.ID), members: members, peers: make(map[raft.ServerID]*peer)}
+	others := slices.DeleteFunc(slices.Clone(members), func(m raft.Server) bool { return m.Suffrage != raft.Voter || m.ID == v.self })
+	mayObject := func(id raft.ServerID) bool {
+		return id != v.self && (v.peers[id] == nil || len(v.peers[id].differences) > 0)
 	}
-	c.askVoters(ctx, own)
+	c.fetchAll(ctx, others, own, func(id raft.ServerID, p *peer) bool {
+		v.peers[id] = p
+		return consensus.Majority(members, mayObject) // a dead host must not delay a restart
+	})
+	suspects := make(map[string]*suspect)
+	for name, definition := range own.ByName {
+		suspects[name] = &suspect{definition: definition}
+	}
+	c.judge(ctx, v, suspects)
 	return c
 }
 
 // Result returns the latest findings. It does not block.
-func (c *Comparer) Result() Result { return *c.result.Load() }
+func (c *Comparer) Result() Result { return c.state.Load().Result }
 
-// suspect starts or renews the suspicion of a user. The caller holds mu, here and below, or is Start.
-func (c *Comparer) suspect(name string, definition rights.Definition) *suspect {
-	s := &suspect{definition: definition}
-	c.suspects[name] = s
-	definition.Password.SetVeto(func(ctx context.Context, password string) bool {
-		s.learn.Do(func() {
-			s.password.Store(&password)
-			if s.doubted.Load() {
-				c.mu.Lock()
-				defer c.mu.Unlock()
-				c.askVoters(context.WithoutCancel(ctx), c.followReload()) // other logins wait for the same verdict
-			}
-		})
-		return s.refused.Load()
-	})
-	return s
-}
+// HeldBack implements [rights.Gate].
+func (c *Comparer) HeldBack() []string { return c.Result().HeldBack }
 
-func (c *Comparer) acquit(name string) {
-	s := c.suspects[name]
-	s.refused.Store(false)
-	s.definition.Password.SetVeto(nil)
-	delete(c.suspects, name)
-}
-
-// followReload returns the users in effect. A user that a reload has changed stays a suspect only if
-// the majority was against it.
-func (c *Comparer) followReload() rights.Definitions {
-	own := c.o.Users()
-	c.version = own.Version
-	for name, s := range c.suspects {
-		now, exists := own.ByName[name]
-		switch {
-		case now == s.definition:
-		case exists && (s.refused.Load() || s.doubted.Load()):
-			c.suspect(name, now).refused.Store(s.refused.Load())
-		default:
-			c.acquit(name)
+// Review implements [rights.Gate].
+func (c *Comparer) Review(ctx context.Context, name, password string, own error) error {
+	now := c.state.Load()
+	s := now.suspects[name]
+	switch {
+	case s == nil:
+	case now.holdsBack(name), errors.Is(own, rights.ErrWrongPassword) && now.accept(ctx, name, password):
+		return rights.ErrHeldBack
+	case own == nil && s.definition.Password != nil && s.definition.Password.Check(ctx, password) == nil: // unless a reload has just changed it
+		s.password.Store(&password)
+		if now.object(ctx, name, &password, false) {
+			return rights.ErrHeldBack
 		}
 	}
 	return own
 }
 
 // Run compares the users again whenever a node's have changed, until ctx ends.
-func (c *Comparer) Run(ctx context.Context, n Node) {
+func (c *Comparer) Run(ctx context.Context) {
 	for lifecycle.Tick(ctx, reload.Period) {
-		c.update(ctx, n)
-		n.Refuse(c.Result().Refused)
+		c.update(ctx)
 	}
 }
 
-func (c *Comparer) update(ctx context.Context, n Node) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.members = n.Members()
-	before := c.version
-	own := c.followReload()
-	if own.Version != before && len(c.suspects) > 0 { // a removed node gets no reports
-		c.askVoters(ctx, own)
+func (c *Comparer) update(ctx context.Context) {
+	before, own := c.state.Load(), c.o.Users()
+	if own.Version == "" {
 		return
 	}
-	current := make(map[raft.ServerID]*answer)
+	v := voters{self: before.self, members: c.o.Members(), peers: make(map[raft.ServerID]*peer)}
 	var outdated []raft.Server
-	for _, m := range c.members {
-		version, responds := n.VersionOf(string(m.ID))
-		switch last := c.answers[m.ID]; {
-		case !responds || string(m.ID) == c.o.ID:
-		case version == "" || own.Version == "":
-			current[m.ID] = &answer{}
-		case last != nil && last.ours == own.Version && last.theirs == version && !c.canSettle(last):
-			current[m.ID] = last
-		default:
+	for _, m := range v.members {
+		last := before.peers[m.ID]
+		if last != nil && last.ours != own.Version {
+			last = compare(own, last.response)
+		}
+		switch version, responds := c.o.VersionOf(string(m.ID)); {
+		case !responds || m.ID == v.self:
+		case version == "":
+			last = compare(own, response{})
+		case last == nil || last.Version != version:
 			outdated = append(outdated, m)
 		}
-	}
-	maps.Copy(current, c.askAll(ctx, outdated, own))
-	c.judge(current)
-}
-
-// canSettle reports whether a login has provided a password that an answer lacked.
-func (c *Comparer) canSettle(a *answer) bool {
-	for name, s := range c.suspects {
-		if a.verdicts[name] == otherHash && s.password.Load() != nil {
-			return true
+		if last != nil {
+			v.peers[m.ID] = last
 		}
 	}
-	return false
-}
-
-func (c *Comparer) askVoters(ctx context.Context, own rights.Definitions) {
-	voters := slices.DeleteFunc(slices.Clone(c.members), func(m raft.Server) bool {
-		return m.Suffrage != raft.Voter || string(m.ID) == c.o.ID
+	c.fetchAll(ctx, outdated, own, func(id raft.ServerID, p *peer) bool {
+		if !p.Stranger { // the member may not know yet that this node has joined
+			v.peers[id] = p
+		}
+		return true
 	})
-	c.judge(c.askAll(ctx, voters, own))
-}
 
-// stragglerTime is how long the remaining members have to answer once the users are confirmed.
-const stragglerTime = 250 * time.Millisecond
-
-// askAll returns the answers of the members that respond.
-func (c *Comparer) askAll(ctx context.Context, members []raft.Server, own rights.Definitions) map[raft.ServerID]*answer {
-	passwords := make(map[string]string)
-	for name, s := range c.suspects {
-		if password := s.password.Load(); password != nil {
-			passwords[name] = *password
+	// A user that a reload has changed stays a suspect only if it was held back.
+	suspects := make(map[string]*suspect)
+	for name, s := range before.suspects {
+		if now, exists := own.ByName[name]; now == s.definition {
+			suspects[name] = s
+		} else if exists && before.holdsBack(name) {
+			suspects[name] = &suspect{definition: now}
 		}
 	}
+	c.judge(ctx, v, suspects)
+}
+
+// fetchAll compares the definitions of members with own. It calls use for one result at a time, and
+// abandons the remaining requests once that returns false.
+func (c *Comparer) fetchAll(ctx context.Context, members []raft.Server, own rights.Definitions, use func(raft.ServerID, *peer) (more bool)) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var mu sync.Mutex
 	var requests sync.WaitGroup
-	answers := make(map[raft.ServerID]*answer)
-	mayObject := func(id raft.ServerID) bool {
-		return string(id) != c.o.ID && (answers[id] == nil || len(answers[id].verdicts) > 0)
-	}
 	for _, m := range members {
 		requests.Go(func() {
-			if a, err := c.ask(ctx, m, own, passwords); err == nil {
-				mu.Lock()
-				defer mu.Unlock()
-				answers[m.ID] = a
-				if !consensus.Majority(c.members, mayObject) { // a dead host must not delay a restart
-					time.AfterFunc(stragglerTime, cancel)
-				}
+			theirs, err := c.fetch(ctx, m)
+			if err != nil {
+				c.o.Logger.Debug("cannot fetch the users of a member", "member", m.ID, "error", err)
+				return
+			}
+			p := compare(own, theirs)
+			mu.Lock()
+			defer mu.Unlock()
+			if !use(m.ID, p) {
+				cancel()
 			}
 		})
 	}
 	requests.Wait()
-	return answers
 }
 
-// judge updates the suspects and the result, given the answers of the members that are running. A
-// user stays refused while one of the majority is silent, or its restart would let the user in.
-func (c *Comparer) judge(current map[raft.ServerID]*answer) {
-	var result Result
-	for name, s := range c.suspects {
-		majority := func(silent bool, verdicts ...verdict) bool {
-			return consensus.Majority(c.members, func(id raft.ServerID) bool {
-				if a := current[id]; a != nil {
-					return slices.Contains(verdicts, a.verdicts[name])
-				}
-				return silent && string(id) != c.o.ID
-			})
-		}
-		switch {
-		case len(c.members) == 0: // the node has yet to join
-		case majority(false, otherRights, otherPassword):
-			s.refused.Store(true)
-		case majority(false, otherRights, otherPassword, otherHash):
-			s.doubted.Store(true)
-			s.refused.Store(false)
-		case !majority(true, otherRights, otherPassword, otherHash):
-			c.acquit(name)
-		}
-		if s.refused.Load() {
-			result.Refused = append(result.Refused, name)
+// judge publishes the next state, in which the suspects that the voters have confirmed are deleted.
+func (c *Comparer) judge(ctx context.Context, v voters, suspects map[string]*suspect) {
+	next := &state{voters: v, suspects: suspects}
+	for _, name := range slices.Sorted(maps.Keys(suspects)) {
+		switch password := suspects[name].password.Load(); {
+		case len(v.members) == 0:
+		case v.object(ctx, name, password, false):
+			next.HeldBack = append(next.HeldBack, name)
+		case !v.object(ctx, name, password, true):
+			delete(suspects, name)
 		}
 	}
-	maps.Copy(c.answers, current)
-	for id, a := range c.answers {
-		if !slices.ContainsFunc(c.members, func(m raft.Server) bool { return m.ID == id }) {
-			delete(c.answers, id)
-		} else if slices.ContainsFunc(slices.Collect(maps.Values(a.verdicts)), func(v verdict) bool { return v != otherRights }) {
-			result.OtherPasswords = append(result.OtherPasswords, string(id))
+	for _, id := range slices.Sorted(maps.Keys(v.peers)) {
+		if v.peers[id].otherRights {
+			next.OtherRights = append(next.OtherRights, string(id))
+		}
+		if v.peers[id].otherPasswords {
+			next.OtherPasswords = append(next.OtherPasswords, string(id))
 		}
 	}
-	slices.Sort(result.Refused)
-	slices.Sort(result.OtherPasswords)
-	if before := c.result.Swap(&result); !slices.Equal(result.Refused, before.Refused) && result.Refused != nil {
-		c.o.Logger.Error("refusing the users that the majority of the nodes lacks or defines otherwise; give every node the same users file", "users", result.Refused)
-	} else if result.Refused == nil && before.Refused != nil {
-		c.o.Logger.Info("no longer refusing any user")
+	if ctx.Err() != nil { // a check that was interrupted has counted as an objection
+		return
+	}
+	if before := c.state.Swap(next); next.HeldBack == nil && before.HeldBack != nil {
+		c.o.Logger.Info("no longer holding back any user")
+	} else if !slices.Equal(next.HeldBack, before.HeldBack) {
+		c.o.Logger.Error("holding back the users that the majority of the nodes lacks or defines otherwise; unless this node was removed, give every node the same users file", "users", next.HeldBack)
 	}
 }

@@ -1,7 +1,7 @@
 package userdiff
 
 import (
-	"bytes"
+	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -26,10 +26,13 @@ import (
 const (
 	down       = "is down"
 	silent     = "never responds"
-	previous   = "runs 0.20"
+	previous   = "runs 0.21"
 	noUsers    = "has no users"
 	revoked    = "lacks the user"
 	restricted = "has other rights"
+	removed    = "has removed the first node"
+	otherNode  = "is another node that lacks the user"
+	foreign    = "is in another cluster that lacks the user"
 )
 
 // member is a node's users, and its Raft port.
@@ -43,7 +46,7 @@ func (m *member) set(state string) {
 	switch state {
 	case previous, noUsers:
 		users = rights.Definitions{}
-	case revoked:
+	case revoked, otherNode, foreign:
 	case restricted:
 		users.ByName["app"] = rights.Definition{Rights: "read", Password: rights.NewPassword("old")}
 	default:
@@ -61,12 +64,30 @@ type cluster struct {
 	t       *testing.T
 	servers []raft.Server
 	nodes   []*member
+	fetches atomic.Int32
 }
 
 func startFirst(t *testing.T, states ...string) *cluster {
 	c := &cluster{t: t}
 	options := func(i int) Options {
-		return Options{ID: fmt.Sprint(i), Cluster: func() string { return "c" }, Users: c.nodes[i].current, Logger: wait.Logger(t)}
+		o := Options{ID: fmt.Sprint(i), Cluster: func() string { return "c" }, Users: c.nodes[i].current, Logger: wait.Logger(t)}
+		o.Members = func() []raft.Server {
+			if *c.nodes[i].state.Load() == removed {
+				return c.servers[1:]
+			}
+			return c.servers
+		}
+		o.VersionOf = func(id string) (string, bool) {
+			m := c.nodes[id[0]-'0']
+			return m.current().Version, *m.state.Load() != down
+		}
+		switch states[i] {
+		case otherNode:
+			o.ID = "other"
+		case foreign:
+			o.Cluster = func() string { return "other" }
+		}
+		return o
 	}
 	for i, state := range states {
 		m := new(member)
@@ -74,16 +95,17 @@ func startFirst(t *testing.T, states ...string) *cluster {
 		c.nodes = append(c.nodes, m)
 		peer := &Comparer{o: options(i)}
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			c.fetches.Add(1)
 			if state := *m.state.Load(); state == down || state == previous {
 				http.NotFound(w, r)
 			} else if state == silent {
-				<-t.Context().Done()
+				<-r.Context().Done()
 			} else {
 				peer.Serve(w, r)
 			}
 		}))
 		t.Cleanup(server.Close)
-		c.servers = append(c.servers, raft.Server{ID: raft.ServerID(peer.o.ID), Address: raft.ServerAddress(server.Listener.Addr().String())})
+		c.servers = append(c.servers, raft.Server{ID: raft.ServerID(fmt.Sprint(i)), Address: raft.ServerAddress(server.Listener.Addr().String())})
 	}
 	o := options(0)
 	o.Client = transport.NewClient(nil, nil, nil, nil, transport.Budget{})
@@ -99,24 +121,27 @@ func startFirst(t *testing.T, states ...string) *cluster {
 // change gives a node another state, and lets the first one notice.
 func (c *cluster) change(node int, state string) {
 	c.nodes[node].set(state)
-	c.update(c.t.Context(), Node{
-		Members: func() []raft.Server { return c.servers },
-		VersionOf: func(id string) (string, bool) {
-			m := c.nodes[id[0]-'0']
-			return m.current().Version, *m.state.Load() != down
-		},
-	})
+	c.update(c.t.Context())
 }
 
+func (c *cluster) logIn(password string) error {
+	ctx := wait.Bounded(c.t)
+	return c.Review(ctx, "app", password, c.nodes[0].current().ByName["app"].Password.Check(ctx, password))
+}
+
+// want checks a login, and then the result of the next update.
 func (c *cluster) want(when, password string, admitted bool) {
 	c.t.Helper()
-	err := c.nodes[0].current().ByName["app"].Password.Check(c.t.Context(), password)
-	var want []string
+	var wantErr error
 	if !admitted {
-		want = []string{"app"}
+		wantErr = rights.ErrHeldBack
 	}
-	if got := c.Result().Refused; !slices.Equal(got, want) || errors.Is(err, rights.ErrWrongPassword) == admitted {
-		c.t.Errorf("%s: refused %v, and the login returns %v; want admitted: %v", when, got, err, admitted)
+	err := c.logIn(password)
+	if !slices.ContainsFunc(c.nodes, func(m *member) bool { return *m.state.Load() == silent }) {
+		c.update(c.t.Context())
+	}
+	if !errors.Is(err, wantErr) || slices.Contains(c.HeldBack(), "app") == admitted {
+		c.t.Errorf("%s: holds back %v, and the login returns %v; want admitted: %v", when, c.HeldBack(), err, admitted)
 	}
 }
 
@@ -128,7 +153,7 @@ func hashOf(t *testing.T, password string) string {
 	return string(hash)
 }
 
-func TestStartingNodeRefusesOnlyAgainstAMajority(t *testing.T) {
+func TestStartingNodeHoldsBackOnlyAgainstAMajority(t *testing.T) {
 	t.Parallel()
 	hash := func(password string) string { return hashOf(t, password) }
 	for _, row := range []struct {
@@ -146,18 +171,21 @@ func TestStartingNodeRefusesOnlyAgainstAMajority(t *testing.T) {
 		{[]string{"old", revoked}, true},
 		{[]string{"old", revoked, previous}, true},
 		{[]string{"old", noUsers, noUsers}, true},
+		{[]string{"old", removed, removed}, false},
+		{[]string{"old", removed, "old"}, true},
 		{[]string{hash("old"), hash("old"), hash("old")}, true},
 		{[]string{hash("old"), "old", "old"}, true},
 		{[]string{"old", hash("old"), hash("old")}, true},
 		{[]string{hash("old"), hash("new"), hash("new")}, false},
 		{[]string{hash("old"), "new", revoked}, false},
+		{[]string{hash("old"), hash("new"), hash("old")}, true},
 		{[]string{"old", hash("new"), hash("new")}, false},
 	} {
 		startFirst(t, row.states...).want(strings.Join(row.states, ", "), "old", row.admitted)
 	}
 }
 
-func TestRefusalLastsUntilTheNodesAgree(t *testing.T) {
+func TestUserIsHeldBackUntilTheNodesAgree(t *testing.T) {
 	t.Parallel()
 	c := startFirst(t, "old", "new", "new")
 	c.change(1, down)
@@ -194,24 +222,65 @@ func TestNodeThatStartedFirstComparesLater(t *testing.T) {
 	}
 }
 
-// A value that depended only on the password would let anyone who sees it test guesses.
-func TestNoResponseRepeatsAPoint(t *testing.T) {
+// TestOnlyTheMemberItselfCounts: an address may have been reused.
+func TestOnlyTheMemberItselfCounts(t *testing.T) {
 	t.Parallel()
-	c := startFirst(t, "old")
-	body, _ := json.Marshal(request{"app": pointFor("app", "guess")})
-	seen := [][]byte{pointFor("app", "old"), pointFor("app", "guess")}
-	for range 2 {
+	for _, impostor := range []string{otherNode, foreign} {
+		c := startFirst(t, "old", revoked, impostor)
+		c.want("one voter "+impostor, "old", true)
+		if got := c.Result().OtherRights; !slices.Equal(got, []string{"1"}) {
+			t.Errorf("one voter %s: members with other rights = %v, want only 1", impostor, got)
+		}
+	}
+}
+
+// TestLoginWaitsForNoOtherNode: each node has its own hashes, and the others freeze while the first
+// one is fetching from them.
+func TestLoginWaitsForNoOtherNode(t *testing.T) {
+	t.Parallel()
+	for theirs, want := range map[string]error{"old": nil, "new": rights.ErrHeldBack} {
+		c := startFirst(t, hashOf(t, "old"), hashOf(t, theirs), hashOf(t, theirs))
+		c.update(t.Context())
+		if got := c.fetches.Load(); got != 2 {
+			t.Errorf("%d fetches of two unchanged versions", got)
+		}
+		c.nodes[1].set(silent)
+		c.nodes[2].set(silent)
+		ctx, thaw := context.WithCancel(t.Context())
+		updated := make(chan struct{})
+		go func() { c.update(ctx); close(updated) }()
+		wait.Eventually(t, "both fetches hang", func() bool { return c.fetches.Load() == 4 })
+		if err := wait.Within(t, "the login", func() error { return c.logIn("old") }); !errors.Is(err, want) || c.fetches.Load() != 4 {
+			t.Errorf("the others have the %s password: the login returns %v after %d fetches, want %v after 4", theirs, err, c.fetches.Load(), want)
+		}
+		thaw()
+		wait.Receive(t, "the update ends", updated)
+	}
+}
+
+func TestPasswordOfTheMajorityIsNotCalledWrong(t *testing.T) {
+	t.Parallel()
+	c := startFirst(t, hashOf(t, "old"), hashOf(t, "new"), "new")
+	for password, want := range map[string]error{"new": rights.ErrHeldBack, "guess": rights.ErrWrongPassword} {
+		if err := c.logIn(password); !errors.Is(err, want) {
+			t.Errorf("login with %q: %v, want %v", password, err, want)
+		}
+	}
+}
+
+func TestOnlyMembersGetDefinitionsAndNoClearText(t *testing.T) {
+	t.Parallel()
+	const password = "the password of app"
+	c := startFirst(t, password, password)
+	for query, served := range map[string]bool{"node=1&cluster=c": true, "node=2&cluster=c": false, "node=1&cluster=other": false, "": false} {
 		w := httptest.NewRecorder()
-		c.Serve(w, httptest.NewRequest(http.MethodPost, Path, bytes.NewReader(body)))
+		c.Serve(w, httptest.NewRequest(http.MethodGet, Path+"?"+query, nil))
 		var r response
 		if err := json.Unmarshal(w.Body.Bytes(), &r); err != nil {
 			t.Fatal(err)
 		}
-		for _, point := range [][]byte{r.Users["app"].Own, r.Users["app"].Yours} {
-			if point == nil || slices.ContainsFunc(seen, func(other []byte) bool { return bytes.Equal(point, other) }) {
-				t.Errorf("the point %x is missing, or not blinded with a new key", point)
-			}
-			seen = append(seen, point)
+		if (r.Users != nil) != served || served && !rights.Hashed(r.Users["app"].Password.Bcrypt) || strings.Contains(w.Body.String(), password) {
+			t.Errorf("%q gets %s; want hashes: %v", query, w.Body, served)
 		}
 	}
 }

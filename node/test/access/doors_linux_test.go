@@ -79,12 +79,12 @@ var routeRows = map[string]bool{
 	"PUT /v1/retention": false,
 
 	// Only on the Raft port.
-	"GET /v1/identity": false,
-	"POST /v1/users":   false,
-	"POST /v1/meet":    false,
-	"GET /v1/health":   false,
-	"GET /v1/digest":   false,
-	"GET /v1/census":   false,
+	"GET /v1/identity":    false,
+	"GET /v1/definitions": false,
+	"POST /v1/meet":       false,
+	"GET /v1/health":      false,
+	"GET /v1/digest":      false,
+	"GET /v1/census":      false,
 }
 
 // TestEveryDoorNeedsALogin finds the listeners and routes of a node with users, and tries each

@@ -61,9 +61,9 @@ func TestRemovedNodeServesNoNATSClient(t *testing.T) {
 		}
 	}
 
-	before := inside.Broker.Users().Digest
+	before := inside.Broker.Users().Definitions.Version
 	replace(t, config.NATSConfig, file(gone.ID(), `{user: later, password: p}`))
-	wait.Eventually(t, "the removed node reloads its users", func() bool { return inside.Broker.Users().Digest != before })
+	wait.Eventually(t, "the removed node reloads its users", func() bool { return inside.Broker.Users().Definitions.Version != before })
 	leader := clustertest.AwaitLeader(t, others)
 	if err := leader.AddNonvoter(wait.Bounded(t), gone.ID(), config.Raft); err != nil {
 		t.Fatal(err)
@@ -129,9 +129,9 @@ func TestReplacedCAClosesConnectionsBetweenNodes(t *testing.T) {
 	}
 }
 
-// TestStartingNodeRefusesOutdatedUsers: a node misses a revocation, a new password and a reduced
-// right. From its first moment it refuses those users and no others, until it gets the new file.
-func TestStartingNodeRefusesOutdatedUsers(t *testing.T) {
+// TestStartingNodeHoldsBackOutdatedUsers: a node misses a revocation, a new password and a reduced
+// right. From its first moment it holds back exactly those users, until it gets the new file.
+func TestStartingNodeHoldsBackOutdatedUsers(t *testing.T) {
 	t.Parallel()
 	nkey, sign := newNKey(t)
 	before := usersText(soundUser, `{user: goes, password: p}`, `{user: changes, password: p}`, `{user: shrinks, password: p}`, `{nkey: `+nkey+`}`)
@@ -147,7 +147,7 @@ func TestStartingNodeRefusesOutdatedUsers(t *testing.T) {
 	n := clustertest.Restart(t, others[0])
 	admitted := func(user, password string) (overNATS, overHTTP bool) {
 		status := clustertest.Do(t, "GET", n.HTTPURL()+"/v1/status", "", "Authorization", basic(user, password)).Code
-		return admits(n, natsgo.UserInfo(user, password)), status != http.StatusUnauthorized
+		return admits(n, natsgo.UserInfo(user, password)), status != http.StatusUnauthorized && status != http.StatusServiceUnavailable
 	}
 	for user, want := range map[string]bool{"admin": true, "goes": false, "changes": false, "shrinks": false} {
 		if overNATS, overHTTP := admitted(user, "p"); overNATS != want || overHTTP != want {
