@@ -124,8 +124,9 @@ class Layers:
             stored = self._get(values, layer, name)
             if not stored or found and stored.form.blank:
                 continue
-            if not (layer and _is_empty(stored) and self._has_map(values, layer, name, keys() if keys else sorted(values))):
-                found = stored.over(found)
+            if layer and _is_empty(stored) and self._has_map(values, layer, name, keys() if keys else sorted(values)):
+                continue
+            found = stored.over(found)
         return found
 
     def stored_key(self, values: Mapping[str, Stored], name: str) -> str:
@@ -197,7 +198,8 @@ class Layers:
     def _has_map(self, values: Mapping[str, Stored | None], layer: int, name: str, keys: list[str]) -> bool:
         """Reports whether an earlier layer has a key inside a name that no layer up to this one removes."""
         for earlier, prefix in enumerate(self._prefixes[:layer]):
-            for i in range(bisect_left(keys, prefix + name + "."), bisect_left(keys, prefix + name + "/")):  # / follows .
+            start, end = (bisect_left(keys, prefix + name + bound) for bound in "./")  # / sorts right after .
+            for i in range(start, end):
                 inner = keys[i][len(prefix):]
                 stored = self._get(values, earlier, inner)
                 if not stored or _is_inner_dot(stored.form, inner.count(".", len(name))):
