@@ -34,9 +34,9 @@ func TestAbandonedLockKeyIsDeleted(t *testing.T) {
 	proctest.Start(t, exec.Command(c[0].Cmd.Path, c[0].Cmd.Args[1:]...))
 	wait.Eventually(t, "the node is ready", func() bool { return c[0].get("/readyz", nil) })
 	together(t, holders, func(d *driver) {
-		d.do("lock", d.key("job"), longTTL)
+		d.do("lock", d.key("job"), longTTL, wait.Timeout.Seconds())
 		d.awaitKeys(d.key("job")+".>", 1)
 		d.do("delete", d.key("queue")+".lock.first")
-		waiterOf[d].do("lock", d.key("queue"), longTTL)
+		waiterOf[d].do("lock", d.key("queue"), longTTL, wait.Timeout.Seconds())
 	})
 }
