@@ -145,6 +145,10 @@ func (s store) Replay(filter fanout.Filter, after, through uint64, pause func() 
 	return s.withRestoreTime(errs.ToProtocol(err))
 }
 
+func (s store) Watch(ctx context.Context, pattern string, opts ...fanout.WatchOption) (*fanout.Watcher, error) {
+	return webKeys{node: s.node}.Watch(ctx, pattern, opts...)
+}
+
 func (s store) withRestoreTime(err error) error {
 	if gone, ok := errors.AsType[*protocol.GoneError](err); ok {
 		gone.Restored = s.node.machine.RestoreTime()

@@ -15,8 +15,9 @@ import (
 // store implements [service.Store] with the index. It supports only the leader's reads of the
 // current state.
 type store struct {
-	index *index
-	raft  *raft.Raft
+	index    *index
+	registry *fanout.Registry
+	raft     *raft.Raft
 }
 
 var (
@@ -24,7 +25,6 @@ var (
 	// A self-healing watch fails with this error, instead of waiting forever for the state.
 	errNoState   = &protocol.Error{Code: protocol.CodeBadRequest, Description: "this application has no state to read over NATS, only events; subscribe to them, or set raftwatch.Options.State in the application"}
 	errNoHistory = &protocol.Error{Code: protocol.CodeGone, Description: "this store keeps no history"}
-	errNoReplay  = &protocol.Error{Code: protocol.CodeBadRequest, Description: "this store cannot replay changes; omit " + protocol.HeaderReplay}
 	errNoStale   = &protocol.Error{Code: protocol.CodeBadRequest, Description: "this store serves no stale reads; send a regular read"}
 )
 
@@ -86,6 +86,14 @@ func (s store) Since(filter fanout.Filter, revision uint64) (service.Listing, er
 	return service.Listing{Revision: v.revision, Next: changes(next), Held: held}, nil
 }
 
+func (s store) Watch(ctx context.Context, pattern string, opts ...fanout.WatchOption) (*fanout.Watcher, error) {
+	w, err := s.registry.Watch(ctx, pattern, opts...)
+	if err != nil {
+		return nil, &protocol.Error{Code: protocol.CodeUnavailable, Description: err.Error()}
+	}
+	return w, nil
+}
+
 // changes converts entries to their wire form.
 func changes(next func() (entry, bool)) func() (protocol.Change, bool) {
 	return func() (protocol.Change, bool) {
@@ -110,10 +118,6 @@ func (store) CheckWritable() error { return errWrite }
 func (store) Await(context.Context, uint64) error { return errNoStale }
 
 func (store) CheckLag(uint64) error { return errNoStale }
-
-func (store) Replay(fanout.Filter, uint64, uint64, func() error, func(*fanout.Event) error) error {
-	return errNoReplay
-}
 
 func (store) History(string) ([]keyhistory.Version, error) { return nil, errNoHistory }
 

@@ -12,11 +12,15 @@
 // A list is sent in chunks, as fast as the client acknowledges them. All chunks show the state at
 // one revision. An interrupted list can be resumed after the last key that the client received.
 //
+// A follow request waits until there is something after its position, and gets one message. A client
+// that sends it in a loop gets every change once and in order, or a reset.
+//
 // # Goroutines
 //
 // A Service has one goroutine for writes, one for reads, and one for each open list: up to
 // [MaxListings] that are being sent, and about 20 times as many that wait for a silent client. A
 // Replica also has one for each open list, one for each read that waits for a revision, up to
 // [MaxAwaiting], and one for each queued list, up to 8,192. Both also have one for each history
-// that waits for its turn in the [Pace]. Stop waits for all of them.
+// that waits for its turn in the [Pace]. Follow requests that are alike share one. Stop waits for
+// all of them.
 package service

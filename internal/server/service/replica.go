@@ -46,6 +46,7 @@ type Replica struct {
 	wg     sync.WaitGroup
 
 	listings *listings
+	follows  *follows
 
 	mu      sync.RWMutex // held for reading while a request is accepted, so that Stop waits for all that were
 	stopped bool
@@ -60,7 +61,7 @@ func StartReplica(store Store, o Options) (*Replica, error) {
 	}
 	r := &Replica{responder: answers, slots: make(chan struct{}, MaxAwaiting), queue: make(chan struct{}, maxQueued)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
-	r.listings = newListings(&r.responder, o)
+	r.listings, r.follows = newListings(&r.responder, o), newFollows(&r.responder, o, false)
 	r.listings.cache = new(listCache)
 	if err := r.subscribe(); err != nil {
 		r.Stop()
@@ -98,6 +99,7 @@ func (r *Replica) Stop() {
 	r.stopped = true
 	r.mu.Unlock()
 	r.cancel()
+	r.follows.stop()
 	r.wg.Wait()
 	r.listings.dropKept()
 	r.listings.cache.clear()
@@ -195,7 +197,13 @@ func (r *Replica) awaitState(ctx context.Context, least minimum) error {
 
 func (r *Replica) list(req *nats.Msg) { r.listing(req, "stale.list", true) }
 
-func (r *Replica) since(req *nats.Msg) { r.listing(req, "stale.since", false) }
+func (r *Replica) since(req *nats.Msg) {
+	if isFollow(req) {
+		r.follows.accept(req, "stale.since")
+	} else {
+		r.listing(req, "stale.since", false)
+	}
+}
 
 func (r *Replica) listing(req *nats.Msg, op string, list bool) {
 	q, err := r.parseListing(req, op, list, protocol.HeaderMinRev, protocol.HeaderWithTTL)

@@ -334,6 +334,7 @@ type listingRequest struct {
 	history  bool              // of a since request: reply from the history
 	past     *uint64           // with history: reply with the state that the changed keys had at this revision
 	replay   bool              // of a since request: reply with every event, from the ring
+	prev     bool              // of a replay: add the previous values
 	withTTL  bool              // see [protocol.HeaderWithTTL]
 	noValues bool              // see [protocol.HeaderNoValues]
 	least    minimum           // the state that a replica needs before it replies
@@ -346,17 +347,19 @@ type listingRequest struct {
 	trial bool // [listings.admit] has reserved a trial instead of a slot
 }
 
+var errNoReply = &protocol.Error{Code: protocol.CodeBadRequest, Description: "the request has no reply subject; set one"}
+
 // parseListing parses a list request, or a since request if list is false. known lists the headers
 // that are valid in addition to the common ones.
 func (r *responder) parseListing(req *nats.Msg, op string, list bool, known ...string) (q listingRequest, err error) {
 	q = listingRequest{caller: callerOf(req), list: list}
 	if q.reply == "" {
-		return q, &protocol.Error{Code: protocol.CodeBadRequest, Description: "the request has no reply subject; set one"}
+		return q, errNoReply
 	}
 	if list {
 		known = append(known, protocol.HeaderAfter, protocol.HeaderAt)
 	} else {
-		known = append(known, protocol.HeaderSince, protocol.HeaderHistory, protocol.HeaderAtRev, protocol.HeaderTimeline, protocol.HeaderReplay)
+		known = append(known, protocol.HeaderSince, protocol.HeaderHistory, protocol.HeaderAtRev, protocol.HeaderTimeline, protocol.HeaderReplay, protocol.HeaderFollow, protocol.HeaderWithPrev)
 	}
 	h, err := headersOf(req, known...)
 	if err != nil {
@@ -394,8 +397,7 @@ func (r *responder) parseListing(req *nats.Msg, op string, list bool, known ...s
 	if q.after, q.at, err = h.resumePoint(); err != nil {
 		return q, err
 	}
-	scope := strings.TrimPrefix(strings.TrimPrefix(req.Subject, r.subjects.KV+"."+op), ".")
-	patterns, err := patternsInScope(scope, string(req.Data))
+	patterns, err := r.patternsOf(req, op)
 	if err != nil {
 		return q, err
 	}
@@ -406,6 +408,12 @@ func (r *responder) parseListing(req *nats.Msg, op string, list bool, known ...s
 	if req.Header.Get(protocol.HeaderEncoding) == string(protocol.Binary) {
 		q.encoding = protocol.Binary
 	}
+	if q.prev, err = h.flag(protocol.HeaderWithPrev); err != nil {
+		return q, err
+	}
+	if q.prev && (!q.replay || q.encoding != protocol.Binary) {
+		return q, &protocol.Error{Code: protocol.CodeBadRequest, Description: "header " + protocol.HeaderWithPrev + " needs " + protocol.HeaderFollow + "; add a time such as 5s"}
+	}
 	q.noValues = req.Header.Get(protocol.HeaderNoValues) == "true"
 	if text := req.Header.Get(protocol.HeaderWait); text != "" {
 		if q.wait, err = time.ParseDuration(text); err != nil || q.wait <= 0 {
@@ -415,6 +423,64 @@ func (r *responder) parseListing(req *nats.Msg, op string, list bool, known ...s
 		q.wait = min(q.wait, protocol.MaxWait)
 	}
 	return q, nil
+}
+
+// parseFollow parses a follow request, apart from what [pollKey.query] parses once for all that are
+// alike. It also returns how long the request may wait.
+func (r *responder) parseFollow(req *nats.Msg, op string) (key pollKey, wait time.Duration, err error) {
+	if req.Reply == "" {
+		return key, 0, errNoReply
+	}
+	h, err := headersOf(req, protocol.HeaderFollow, protocol.HeaderFrom, protocol.HeaderWithPrev)
+	if err != nil {
+		return key, 0, err
+	}
+	if h[protocol.HeaderFollow] == nil {
+		return key, 0, &protocol.Error{Code: protocol.CodeBadRequest, Description: "header " + protocol.HeaderFrom + " needs " + protocol.HeaderFollow + "; add a time such as 5s"}
+	}
+	err = cmp.Or(
+		h.read(protocol.HeaderFollow, "time above 0 and up to 1m, such as 5s", func(value string) (ok bool) {
+			wait, ok = protocol.ParseTTL(value)
+			return ok && wait <= protocol.MaxFollow
+		}),
+		h.read(protocol.HeaderFrom, wantedPosition, func(value string) bool {
+			key.position = value
+			return true
+		}),
+	)
+	if err != nil {
+		return key, 0, err
+	}
+	if key.prev, err = h.flag(protocol.HeaderWithPrev); err != nil {
+		return key, 0, err
+	}
+	patterns, err := r.patternsOf(req, op)
+	key.patterns = strings.Join(patterns, "\n")
+	return key, wait, err
+}
+
+const wantedPosition = "position, from " + protocol.HeaderPosition + " of the last reply, or omit it to start over"
+
+func (k pollKey) query() (q followQuery, err error) {
+	q.prev = k.prev
+	if q.filter, err = fanout.UnionFilter(strings.Split(k.patterns, "\n")...); err != nil {
+		return q, protocol.KeyError(err)
+	}
+	if k.position == "" {
+		return q, nil
+	}
+	from, ok := protocol.ParseFollowPosition(k.position)
+	if !ok {
+		return q, &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("header %s is %.100q; send one %s", protocol.HeaderFrom, k.position, wantedPosition)}
+	}
+	q.from = &from
+	return q, nil
+}
+
+// patternsOf returns the patterns of a request for an operation such as stale.list.
+func (r *responder) patternsOf(req *nats.Msg, op string) ([]string, error) {
+	scope := strings.TrimPrefix(strings.TrimPrefix(req.Subject, r.subjects.KV+"."+op), ".")
+	return patternsInScope(scope, string(req.Data))
 }
 
 // patternsInScope returns the patterns of a request, which has one per line; see patternInScope.

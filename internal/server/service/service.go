@@ -41,6 +41,7 @@ type Service struct {
 	wg          sync.WaitGroup
 
 	listings *listings
+	follows  *follows
 
 	// A subscription may deliver requests after it has ended. mu is held for reading while a
 	// request is accepted, so that none is accepted after stopped is set.
@@ -75,7 +76,7 @@ func Start(store Store, o Options) (*Service, error) {
 	}
 	s.clock, s.storesForms = &clock{store: store}, o.StoresForms
 	s.failed = s.noteFailure
-	s.listings = newListings(&s.responder, o)
+	s.listings, s.follows = newListings(&s.responder, o), newFollows(&s.responder, o, true)
 	s.wg.Go(s.replyToWrites)
 	s.wg.Go(func() { s.serveReads(ctx) })
 	if err := s.subscribe(); err != nil {
@@ -122,6 +123,7 @@ func (s *Service) Stop() {
 	s.stopped = true
 	s.mu.Unlock()
 	s.cancel()
+	s.follows.stop()
 	if first {
 		s.unstarted.Wait()
 		close(s.writes)
@@ -165,7 +167,13 @@ func (s *Service) list(req *nats.Msg) {
 	s.listing(req, "list", true)
 }
 
-func (s *Service) since(req *nats.Msg) { s.listing(req, "since", false) }
+func (s *Service) since(req *nats.Msg) {
+	if isFollow(req) {
+		s.follows.accept(req, "since")
+	} else {
+		s.listing(req, "since", false)
+	}
+}
 
 func (s *Service) listing(req *nats.Msg, op string, list bool) {
 	q, err := s.parseListing(req, op, list)

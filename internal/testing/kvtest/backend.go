@@ -171,7 +171,12 @@ func (b *Backend) Count() (writes, proofs int) {
 // CheckLag returns nil.
 func (b *Backend) CheckLag(uint64) error { return nil }
 
-// Replay is unsupported, as in package raftwatch.
+// Watch is unsupported.
+func (b *Backend) Watch(context.Context, string, ...fanout.WatchOption) (*fanout.Watcher, error) {
+	return nil, &protocol.Error{Code: protocol.CodeBadRequest, Description: "this store has no events"}
+}
+
+// Replay is unsupported.
 func (b *Backend) Replay(fanout.Filter, uint64, uint64, func() error, func(*fanout.Event) error) error {
 	return &protocol.Error{Code: protocol.CodeBadRequest, Description: "this store cannot replay changes"}
 }

@@ -180,15 +180,11 @@ func EventOf(c Change) fanout.Event {
 }
 
 // AppendChange appends the encoding of c to dst and returns the extended slice.
-func AppendChange(dst []byte, c Change) []byte {
-	dst = append(c.appendLine(dst), '\n')
-	dst = append(dst, c.Value...)
-	return append(dst, '\n')
-}
+func AppendChange(dst []byte, c Change) []byte { return c.appendAs(dst, c.Op.String()) }
 
-// appendLine appends the first line of the encoding, without the line feed.
-func (c Change) appendLine(dst []byte) []byte {
-	dst = append(append(dst, c.Op.String()...), ' ')
+// appendAs appends the encoding, with op as its first field.
+func (c Change) appendAs(dst []byte, op string) []byte {
+	dst = append(append(dst, op...), ' ')
 	dst = append(strconv.AppendUint(dst, c.Revision, 10), ' ')
 	if c.Time.IsZero() {
 		dst = append(dst, "- "...)
@@ -201,7 +197,8 @@ func (c Change) appendLine(dst []byte) []byte {
 		dst = append(append(dst, c.TTL.String()...), ' ')
 	}
 	dst = append(strconv.AppendInt(dst, int64(len(c.Value)), 10), ' ')
-	return append(dst, fanout.SubjectForm(c.Key)...)
+	dst = append(append(dst, fanout.SubjectForm(c.Key)...), '\n')
+	return append(append(dst, c.Value...), '\n')
 }
 
 // textChange reads an entry in the encoding [Text]. It copies the value.
@@ -241,8 +238,7 @@ func parseChange(data []byte) (c Change, rest []byte, err error) {
 	return c, rest[length+1:], nil
 }
 
-// parseLine is the inverse of appendLine. It returns the length of the value that follows the
-// line.
+// parseLine parses the first line of an entry. It returns the length of the value that follows.
 func (c *Change) parseLine(line []byte) (length uint64, err error) {
 	fields := bytes.Split(line, []byte{' '})
 	if len(fields) != 6 {

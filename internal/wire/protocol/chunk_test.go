@@ -198,7 +198,7 @@ func TestLongestEntryFits(t *testing.T) {
 	if n := m.Size() - len(m.Subject) - len(c.Value); n > headroom {
 		t.Errorf("a chunk has %d bytes in addition to the value; the limit is %d", n, headroom)
 	}
-	if n := len(c.appendLine(nil)); n > maxLine {
+	if n := bytes.IndexByte(AppendChange(nil, c), '\n'); n > maxLine {
 		t.Errorf("the line has %d bytes; the limit is %d", n, maxLine)
 	}
 }
