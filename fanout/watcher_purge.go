@@ -36,23 +36,17 @@ func (internal) HidePurged(w *Watcher) {
 	w.inner.ensureExtra().hidesPurged = true
 }
 
-// purgeFloor returns the revision from which a purge of e's key hides its previous value, or 0 if
-// that needs no lookup. replayed reports that e is from the history. The caller holds mu.
-func (w *watcher) purgeFloor(e *Event, replayed bool) uint64 {
-	switch x := w.extra; {
-	case x == nil || e.PrevValue == nil:
-	case replayed && x.resumed && w.buf.policy == Conflate: // the value may be from an earlier change
-		return w.startRevision + 1
-	case x.hidesPurged:
-		return e.Revision
-	}
-	return 0
+// mayHidePurged reports whether e needs that lookup. A resumed watcher's replay does its own. The
+// caller holds mu.
+func (w *watcher) mayHidePurged(e *Event, replayed bool) bool {
+	x := w.extra
+	return x != nil && x.hidesPurged && e != nil && e.PrevValue != nil && !(replayed && x.resumed)
 }
 
-// hidePurged returns e without its previous value if the key was purged at or after floor. The
-// lookup can wait for the producer, so the caller must not hold mu.
-func (w *watcher) hidePurged(e *Event, floor uint64) *Event {
-	if f := w.registry.feed.Load(); f != nil && f.ring.purgedSince != nil && f.ring.purgedSince(e.Key, floor) {
+// hidePurged returns e without its previous value if that was purged. The lookup can wait for the
+// producer, so the caller must not hold mu.
+func (w *watcher) hidePurged(e *Event) *Event {
+	if f := w.registry.feed.Load(); f != nil && f.ring.purgedSince != nil && f.ring.purgedSince(e.Key, e.Revision) {
 		return e.withoutPrevValue()
 	}
 	return e

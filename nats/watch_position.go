@@ -89,6 +89,9 @@ func (w *Watch) admit(r revision) bool {
 		w.stats.Repeats += uint64(len(r.events))
 	case w.backlog.full():
 		w.overflow()
+	case w.o.Prev:
+		w.scheduleResync(catchup.OtherKeysChanged)
+		return false
 	case r.after <= w.through || r.after <= w.skipQuiet():
 		w.deliver(r.events, false)
 	case w.sub.broad:

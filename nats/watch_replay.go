@@ -21,17 +21,16 @@ import (
 //
 // The watch remembers no keys, and never skips a change: a node replays what it has missed. If that
 // is impossible, the watch ends with [ErrGone], because the consumer is too far behind, a value
-// that it lacks was purged, or the store was restored or replaced. Package raftwatch cannot replay,
-// and ends the watch with [CodeBadRequest].
+// that it lacks was purged, or the store was restored or replaced.
 //
 // It starts, fails and ends like [Client.Watch]. The error also wraps [fanout.ErrBadOption] for a
-// malformed position, and for options other than MaxPending and MaxPendingBytes.
+// malformed position, and for options other than MaxPending, MaxPendingBytes and Prev.
 func (c *Client) WatchFrom(ctx context.Context, pattern, position string, o WatchOptions) (*Watch, error) {
 	from, err := clusterid.ParsePosition(position)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w; pass the Position of a list or a watch", fanout.ErrBadOption, err)
 	}
-	if o != (WatchOptions{MaxPending: o.MaxPending, MaxPendingBytes: o.MaxPendingBytes}) {
+	if o != (WatchOptions{MaxPending: o.MaxPending, MaxPendingBytes: o.MaxPendingBytes, Prev: o.Prev}) {
 		return nil, fmt.Errorf("%w: WatchOptions.Raw, MaxKeys and KeepKeys do not apply to WatchFrom; omit them", fanout.ErrBadOption)
 	}
 	return c.startWatch(ctx, pattern, o, replayFrom(from))
@@ -78,7 +77,7 @@ func (p *member) Replay(ctx context.Context) error {
 		w.scheduleResync(catchup.EventsGone)
 		return nil
 	case unsupported:
-		w.fail(fmt.Errorf("nats: only Watchcast nodes can replay changes; use the default watch: %w", err))
+		w.fail(fmt.Errorf("nats: this node cannot serve such a replay; upgrade it, or use the default watch: %w", err))
 	case unavailable, errors.Is(err, natsgo.ErrConnectionClosed), errors.Is(err, natsgo.ErrPermissionViolation):
 		w.fail(err)
 	}
@@ -128,6 +127,9 @@ func (p *member) replayOnce(ctx context.Context, anyNode bool) error {
 	request := listRequest{op: "since", patterns: []string{w.pattern}, any: anyNode, background: true}
 	request.header, request.minRevision = sinceHeader(after), group.MinRevision()
 	request.header.Set(protocol.HeaderReplay, "true")
+	if w.o.Prev {
+		request.header.Set(protocol.HeaderWithPrev, "true")
+	}
 	l, err := w.client.openReply(ctx, []*member{p}, request)
 	if err != nil {
 		return err
@@ -137,6 +139,9 @@ func (p *member) replayOnce(ctx context.Context, anyNode bool) error {
 		return nil
 	}
 	err = l.eachRevision(func(events []*fanout.Event) error {
+		if w.o.Prev {
+			events = protocol.JoinPrevious(events)
+		}
 		for {
 			if err := p.queue(events); err != errFull || w.keys != nil {
 				return err

@@ -736,14 +736,3 @@ func TestShutdown(t *testing.T) {
 	}
 	c.nodes[0].published <- nil // for the node's stop, which waits for a result
 }
-
-func TestWatchFromIsRejected(t *testing.T) {
-	t.Parallel()
-	w, err := startCluster(t, 1).client().WatchFrom(t.Context(), ">", "1", nats.WatchOptions{})
-	for ctx := wait.Bounded(t); err == nil; {
-		_, err = w.Next(ctx)
-	}
-	if !strings.Contains(err.Error(), "this store cannot replay changes") {
-		t.Errorf("the watch ended with %v, want the reason why it cannot work", err)
-	}
-}

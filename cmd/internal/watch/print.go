@@ -13,13 +13,18 @@ import (
 )
 
 // linePrinter returns a function that prints an event in readable form: time, operation, key,
-// revision and value.
+// revision, value and any previous value.
 func linePrinter(w io.Writer) func(*fanout.Event) error {
 	format := connect.ValueFormatter(w)
 	return func(e *fanout.Event) error {
 		value := ""
 		if e.Op == fanout.Put {
 			value = "  " + format(e.Value)
+		}
+		if e.PrevPurged {
+			value += "  (the previous value was purged)"
+		} else if e.PrevValue != nil {
+			value += "  (was " + format(e.PrevValue) + ")"
 		}
 		_, err := fmt.Fprintf(w, "%s  %-6s  %s  rev %d%s\n",
 			clock(e.Time), e.Op, fanout.SubjectForm(e.Key), e.Revision, value)
@@ -41,6 +46,9 @@ type object struct {
 	Op           string    `json:"op"`
 	Value        *string   `json:"value,omitempty"`        // of a put, if it is valid UTF-8
 	ValueBase64  []byte    `json:"value_base64,omitempty"` // of a put, otherwise
+	PrevValue    *string   `json:"prev_value,omitempty"`   // with --prev, like Value
+	PrevBase64   []byte    `json:"prev_base64,omitempty"`
+	PrevPurged   bool      `json:"prev_purged,omitempty"`
 	Revision     uint64    `json:"revision"`
 	PrevRevision uint64    `json:"prev_revision"`
 	Time         time.Time `json:"time,omitzero"`      // missing for a deletion that was only noticed later
@@ -58,20 +66,28 @@ func jsonPrinter(w io.Writer) func(e *fanout.Event, position string) error {
 			Op:           e.Op.String(),
 			Revision:     e.Revision,
 			PrevRevision: e.PrevRevision,
+			PrevPurged:   e.PrevPurged,
 			Time:         e.Time,
 			Position:     position,
 			Form:         e.Form,
 		}
 		if e.Op == fanout.Put {
-			if text := string(e.Value); utf8.ValidString(text) {
-				o.Value = &text
-			} else {
-				o.ValueBase64 = e.Value
-			}
+			o.Value, o.ValueBase64 = textOrBytes(e.Value)
+		}
+		if e.PrevValue != nil {
+			o.PrevValue, o.PrevBase64 = textOrBytes(e.PrevValue)
 		}
 		if e.BatchSize > 1 {
 			o.Batch = fmt.Sprintf("%d/%d", e.Batch, e.BatchSize)
 		}
 		return encoder.Encode(o)
 	}
+}
+
+// textOrBytes returns a value as text if it is valid UTF-8, and otherwise as it is.
+func textOrBytes(value []byte) (*string, []byte) {
+	if utf8.Valid(value) {
+		return new(string(value)), nil
+	}
+	return nil, value
 }

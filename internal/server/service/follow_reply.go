@@ -273,8 +273,6 @@ func (r *followReply) header(maxPayload int64) nats.Header {
 	if position.IsWhole() {
 		h[protocol.HeaderLast] = []string{"true"}
 	}
-	if forms := r.forms.Take(); forms != "" {
-		h[protocol.HeaderForms] = []string{forms}
-	}
+	protocol.SetForms(h, r.forms.Take())
 	return h
 }

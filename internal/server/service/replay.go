@@ -24,7 +24,7 @@ func replayChunks(store Store, q *listingRequest, through uint64, limit int) ite
 			return stopped
 		}
 		pause := func() error { return send(chunk{paused: true}) }
-		err := store.Replay(q.filter, *q.since, through, pause, func(e *fanout.Event) error {
+		addEntry := func(e *fanout.Event) error {
 			var longer []byte
 			if len(out.data) > 0 && len(e.Value) > limit {
 				out.largeValue = len(e.Value)
@@ -43,6 +43,14 @@ func replayChunks(store Store, q *listingRequest, through uint64, limit int) ite
 			forms.Add(e.Form)
 			out.data, out.lastKey, out.lastRevision = longer, e.Key, e.Revision
 			return nil
+		}
+		err := store.Replay(q.filter, *q.since, through, pause, func(e *fanout.Event) error {
+			if q.prev && protocol.Previous(e) != nil {
+				if err := addEntry(protocol.Previous(e)); err != nil {
+					return err
+				}
+			}
+			return addEntry(e)
 		})
 		if stopped == nil {
 			out.more, out.forms, out.err = false, forms.Take(), err

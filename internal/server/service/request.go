@@ -157,6 +157,9 @@ func (r *responder) parseWrite(req *nats.Msg, o *protocol.Operation, known []str
 	if err != nil {
 		return "", err
 	}
+	if o.Blank, err = h.flag(protocol.HeaderSetBlank); err != nil {
+		return "", err
+	}
 	if o.KeepTTL, err = h.flag(protocol.HeaderKeepTTL); err != nil {
 		return "", err
 	}

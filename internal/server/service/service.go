@@ -28,17 +28,17 @@ const (
 // leadership check for all that have arrived. Each list is sent by its own goroutine.
 type Service struct {
 	responder
-	storesForms func() bool // may be nil
-	changed     func(reply string, changes []protocol.Operation, revision uint64)
-	flooded     func() // may be nil
-	arrivals    arrivals
-	dropped     *atomic.Int64
-	unstarted   sync.WaitGroup // writes that wait for their turn
-	writes      chan *write
-	reads       chan read
-	histories   atomic.Int64 // history requests that wait for a turn
-	cancel      context.CancelFunc
-	wg          sync.WaitGroup
+	stores    map[string]func() bool // for each probe; a function may be nil
+	changed   func(reply string, changes []protocol.Operation, revision uint64)
+	flooded   func() // may be nil
+	arrivals  arrivals
+	dropped   *atomic.Int64
+	unstarted sync.WaitGroup // writes that wait for their turn
+	writes    chan *write
+	reads     chan read
+	histories atomic.Int64 // history requests that wait for a turn
+	cancel    context.CancelFunc
+	wg        sync.WaitGroup
 
 	listings *listings
 	follows  *follows
@@ -74,7 +74,8 @@ func Start(store Store, o Options) (*Service, error) {
 		reads:     make(chan read, MaxReads),
 		cancel:    cancel,
 	}
-	s.clock, s.storesForms = &clock{store: store}, o.StoresForms
+	s.clock = &clock{store: store}
+	s.stores = map[string]func() bool{protocol.ProbeForms: o.StoresForms, protocol.ProbeBlanks: o.StoresBlanks}
 	s.failed = s.noteFailure
 	s.listings, s.follows = newListings(&s.responder, o), newFollows(&s.responder, o, true)
 	s.wg.Go(s.replyToWrites)
@@ -160,7 +161,7 @@ func (s *Service) get(req *nats.Msg) {
 }
 
 func (s *Service) list(req *nats.Msg) {
-	if req.Header.Get(protocol.HeaderProbe) == protocol.ProbeForms && s.storesForms != nil && s.storesForms() {
+	if stores := s.stores[req.Header.Get(protocol.HeaderProbe)]; stores != nil && stores() {
 		s.answer(callerOf(req), protocol.Entry{})
 		return
 	}

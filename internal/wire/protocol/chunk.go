@@ -39,7 +39,7 @@ type Chunk struct {
 	Last     bool     // whether this is the last chunk: [HeaderLast]
 	Cluster  string   // ID of the cluster, or empty: [HeaderCluster]
 	Encoding Encoding // of the payload: [HeaderEncoding]
-	Forms    string   // of the entries: [HeaderForms]
+	Forms    string   // of the entries; see [SetForms]
 }
 
 // Header returns c as NATS headers.
@@ -57,9 +57,7 @@ func (c Chunk) Header() nats.Header {
 	if c.Encoding != Text {
 		h[HeaderEncoding] = []string{string(c.Encoding)}
 	}
-	if c.Forms != "" {
-		h[HeaderForms] = []string{c.Forms}
-	}
+	SetForms(h, c.Forms)
 	return h
 }
 
@@ -85,7 +83,7 @@ func DecodeChunk(m *nats.Msg) (c Chunk, err error) {
 	default:
 		return Chunk{}, badChunk(m, HeaderEncoding)
 	}
-	c.Cluster, c.Forms = m.Header.Get(HeaderCluster), m.Header.Get(HeaderForms)
+	c.Cluster, c.Forms = m.Header.Get(HeaderCluster), FormsOf(m.Header)
 	return c, nil
 }
 
