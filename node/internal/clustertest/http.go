@@ -98,7 +98,7 @@ func WatchHTTP(t *testing.T, url, lastID string) *EventStream {
 	events := make(chan sse.Event, 1024)
 	go func() {
 		defer close(events)
-		for e, err := range sse.Read(resp.Body, nil) {
+		for e, err := range sse.Read(resp.Body, &sse.ReadConfig{MaxEventSize: 16 << 20}) {
 			if err != nil {
 				return
 			}

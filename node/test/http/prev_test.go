@@ -133,9 +133,7 @@ func TestPurgedValueIsNotSentOverHTTP(t *testing.T) {
 			remove("a.live", nats.Purge())
 			remove("a.deleted")
 			wantPrevious(t, live, "delete purged", "delete value="+secret)
-			if err := client.PurgeHistory(wait.Bounded(t), "a.deleted"); err != nil {
-				t.Fatal(err)
-			}
+			remove("a.deleted", nats.Purge())
 			wantPrevious(t, clustertest.WatchHTTP(t, url, fmt.Sprint(start)), "delete purged", "delete purged")
 		})
 	}
