@@ -9,7 +9,7 @@ import (
 // Reclaimer makes the deletion of large files quick, by freeing their space in the background. That
 // can take a millisecond per megabyte, if the file system discards the blocks.
 type Reclaimer struct {
-	// Shrink, if not nil, is called for each deleted file before it is closed.
+	// Shrink is called for each deleted file before it is closed.
 	Shrink func(*os.File)
 
 	pending    sync.RWMutex // held for reading for each file
@@ -28,7 +28,7 @@ func (r *Reclaimer) Delete(path string, remove func() error) error {
 		defer r.pending.RUnlock()
 		r.oneAtATime.Lock()
 		defer r.oneAtATime.Unlock()
-		if err == nil && r.Shrink != nil {
+		if err == nil {
 			r.Shrink(held)
 		}
 		held.Close() // nothing was written, so an error does not matter
@@ -42,16 +42,21 @@ func (r *Reclaimer) Wait() {
 	defer r.pending.Unlock()
 }
 
-// holdSpace opens a file, so that its space stays in use until it is closed. It returns nil unless
-// the disk is known to have room for the next files anyway. That excludes Windows, which cannot
-// delete an open file.
+// holdSpace opens a file, so that its space stays in use until it is closed. It returns nil if the
+// disk may need that space.
 func holdSpace(path string) *os.File {
-	const room = 256 << 20
-	free, unknown := FreeSpace(filepath.Dir(path))
-	info, err := os.Stat(path)
-	if unknown != nil || err != nil || free < float64(room+2*info.Size()) {
+	if !CanSpare(path) {
 		return nil
 	}
 	f, _ := os.OpenFile(path, os.O_WRONLY, 0) // after an error, the deletion frees the space
 	return f
+}
+
+// CanSpare reports whether the disk is known to have room for the next files even if the file at path
+// stays a little longer. That excludes Windows, which cannot delete an open file.
+func CanSpare(path string) bool {
+	const room = 256 << 20
+	free, unknown := FreeSpace(filepath.Dir(path))
+	info, err := os.Stat(path)
+	return unknown == nil && err == nil && free >= float64(room+2*info.Size())
 }

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"os"
+	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -57,12 +59,61 @@ func TestRemovalDoesNotWaitForTheSpace(t *testing.T) {
 	t.Parallel()
 	s := newDiskStore(t)
 	id := s.snapshot(8, 2)
-	freeing := make(chan *os.File)
-	s.snapshots.contents.(*fileSnapshots).reclaimer.Shrink = func(f *os.File) { freeing <- f }
+	deleting := make(chan string)
+	s.files.removeAll = func(dir string) error {
+		select {
+		case deleting <- dir:
+		case <-t.Context().Done():
+		}
+		return os.RemoveAll(dir)
+	}
 	must(t, wait.Within(t, "the removal", func() error { return s.snapshots.remove(id) }))
 	s.snapshot(9, 2)
 	if _, err := os.Stat(s.snapshotFile(id, StateFile)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the removed snapshot's file: %v; want it gone", err)
 	}
-	wait.Receive(t, "its space is freed afterward", freeing)
+	wait.Receive(t, "its space is freed afterward", deleting)
+}
+
+// removeUnlessOpen is [os.RemoveAll] on NFS and FUSE, which keep a deleted file under a hidden name for
+// as long as it is open.
+func removeUnlessOpen(dir string) error {
+	descriptors, _ := filepath.Glob("/proc/self/fd/*")
+	for _, fd := range descriptors {
+		if file, _ := os.Readlink(fd); strings.Contains(file, filepath.Base(dir)+"/") {
+			return syscall.ENOTEMPTY
+		}
+	}
+	return os.RemoveAll(dir)
+}
+
+// A failed snapshot would keep the log from being compacted.
+func TestSnapshotsSucceedOnANetworkDisk(t *testing.T) {
+	t.Parallel()
+	s := newDiskStore(t)
+	s.files.removeAll = removeUnlessOpen
+	wantDirectories := func(when string, want int) {
+		t.Helper()
+		s.files.sweeps.Wait()
+		if names, err := s.files.names(); err != nil || len(names) != want {
+			t.Fatalf("%s, the directories are %q, %v; want %d", when, names, err, want)
+		}
+	}
+	take := func(index uint64) string {
+		t.Helper()
+		sink := beginSnapshot(t, s.Store, index, 2)
+		MarkOwn(sink)
+		must(t, sink.Close())
+		return sink.ID()
+	}
+	take(1)
+	_, sending, err := s.snapshots.Open(take(2))
+	must(t, err)
+	take(3)
+	wantDirectories("after three snapshots", SnapshotsKept)
+	take(4)
+	wantDirectories("while a follower receives a removed snapshot", SnapshotsKept+1)
+	must(t, sending.Close())
+	take(5)
+	wantDirectories("after the next snapshot", SnapshotsKept)
 }
