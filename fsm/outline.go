@@ -77,6 +77,9 @@ func (o Outline) Entries(prefix, start string) iter.Seq[*Entry] {
 	}
 }
 
+// Size returns what one of the entries counts toward the quota.
+func (Outline) Size(e *Entry) int64 { return e.charged() }
+
 // at returns the first entry under a prefix, at or after the key start.
 func (o Outline) at(prefix, start string) (*Entry, bool) {
 	steps := endless

@@ -96,9 +96,9 @@ func (l *prefixLimits) measure(s *entries) (attach func()) {
 	}
 	sums := make(map[*prefixLimit]int64, len(l.byPrefix))
 	for prefix, p := range l.byPrefix {
-		size := s.Get(prefix).size()
+		size := s.Get(prefix).charged()
 		for _, e := range s.All(prefix+".", first(prefix+"."), 0) {
-			size += e.size()
+			size += e.charged()
 		}
 		sums[p] = size
 	}
@@ -128,7 +128,7 @@ func (l *prefixLimits) claims(c *Command) (all []claim) {
 	operations := c.operations()
 	for i := range operations {
 		o := &operations[i]
-		size, changes := o.sizeAfter()
+		size, changes := o.sizeAfter(c.Author.Message)
 		if !changes {
 			continue
 		}

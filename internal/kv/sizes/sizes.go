@@ -26,6 +26,6 @@ const PrefixMarginShare = 10
 // Quota is the size and the limit of a prefix at one node.
 type Quota struct {
 	Prefix string `json:"prefix"` // in subject form
-	Bytes  int64  `json:"bytes"`  // of its keys and values, plus the overhead of each key
+	Bytes  int64  `json:"bytes"`  // of its keys, values and messages, with their overheads
 	Limit  int64  `json:"limit"`
 }
