@@ -6,6 +6,7 @@ import (
 	"iter"
 	"reflect"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
@@ -39,6 +40,8 @@ type queue struct {
 	propose func(fsm.Command) pending
 	memory  int64 // for the writes that wait for the NATS service
 	spare   int64 // for publishes, before they take any of that
+
+	proposing atomic.Int32 // the callers that have a turn, and have yet to pass their write to Raft
 
 	mu       sync.Mutex
 	lanes    map[string]*lane   // of the senders that have a write waiting or in flight
@@ -121,6 +124,8 @@ func (q *queue) try(sender string, c *fsm.Command) (p pending, ok bool) {
 		return p, false
 	}
 	t := q.take(q.laneOf(sender), c)
+	q.proposing.Add(1)
+	defer q.proposing.Add(-1)
 	q.mu.Unlock()
 	p = q.propose(*c)
 	p.turn = t
@@ -242,7 +247,7 @@ func (t turn) leave(measured bool) {
 }
 
 // publishes returns the backlog of the writes without a reply subject. It is long well before it is
-// full, because a publisher keeps sending until the brake has found it.
+// full, because each node passes on a window of them before it learns of that.
 func (q *queue) publishes() service.Backlog {
 	q.mu.Lock()
 	defer q.mu.Unlock()
