@@ -1,6 +1,7 @@
 package service
 
 import (
+	"context"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
@@ -15,18 +17,28 @@ import (
 // without their sender's knowledge.
 
 const (
-	floodCheck = 10 * time.Millisecond // between two checks, while writes arrive
-
-	// Everybody's requests of one kind wait in one subscription until its handler has sorted them by
-	// sender. These are the limits for that backlog while publishes wait, and otherwise.
-	maxUnsortedInFlood = 256
-	maxUnsorted        = 8192
+	floodCheck   = 10 * time.Millisecond // between two checks, while writes arrive
+	sortPoll     = 200 * time.Microsecond
+	rejectedTime = time.Second // for which a sender counts as slow after it has found its lane full
+	maxRejected  = 1024        // of those senders, so that their list fits in a message
 )
 
-// arrivals holds what a service knows about the subscriptions that receive writes.
+// arrivals holds what a service knows about the subscriptions that receive writes, and their senders.
 type arrivals struct {
 	overflows sync.Map     // for each subscription, an *int with the dropped requests that were counted
 	checked   atomic.Int64 // when the backlog was last checked, in Unix time divided by floodCheck
+
+	mu       sync.Mutex
+	rejected map[string]time.Time // when each sender last had a write rejected as too many
+}
+
+// Load tells the nodes whose writes arrive faster than they commit.
+type Load struct {
+	// Slow lists the senders from which a node should read only a few writes at a time.
+	Slow []string
+	// HoldPublishes means that it should read no more writes without a reply subject, which would be
+	// lost if their lane filled up.
+	HoldPublishes bool
 }
 
 // shed drops a publish for which the store has no room, and reports whether it has. External NATS
@@ -52,25 +64,70 @@ func (s *Service) noteArrival(req *nats.Msg) {
 		*counted = dropped
 	}
 	now := time.Now().UnixNano() / int64(floodCheck)
-	if s.flooded != nil && s.arrivals.checked.Swap(now) != now && s.IsBehind() {
+	if s.flooded != nil && s.arrivals.checked.Swap(now) != now && s.store.Publishes() > NoBacklog {
 		s.flooded()
 	}
 }
 
-// IsBehind reports whether clients that do not wait for replies should pause.
-func (s *Service) IsBehind() bool {
-	unsorted := 0
+// Load waits until the writes that have arrived are sorted by sender, or ctx ends, and then returns the
+// load. Before that, everybody's requests of one kind wait in one subscription.
+func (s *Service) Load(ctx context.Context) Load {
 	for sub := range s.arrivals.overflows.Range {
-		pending, _, _ := sub.(*nats.Subscription).Pending()
-		unsorted += pending
+		awaitHandled(ctx, sub.(*nats.Subscription))
 	}
 	publishes := s.store.Publishes()
-	return publishes >= LongBacklog || unsorted > maxUnsorted || publishes > NoBacklog && unsorted > maxUnsortedInFlood
+	load := Load{Slow: s.arrivals.recentlyRejected(), HoldPublishes: publishes >= LongBacklog}
+	if publishes > NoBacklog {
+		load.Slow = append(load.Slow, Publishers)
+	}
+	return load
 }
 
-// noteFailure reports a failed request if it is a write without a reply subject.
+// awaitHandled waits until a subscription's handler has got the messages that it holds now.
+func awaitHandled(ctx context.Context, sub *nats.Subscription) {
+	pending, _, _ := sub.Pending() // -1 once the subscription has ended
+	delivered, _ := sub.Delivered()
+	for last := delivered + int64(pending); pending > 0 && delivered < last && timing.Sleep(ctx, sortPoll); {
+		pending, _, _ = sub.Pending()
+		delivered, _ = sub.Delivered()
+	}
+}
+
+func (a *arrivals) noteRejection(sender string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if _, known := a.rejected[sender]; !known && len(a.rejected) >= maxRejected {
+		return
+	}
+	if a.rejected == nil {
+		a.rejected = make(map[string]time.Time)
+	}
+	a.rejected[sender] = time.Now()
+}
+
+func (a *arrivals) recentlyRejected() (senders []string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for sender, at := range a.rejected {
+		if time.Since(at) < rejectedTime {
+			senders = append(senders, sender)
+		} else {
+			delete(a.rejected, sender)
+		}
+	}
+	return senders
+}
+
+// noteFailure reports a failed request if it is a write without a reply subject, and remembers a sender
+// whose lane is full.
 func (s *Service) noteFailure(c caller, e *protocol.Error) {
-	if c.reply != "" || c.probe || !s.isWrite(c.subject) {
+	if c.probe || !s.isWrite(c.subject) {
+		return
+	}
+	if c.reply != "" {
+		if e.Code == protocol.CodeBusy {
+			s.arrivals.noteRejection(SenderOf(c.reply))
+		}
 		return
 	}
 	if e.Code == protocol.CodeNotFound && strings.HasPrefix(c.subject, s.subjects.KV+".delete.") {

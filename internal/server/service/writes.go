@@ -67,7 +67,7 @@ func (s *Service) admit(req *nats.Msg, changes []protocol.Operation, proposal Wr
 	if s.changed != nil {
 		w.changes = changes
 	}
-	proposal.Sender = senderOf(req.Reply)
+	proposal.Sender = SenderOf(req.Reply)
 	s.unstarted.Add(1)
 	s.store.Propose(proposal, func(p Pending, err error) {
 		defer s.unstarted.Done()
@@ -80,9 +80,9 @@ func (s *Service) admit(req *nats.Msg, changes []protocol.Operation, proposal Wr
 	})
 }
 
-// senderOf returns the sender of a request: its inbox, which is the reply subject without the last
+// SenderOf returns the sender of a request: its inbox, which is the reply subject without the last
 // token. NATS clients have one for each connection.
-func senderOf(reply string) string {
+func SenderOf(reply string) string {
 	if reply == "" {
 		return Publishers
 	}

@@ -3,6 +3,8 @@ package service
 import (
 	"fmt"
 	"log/slog"
+	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -188,30 +190,45 @@ func TestPublishesAreShedWhileTheirLaneIsFull(t *testing.T) {
 	}
 }
 
-func TestWhenTheServiceIsBehind(t *testing.T) {
+func TestLoadFollowsThePublishes(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		unsorted  int
-		publishes Backlog
-		want      bool
-	}{
-		{1, LongBacklog, true},
-		{maxUnsortedInFlood, ShortBacklog, false},
-		{maxUnsortedInFlood + 1, ShortBacklog, true},
-		{maxUnsorted, NoBacklog, false},
-		{maxUnsorted + 1, NoBacklog, true},
+	s := startScripted(t, 1<<30)
+	for backlog, want := range map[Backlog]Load{
+		NoBacklog:    {},
+		ShortBacklog: {Slow: []string{Publishers}},
+		LongBacklog:  {Slow: []string{Publishers}, HoldPublishes: true},
+		FullBacklog:  {Slow: []string{Publishers}, HoldPublishes: true},
 	} {
-		s := startScripted(t, 1<<30)
-		s.publishes.Store(int32(c.publishes))
-		s.send(c.unsorted, "")
-		s.awaitUnsorted(c.unsorted)
-		if got := s.service.IsBehind(); got != c.want {
-			t.Errorf("%+v: IsBehind returned %v", c, got)
-		}
-		if c.publishes == LongBacklog {
-			wait.Eventually(t, "the flood is reported", func() bool { return s.flooded.Load() > 0 })
+		s.publishes.Store(int32(backlog))
+		if got := s.service.Load(t.Context()); !reflect.DeepEqual(got, want) {
+			t.Errorf("with the backlog %v, the load is %+v, want %+v", backlog, got, want)
 		}
 	}
+}
+
+// The load includes the writes that were unsorted when it was requested.
+func TestLoadNamesRejectedSenders(t *testing.T) {
+	t.Parallel()
+	s := startScripted(t, 1<<30)
+	wait.Unpaused(t, rejectedTime, func() error {
+		s.send(100, "other.1")
+		s.send(1, "flood.1")
+		s.send(2, "other.2")
+		s.awaitUnsorted(103)
+		loaded := make(chan Load)
+		go func() { loaded <- s.service.Load(t.Context()) }()
+		for range 103 {
+			if p := s.next(); p.Sender == "flood." {
+				p.started(nil, &protocol.Error{Code: protocol.CodeBusy})
+			} else {
+				p.started(nil, &protocol.Error{Code: protocol.CodeConflict})
+			}
+		}
+		if got := wait.Receive(t, "Load returns", loaded); !slices.Equal(got.Slow, []string{"flood."}) {
+			return fmt.Errorf("the slow senders are %q, want only the one that was rejected", got.Slow)
+		}
+		return nil
+	})
 }
 
 func TestRequestQueueFollowsTheMemory(t *testing.T) {

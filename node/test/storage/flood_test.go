@@ -2,6 +2,7 @@ package storage_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -9,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
@@ -97,7 +100,8 @@ func TestPutStaysBehindPublishesOfItsKey(t *testing.T) {
 	}
 }
 
-// The client's node stops reading from it while the leader is behind, and reads the rest afterward.
+// The client's node stops reading from it while the leader is behind, and reads the rest afterward. What
+// the client receives makes no difference.
 func TestFloodWaitsInItsOwnSocket(t *testing.T) {
 	t.Parallel()
 	var log clustertest.Log
@@ -110,6 +114,9 @@ func TestFloodWaitsInItsOwnSocket(t *testing.T) {
 		before := clustertest.Put(t, leader, "k", "")
 		resume := []func(){hangDisk(t, followers[0]), hangDisk(t, followers[1])}
 		s, value, published := newSender(t, n), []byte(strings.Repeat("v", 10_000)), 0
+		if _, err := s.conn.Subscribe("echo", func(*natsgo.Msg) {}); err != nil {
+			t.Fatal(err)
+		}
 		ctx, stop := context.WithCancel(t.Context())
 		var publishing sync.WaitGroup
 		publishing.Go(func() {
@@ -117,7 +124,7 @@ func TestFloodWaitsInItsOwnSocket(t *testing.T) {
 				if published%2 == 0 {
 					<-pace
 				}
-				if err := s.conn.Publish("kv.put.flood", value); err != nil {
+				if err := errors.Join(s.conn.Publish("kv.put.flood", value), s.conn.Publish("echo", nil)); err != nil {
 					t.Error(err)
 					return
 				}
@@ -134,5 +141,37 @@ func TestFloodWaitsInItsOwnSocket(t *testing.T) {
 		if revision, err := s.send("kv.put.flood", nil, nil)(); err != nil || revision != before+uint64(published)+1 {
 			t.Errorf("a put after %d publishes got revision %d, %v; want %d", published, revision, err, before+uint64(published)+1)
 		}
+	}
+}
+
+// Together they send several times what the node's queues hold.
+func TestManyPublishersLoseNoWrite(t *testing.T) {
+	t.Parallel()
+	const publishers, each = 20, 3000
+	n := startInMemory(t, func(c *node.Config) {
+		clustertest.Tuning(c).Memory = 32 << 20 // 16,384 unsorted requests
+		c.MaxDataBytes, c.MaxLogBytes = 64<<20, 64<<20
+	})
+	before := clustertest.Put(t, n, "k", "")
+	var publishing sync.WaitGroup
+	for i := range publishers {
+		s, key := newSender(t, n), fmt.Sprint("bulk.", i)
+		if _, err := s.conn.Subscribe("watch."+key, func(*natsgo.Msg) {}); err != nil {
+			t.Fatal(err)
+		}
+		publishing.Go(func() {
+			var err error
+			for range each {
+				err = errors.Join(err, s.conn.Publish("kv.put."+key, []byte("v")))
+			}
+			_, last := s.conn.Request("kv.put."+key, nil, 5*wait.Timeout) // it waits until the whole flood is committed
+			if err := errors.Join(err, last); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	publishing.Wait()
+	if got := clustertest.Put(t, n, "k", "") - before - 1; got != publishers*(each+1) {
+		t.Errorf("%d writes were applied, want %d", got, publishers*(each+1))
 	}
 }
