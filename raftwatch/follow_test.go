@@ -23,25 +23,25 @@ func TestFollow(t *testing.T) {
 	}
 	c.apply("db.a=1")
 	conn := natstest.Dial(t, c.url)
-	f := natstest.Follow(t, conn, "kv.since", "db.>", "Kv-Prev", "true")
-	f.Want("reset", "put db.a=1")
+	f := natstest.Follow(t, conn, "kv.since", "service.db.>", "Kv-Prev", "true")
+	f.Want("reset", "put service.db.a=1")
 
 	wrapRing("a")
 	c.apply("db.b=2 db.a=2")
 	c.apply("-db.a")
-	f.Want("was db.a=1", "put db.a=2", "put db.b=2", "was db.a=2", "delete db.a=")
+	f.Want("was service.db.a=1", "put service.db.a=2", "put service.db.b=2", "was service.db.a=2", "delete service.db.a=")
 
 	c.apply("db.b=3")
 	wrapRing("b")
 	c.apply("db.b=4")
-	f.Want("reset", "put db.b=4")
+	f.Want("reset", "put service.db.b=4")
 
 	c.apply("db.b=5")
 	wrapRing("c")
-	f.Want("reset", "put db.b=5")
+	f.Want("reset", "put service.db.b=5")
 
 	// A cluster that was rebuilt under the same name has lower revisions.
-	natstest.Follow(t, conn, "kv.since", "db.>", "Kv-Position", "1000"+f.Header.Get("Kv-Position")).Want("reset", "put db.b=5")
+	natstest.Follow(t, conn, "kv.since", "service.db.>", "Kv-Position", "1000"+f.Header.Get("Kv-Position")).Want("reset", "put service.db.b=5")
 }
 
 func TestWatchFrom(t *testing.T) {

@@ -104,3 +104,31 @@ func TestEveryRejectsWhatItWouldIgnore(t *testing.T) {
 		}
 	}
 }
+
+func TestEveryPrintsPreviousValues(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	for _, value := range []string{"\xff", "", "b"} {
+		if _, err := n.Put(t.Context(), "k", []byte(value)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for flag, want := range map[string][]string{
+		"--json":    {`"value_base64":"/w==","revision"`, `"value":"","prev_base64":"/w=="`, `"value":"b","prev_value":""`},
+		"--verbose": {"\n", "  (was ", "b  (was "},
+	} {
+		c := clitest.Start(t, Watch, n.NATSURL(), "k", "--every", "--prev", "--from", "0", "--count", "3", flag)
+		if code := c.Wait(); code != cli.OK {
+			t.Fatalf("exit code %d: %s", code, c.Stderr.String())
+		}
+		lines := strings.SplitAfter(c.Stdout.String(), "\n")
+		for i := range want {
+			if !strings.Contains(lines[i], want[i]) {
+				t.Errorf("line %d is %q, want %q in it", i+1, lines[i], want[i])
+			}
+		}
+	}
+	if code := Watch(t.Context(), []string{"k", "--prev"}, io.Discard, io.Discard); code != cli.Usage {
+		t.Errorf("--prev without --every exits with %d, want a usage error", code)
+	}
+}
