@@ -8,7 +8,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 )
 
-func importText(term terminal, code int, name, text string, flags ...string) string {
+func importApp(term terminal, code int, name, text string, flags ...string) string {
 	term.Helper()
 	return term.run(code, append([]string{"import", clitest.TempFile(term.T, name, text), "--prefix=app"}, flags...)...)
 }
@@ -21,14 +21,14 @@ func TestBlankComesBackAndPassesOnNoType(t *testing.T) {
 		term.want(term.run(cli.OK, "export", "app.>", "--format=yaml"), "^"+want+"$")
 	}
 	const file, exported = "db:\n  # host: a\nproxy: ~\ntag:\n", "db:\nproxy: null\ntag:\n"
-	importText(term, cli.OK, "a.yaml", "db: null\n")
-	term.want(importText(term, cli.OK, "a.yaml", file, "--dry-run"), `app.db .*\(type json → blank\)`)
-	importText(term, cli.OK, "a.yaml", file)
+	importApp(term, cli.OK, "a.yaml", "db: null\n")
+	term.want(importApp(term, cli.OK, "a.yaml", file, "--dry-run"), `app.db .*\(type json → blank\)`)
+	importApp(term, cli.OK, "a.yaml", file)
 	wantExport(exported)
-	term.want(importText(term, cli.OK, "a.properties", "db=\nproxy=\n"), "0 keys written")
+	term.want(importApp(term, cli.OK, "a.properties", "db=\nproxy=\n"), "0 keys written")
 
 	term.run(cli.OK, "put", "app.tag", "1.20")
-	imported := importText(term, cli.OK, "a.properties", "db=4827e93\nproxy=1.10\n")
+	imported := importApp(term, cli.OK, "a.properties", "db=4827e93\nproxy=1.10\n")
 	wantExport("db: \"4827e93\"\nproxy: \"1.10\"\ntag: \"1.20\"\n")
 	term.undo(imported)
 	wantExport("db:\nproxy: null\ntag: \"1.20\"\n")
@@ -37,7 +37,7 @@ func TestBlankComesBackAndPassesOnNoType(t *testing.T) {
 func TestFalseOverABooleanIsABoolean(t *testing.T) {
 	t.Parallel()
 	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
-	importText(term, cli.OK, "a.yaml", "debug: true\nroot: true\n")
+	importApp(term, cli.OK, "a.yaml", "debug: true\nroot: true\n")
 	term.run(cli.OK, "put", "app.debug", "False")
 	term.run(cli.OK, "put", "app.root", "no")
 	term.want(term.run(cli.OK, "export", "app.>", "--format=yaml"), "^debug: False\nroot: \"no\"\n$")
@@ -53,7 +53,7 @@ func TestImportBeforeTheClusterStoresBlanks(t *testing.T) {
 		})
 	}
 	term := terminal{t, []string{"-s", n.NATSURL()}}
-	term.want(importText(oldLeader(), cli.OK, "a.yaml", "db:\n"), "1 key written")
-	term.want(importText(oldLeader(), cli.OK, "a.yaml", "db:\n", "--dry-run", "--exit-code"), "nothing would change")
-	term.want(importText(term, cli.OK, "a.yaml", "db:\n"), "1 key written")
+	term.want(importApp(oldLeader(), cli.OK, "a.yaml", "db:\n"), "1 key written")
+	term.want(importApp(oldLeader(), cli.OK, "a.yaml", "db:\n", "--dry-run", "--exit-code"), "nothing would change")
+	term.want(importApp(term, cli.OK, "a.yaml", "db:\n"), "1 key written")
 }
