@@ -223,12 +223,11 @@ func TestCacheKeepsBlanks(t *testing.T) {
 			d.wantReadings(how, result[readings](d, "readings"), want)
 			return d
 		}
-		first := open("a mirror")
+		open("a mirror")
 		wait.Eventually(t, "the file holds the blank", func() bool {
 			file, _ := os.ReadFile(s.path)
 			return strings.Contains(string(file), `"blank":true`)
 		})
-		first.stop()
 		at.Refuse()
 		open("the cache file")
 	}, golang, python, javascript)
