@@ -48,9 +48,6 @@ type Node interface {
 	SetRetention(ctx context.Context, r fsm.HistoryStatus) (fsm.HistoryStatus, error)
 	// Watch registers a watcher at this node.
 	Watch(ctx context.Context, pattern string, opts ...fanout.WatchOption) (*fanout.Watcher, error)
-	// ReplayStart is [fsm.FSM.ReplayStart]. It lets a watch resume from a position that the ring has
-	// passed.
-	ReplayStart(filter fanout.Filter, after uint64, pause func() error) (uint64, error)
 	// CatchUp waits until this node has every write that was acknowledged before the call, or is
 	// [Node.Stale].
 	CatchUp(ctx context.Context) error
