@@ -25,6 +25,7 @@ func TestBlankComesBackAndPassesOnNoType(t *testing.T) {
 	term.want(importApp(term, cli.OK, "a.yaml", file, "--dry-run"), `app.db .*\(type json → blank\)`)
 	importApp(term, cli.OK, "a.yaml", file)
 	wantExport(exported)
+	term.want(term.run(cli.OK, "history", "app.db"), `(?s) blank\b.* json\b`)
 	term.want(importApp(term, cli.OK, "a.properties", "db=\nproxy=\n"), "0 keys written")
 
 	term.run(cli.OK, "put", "app.tag", "1.20")

@@ -144,7 +144,11 @@ func printVersionTable(out io.Writer, versions []nats.Version, format func([]byt
 			value = format(shown(v.Value))
 		}
 		start := fmt.Sprintf("%d\t%s\t%s\t%s\t%s", v.Revision, v.Time.Format(time.RFC3339), v.Kind, authorName(v.Author.Name), verified)
-		printRow(start, v.Type.String(), value, v.Author.Message)
+		typ := ""
+		if v.Type != 0 {
+			typ = typeName(v.Form)
+		}
+		printRow(start, typ, value, v.Author.Message)
 	}
 }
 
