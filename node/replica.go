@@ -84,6 +84,7 @@ func (n *Node) serviceOptions() service.Options {
 		Cluster:    n.ClusterID,
 		Logger:     logging.Unlimited(n.log),
 		Pace:       n.pace,
+		Followers:  n.followers,
 		Memory:     n.config.memory.total,
 		LinkIsFull: n.uplink.LinkIsFull,
 

@@ -1,19 +1,20 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/timing"
-	"github.com/watchcast/watchcast/internal/server/scan"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
@@ -45,24 +46,20 @@ const (
 // its reads and their encoding. A fleet that keeps up is at one position, so it needs one poll.
 type follows struct {
 	*responder
+	*Followers
 	cluster    func() string
-	ofLeader   bool // current values must include every acknowledged write
-	scans      *scan.Queue
+	ofLeader   bool        // current values must include every acknowledged write
 	linkIsFull func() bool // may be nil
 
 	running context.Context
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
-
-	mu    sync.Mutex
-	polls map[pollKey]*poll
-	bytes int64 // of the polls and their requests
 }
 
 func newFollows(r *responder, o Options, ofLeader bool) *follows {
 	f := &follows{
 		responder: r, cluster: o.Cluster, ofLeader: ofLeader, linkIsFull: o.LinkIsFull,
-		scans: scan.NewQueue(r.pace.follow), polls: make(map[pollKey]*poll),
+		Followers: cmp.Or(o.Followers, NewFollowers()),
 	}
 	if f.cluster == nil {
 		f.cluster = func() string { return "" }
@@ -81,6 +78,7 @@ func (f *follows) stop() {
 
 // pollKey is a follow request as its client wrote it, apart from its time.
 type pollKey struct {
+	service  *follows
 	patterns string // one per line
 	position string
 	prev     bool
@@ -112,6 +110,7 @@ func (f *follows) accept(req *nats.Msg, op string) {
 	key, wait, err := f.parseFollow(req, op)
 	if err == nil {
 		now := time.Now()
+		key.service = f
 		err = f.join(key, waiter{caller: callerOf(req), arrived: now, deadline: sharedDeadline(now, wait)})
 	}
 	if err != nil {
@@ -161,16 +160,19 @@ type poll struct {
 	key  pollKey
 	wake chan struct{} // one slot: a request has an earlier deadline than sleepsUntil
 
-	// Guarded by follows.mu.
+	valid   atomic.Bool                    // the key was parsed
+	watcher atomic.Pointer[fanout.Watcher] // only wakes the poll; nil unless it is idle
+
+	// Guarded by Followers.mu.
 	arrivals    []waiter
+	collected   int // the length of waiting after the last call of collect
 	sleepsUntil time.Time
 
 	// Used only by the poll's goroutine.
 	query   followQuery
 	waiting []waiter
-	freed   int64           // memory of the requests that have left since the last call of collect
-	idle    bool            // the last read found nothing to send
-	watcher *fanout.Watcher // only wakes the poll; nil until it is idle
+	freed   int64 // memory of the requests that have left since the last call of collect
+	idle    bool  // the last read found nothing to send
 }
 
 func (p *poll) run() {
@@ -181,6 +183,7 @@ func (p *poll) run() {
 		}
 		return
 	}
+	p.valid.Store(true)
 	for p.collect() {
 		if err := p.step(); p.running.Err() != nil {
 			p.failAll(p.errStopped)
@@ -200,10 +203,14 @@ func (p *poll) collect() bool {
 		p.waiting = append(p.waiting, w)
 	}
 	p.bytes -= p.freed
-	p.arrivals, p.freed, p.sleepsUntil = nil, 0, time.Time{}
+	p.arrivals, p.collected = nil, len(p.waiting)
+	p.freed, p.sleepsUntil = 0, time.Time{}
 	if len(p.waiting) == 0 {
 		p.bytes -= p.key.bytes()
 		delete(p.polls, p.key)
+		for sample := range p.samples {
+			p.countIn(sample)
+		}
 	}
 	return len(p.waiting) > 0
 }
@@ -221,7 +228,7 @@ func (p *poll) step() error {
 		return p.confirm()
 	case !p.idle:
 		return nil
-	case p.watcher == nil: // a change may precede the watcher, so read once more
+	case p.watcher.Load() == nil: // a change may precede the watcher, so read once more
 		return p.startWatching()
 	}
 	return p.sleep()
@@ -295,7 +302,7 @@ func (p *poll) replyWithNews(m *nats.Msg, saysCurrent bool) (needsProof bool) {
 		sent++
 		return true
 	})
-	p.pace.burst.spend(p.running, sent*len(m.Data), p.linkIsFull)
+	p.burst.spend(p.running, sent*len(m.Data), p.linkIsFull)
 	return needsProof
 }
 
@@ -362,7 +369,7 @@ func (p *poll) catchUp() error {
 
 // startWatching registers the watcher. It conflates, because it only has to show that something
 // has changed.
-func (p *poll) startWatching() (err error) {
+func (p *poll) startWatching() error {
 	patterns := strings.Split(p.key.patterns, "\n")
 	if fanout.CheckPatterns(patterns...) != nil { // a watcher takes only a few, which do not overlap
 		scope := protocol.CommonScope(patterns)
@@ -370,14 +377,14 @@ func (p *poll) startWatching() (err error) {
 			patterns = []string{scope, scope + "." + everyKey}
 		}
 	}
-	p.watcher, err = p.store.Watch(p.running, patterns[0], fanout.WithPatterns(patterns[1:]...), fanout.WithPolicy(fanout.Conflate))
+	w, err := p.store.Watch(p.running, patterns[0], fanout.WithPatterns(patterns[1:]...), fanout.WithPolicy(fanout.Conflate))
+	p.watcher.Store(w)
 	return err
 }
 
 func (p *poll) stopWatching() {
-	if p.watcher != nil {
-		p.watcher.Stop()
-		p.watcher = nil
+	if w := p.watcher.Swap(nil); w != nil {
+		w.Stop()
 	}
 }
 
@@ -389,22 +396,22 @@ func (p *poll) sleep() error {
 	if len(p.arrivals) > 0 {
 		until = slices.MinFunc(append(slices.Clip(p.arrivals), waiter{deadline: until}), byDeadline).deadline
 	}
-	p.sleepsUntil = until
+	p.sleepsUntil, p.collected = until, len(p.waiting)
 	p.mu.Unlock()
 	timer := time.NewTimer(time.Until(until))
 	defer timer.Stop()
-	for changed := false; !changed; {
+	for w, changed := p.watcher.Load(), false; !changed; {
 		select {
-		case <-p.watcher.Ready(): // also when the service stops
+		case <-w.Ready(): // also when the service stops
 		case <-p.wake:
 			return nil
 		case <-timer.C:
 			return nil
 		}
-		for e, ok := p.watcher.TryNext(); ok; e, ok = p.watcher.TryNext() {
+		for e, ok := w.TryNext(); ok; e, ok = w.TryNext() {
 			changed = changed || e.Control() || p.query.filter.Match(e.Key)
 		}
-		if p.watcher.Err() != nil {
+		if w.Err() != nil {
 			return p.errStopped
 		}
 	}

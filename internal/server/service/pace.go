@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"runtime"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -31,23 +30,20 @@ const (
 // up half of the time, because sending a chunk and collecting its garbage take about as much CPU
 // time again. A reader never holds a turn while it waits for its client.
 //
-// Small lists have as many turns of their own, so that they do not wait for large ones, and so do the
-// replies to follow requests.
+// Small lists have as many turns of their own, so that they do not wait for large ones.
 //
 // Create one with [NewPace].
 type Pace struct {
 	turns   chan time.Duration // the free turns, each with its work since the last pause
 	readers atomic.Int32       // that hold a turn or wait for one
 	small   *Pace              // see [Pace.Small]
-	follow  *Pace              // for the replies to follow requests
-	burst   burst              // of those replies
 }
 
 // NewPace returns a Pace to share among all readers of a process.
 func NewPace() *Pace {
 	turns := max(1, runtime.GOMAXPROCS(0)/2)
 	p := newPace(turns)
-	p.small, p.follow = newPace(turns), newPace(turns)
+	p.small = newPace(turns)
 	return p
 }
 
@@ -152,37 +148,4 @@ func (w *pacedWriter) endTurn() {
 		w.release()
 		w.release = nil
 	}
-}
-
-// Limits of a [burst].
-const (
-	burstBytes = 4 << 20
-	burstTime  = 25 * time.Millisecond
-	// longestYield keeps a full link from stopping the replies altogether.
-	longestYield = time.Second
-)
-
-// burst limits the rate of replies that need no acknowledgement. A large value for a thousand
-// clients would otherwise pile up in the NATS server, and in the routes that also carry writes.
-type burst struct {
-	mu    sync.Mutex // held during a pause, which applies to all senders
-	began time.Time
-	bytes int
-}
-
-// spend counts bytes that were sent. After each burstBytes, it waits for the rest of burstTime, and
-// then while the link is full. linkIsFull may be nil.
-func (b *burst) spend(ctx context.Context, bytes int, linkIsFull func() bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.bytes += bytes; b.bytes < burstBytes {
-		return
-	}
-	timing.Sleep(ctx, burstTime-time.Since(b.began))
-	for range longestYield / burstTime {
-		if linkIsFull == nil || !linkIsFull() || !timing.Sleep(ctx, burstTime) {
-			break
-		}
-	}
-	b.began, b.bytes = time.Now(), 0
 }

@@ -38,6 +38,9 @@ type Options struct {
 	// Pace limits the CPU time for lists and histories. All services of a process should share one.
 	// Default: a new one.
 	Pace *Pace
+	// Followers holds the follow requests. All services of a process should share one. Default: a new
+	// one.
+	Followers *Followers
 	// AckTime is how long a client may take to acknowledge the next chunk of a list. Default
 	// [protocol.AckTime].
 	AckTime time.Duration
