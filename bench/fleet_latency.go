@@ -42,32 +42,38 @@ type listener struct {
 // each rate in changes per second. The fleet first idles for the duration, to exclude the effects
 // of its start. Each rate then runs for half the duration as a warm-up, and for the duration.
 func (s *store) fleetLatencies(ctx context.Context, members []*member, size size, valueBytes int, rates ...int) (ms []float64, err error) {
-	all, err := s.clients(ctx, members, len(members)+size.watchers)
-	if err != nil {
-		return nil, err
-	}
+	a, all, err := s.startAudience(ctx, members, size.watchers)
 	defer hangUp(all)
-	a := &audience{origin: time.Now(), writers: all[:len(members)], watchers: make([]listener, size.watchers)}
-	if err := inParallel(size.watchers, dialsAtOnce, func(i int) error {
-		return all[len(members)+i].watch(ctx, fleetPrefix, func(value []byte) { a.receive(&a.watchers[i], value) })
-	}); err != nil {
-		return nil, err
-	}
-	if err := a.catchUp(ctx); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	if _, err := await(ctx, time.After(size.duration)); err != nil {
 		return nil, err
 	}
 	for _, rate := range rates {
-		changes := max(2, int(size.duration.Seconds()*float64(rate)))
-		latencies, err := a.measure(ctx, size.duration/time.Duration(changes), changes/2, changes, valueBytes)
+		latencies, err := a.measureAt(ctx, rate, size.duration, valueBytes)
 		if err != nil {
 			return nil, fmt.Errorf("%d changes/s: %w", rate, err)
 		}
 		ms = append(ms, quantile(latencies, 0.5), quantile(latencies, 0.99))
 	}
 	return ms, nil
+}
+
+// startAudience returns once every watcher has received a change. The caller closes the clients,
+// also after an error.
+func (s *store) startAudience(ctx context.Context, members []*member, watchers int) (*audience, []client, error) {
+	all, err := s.clients(ctx, members, len(members)+watchers)
+	if err != nil {
+		return nil, nil, err
+	}
+	a := &audience{origin: time.Now(), writers: all[:len(members)], watchers: make([]listener, watchers)}
+	if err := inParallel(watchers, dialsAtOnce, func(i int) error {
+		return all[len(members)+i].watch(ctx, fleetPrefix, func(value []byte) { a.receive(&a.watchers[i], value) })
+	}); err != nil {
+		return nil, all, err
+	}
+	return a, all, a.catchUp(ctx)
 }
 
 func (a *audience) receive(l *listener, value []byte) {
@@ -122,6 +128,12 @@ func (a *audience) catchUp(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// measureAt is [audience.measure] for d at a rate per second, after a warm-up of half that time.
+func (a *audience) measureAt(ctx context.Context, rate int, d time.Duration, valueBytes int) (ms []float64, err error) {
+	changes := max(2, int(d.Seconds()*float64(rate)))
+	return a.measure(ctx, d/time.Duration(changes), changes/2, changes, valueBytes)
 }
 
 // measure makes changes at fixed times, whether or not earlier ones were acknowledged, and returns

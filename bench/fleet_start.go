@@ -140,7 +140,7 @@ func (f *fleet) close() {
 
 // startWriter starts [serveWriter]. It is a separate process, so that it does not wait for the
 // other clients' goroutines.
-func (s *store) startWriter(url, write string) (stop func() (longest time.Duration, err error), err error) {
+func (s *store) startWriter(url, write string) (stop func() (time.Duration, error), err error) {
 	last, err := startHelper("writer", s.name, url, write)
 	return func() (time.Duration, error) {
 		line, err := last()
@@ -153,7 +153,7 @@ func (s *store) startWriter(url, write string) (stop func() (longest time.Durati
 
 // serveWriter writes every 10 ms until it is interrupted. Its arguments are the name of a store, a
 // URL, and "put" to put a key or "lock" to take and release a lock. It prints a line when it is
-// ready, and finally the duration of the longest write.
+// ready, and finally the duration of the longest write. "median-put" is "put", but prints the median.
 func serveWriter(args []string) int {
 	interrupted, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
@@ -173,16 +173,21 @@ func serveWriter(args []string) int {
 		return fail(os.Stderr, err)
 	}
 	fmt.Println("ready")
-	var longest time.Duration
+	var took []float64
 	for {
 		began := time.Now()
 		if err := write(); err != nil {
 			return fail(os.Stderr, err)
 		}
-		longest = max(longest, time.Since(began))
+		took = append(took, float64(time.Since(began)))
 		if _, err := await(interrupted, time.After(10*time.Millisecond)); err != nil {
-			fmt.Println(longest)
-			return exitOK
+			break
 		}
 	}
+	result := slices.Max(took)
+	if args[2] == "median-put" {
+		result = median(took)
+	}
+	fmt.Println(time.Duration(result))
+	return exitOK
 }

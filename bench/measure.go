@@ -33,6 +33,7 @@ var measures = append([]*measure{
 	fleetLogins,
 	fleetLatency,
 	fleetLarge,
+	followLoops,
 	rollout,
 	deploy,
 	largeBatch,
