@@ -53,6 +53,34 @@ func TestStreamNeedsEveryChangeOnce(t *testing.T) {
 	}
 }
 
+func TestResumableStreamAcceptsKeyOrder(t *testing.T) {
+	c, a, b, later := put("c", "", 1, 0), put("a", "", 1, 1), put("b", "", 1, 2), put("a", "", 2, 0)
+	l := NewLog()
+	for _, e := range (events{c, a, b, later}) {
+		l.add(&Change{Event: e})
+	}
+	for name, c := range map[string]struct {
+		stream   *Stream
+		received events
+		ok       bool
+	}{
+		"batch order":      {l.Resumable(">", 0), events{c, a, b, later}, true},
+		"key order":        {l.Resumable(">", 0), events{a, b, c, later}, true},
+		"another order":    {l.Resumable(">", 0), events{b, a, c, later}, false},
+		"a duplicate":      {l.Resumable(">", 0), events{a, a, b, c, later}, false},
+		"a gap":            {l.Resumable(">", 0), events{a, b, later}, false},
+		"in a live stream": {l.Stream(">", 0), events{a, b, c, later}, false},
+	} {
+		var err error
+		for _, e := range c.received {
+			err = errors.Join(err, c.stream.Receive(e))
+		}
+		if err = errors.Join(err, c.stream.Through(2)); (err == nil) != c.ok {
+			t.Errorf("%s: got error %v; want success: %t", name, err, c.ok)
+		}
+	}
+}
+
 func TestStreamReachesOnlyWholeRevisions(t *testing.T) {
 	s := exampleLog(t).Stream(">", 1)
 	if err := errors.Join(s.Through(1), s.Receive(a2)); err != nil {

@@ -15,6 +15,9 @@ type Stream struct {
 	// The watcher has every matching change up to this position in this revision.
 	revision uint64
 	batch    uint32
+
+	allowsKeyOrder bool
+	early          map[*Change]bool // received in key order, ahead of that position
 }
 
 // Stream returns a check for the changes after a revision.
@@ -28,8 +31,16 @@ func (l *Log) Stream(pattern string, after uint64) *Stream {
 	return s
 }
 
+// Resumable is like Stream, but a revision's changes may also come in key order, as they do from the
+// history and in a follow loop.
+func (l *Log) Resumable(pattern string, after uint64) *Stream {
+	s := l.Stream(pattern, after)
+	s.allowsKeyOrder = true
+	return s
+}
+
 // Restart continues after a revision, as a watcher does that was notified of a loss.
-func (s *Stream) Restart(after uint64) { s.revision, s.batch = after, math.MaxUint32 }
+func (s *Stream) Restart(after uint64) { s.revision, s.batch, s.early = after, math.MaxUint32, nil }
 
 func (s *Stream) precedes(e *fanout.Event) bool {
 	return s.revision < e.Revision || s.revision == e.Revision && s.batch < e.Batch
@@ -42,15 +53,44 @@ func (s *Stream) Missing() *Change { return s.skip(func(*Change) bool { return f
 
 // skip passes matching changes while done accepts them, and returns the first one that it does not.
 func (s *Stream) skip(done func(*Change) bool) *Change {
-	changes := s.log.changes
-	next := sort.Search(len(changes), func(i int) bool { return s.precedes(changes[i].Event) })
-	for _, c := range changes[next:] {
-		if s.filter.Match(c.Key) && !done(c) {
+	for _, c := range s.rest() {
+		if s.lacks(c) && !done(c) {
 			return c
 		}
+		delete(s.early, c)
 		s.pass(c)
 	}
 	return nil
+}
+
+// rest returns the changes of all keys after the position.
+func (s *Stream) rest() []*Change {
+	changes := s.log.changes
+	return changes[sort.Search(len(changes), func(i int) bool { return s.precedes(changes[i].Event) }):]
+}
+
+func (s *Stream) lacks(c *Change) bool { return s.filter.Match(c.Key) && !s.early[c] }
+
+// receiveInKeyOrder accepts e if it has the lowest key that the watcher lacks in the revision of
+// its oldest missing change.
+func (s *Stream) receiveInKeyOrder(missing *Change, e *fanout.Event) (accepted bool) {
+	lowest := missing
+	for _, c := range s.rest() {
+		if c.Revision > missing.Revision {
+			break
+		}
+		if s.lacks(c) && c.Key < lowest.Key {
+			lowest = c
+		}
+	}
+	if !lowest.equals(e) {
+		return false
+	}
+	if s.early == nil {
+		s.early = make(map[*Change]bool)
+	}
+	s.early[lowest] = true
+	return true
 }
 
 // FirstSince returns the first change under a pattern that was applied after the given time, or
@@ -68,6 +108,8 @@ func (s *Stream) Receive(e *fanout.Event) error {
 	switch want := s.Missing(); {
 	case want != nil && want.equals(e):
 		s.pass(want)
+		return nil
+	case want != nil && s.allowsKeyOrder && s.receiveInKeyOrder(want, e):
 		return nil
 	case !s.log.Stored(e):
 		return Durable.Errorf("got %s, which the other nodes have not applied", describe(e))

@@ -58,7 +58,7 @@ type httpWatch struct {
 }
 
 func (a *app) watchOverHTTP() {
-	w := &httpWatch{name: a.name + "'s HTTP watch", stream: applied.Stream(checked, 0), stale: errStarting}
+	w := &httpWatch{name: a.name + "'s HTTP watch", stream: applied.Resumable(checked, 0), stale: errStarting}
 	monitor(watcher{name: w.name, pattern: checked, limit: &promised.http, missing: w.stream.Missing, stale: func() error { return w.stale }})
 	for i := a.index; ; i++ {
 		w.stale = w.follow(members[i%len(members)])

@@ -45,7 +45,7 @@ func useLedgers() {
 	for _, l := range ledgers {
 		appActivities = append(appActivities,
 			l.write, l.list, l.mirror(l.pattern), oneEach(l.mirror, l.prefix+"*", l.prefix+">", l.Head),
-			l.watch(l.pattern), oneEach(l.watch, l.Head, l.prefix+"*", l.prefix+">"), l.watchEveryChange)
+			l.watch(l.pattern), oneEach(l.watch, l.Head, l.prefix+"*", l.prefix+">"), l.watchEveryChange, l.followInLoop)
 		if !setup.onlyNATS {
 			appActivities = append(appActivities, l.watchOverHTTP)
 		}

@@ -114,17 +114,22 @@ func (l *ledger) watchEveryChange(a *app) {
 		}
 		keys.replace(states.Last.Entries)
 		follow(who, w, &stale, keys.receive, func(revision uint64) error {
-			parent := states.Last
-			err := states.Show(revision, maps.Values(keys))
-			if err == nil && states.Last != parent && (states.Last.Write == nil || states.Last.Write.Parent != parent) {
-				return history.Complete.Errorf("got %v right after %v", states.Last, parent)
-			}
-			return err
+			return showNext(states, revision, keys)
 		})
 		if !errors.Is(stale, nats.ErrGone) {
 			check(who, history.Complete.Errorf("the watch has ended: %v", stale))
 		}
 	}
+}
+
+// showNext checks that keys are the last state that was shown, or its child.
+func showNext(states *history.Sequence, revision uint64, keys keySet) error {
+	parent := states.Last
+	err := states.Show(revision, maps.Values(keys))
+	if err == nil && states.Last != parent && (states.Last.Write == nil || states.Last.Write.Parent != parent) {
+		return history.Complete.Errorf("got %v right after %v", states.Last, parent)
+	}
+	return err
 }
 
 func (l *ledger) subscribe(a *app) {

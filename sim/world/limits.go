@@ -19,6 +19,8 @@ var (
 	// "Half-broken nodes" in docs/limits.md. A Go client notices silence itself.
 	watchLimit  = limit{"lag of a Go watch", history.Complete, 5 * time.Second}
 	mirrorLimit = limit{"lag of a mirror", history.Mirrored, 5 * time.Second}
+	// A follow loop notices silence by the timeout of its request.
+	followLimit = limit{"lag of a follow loop", history.Complete, 5 * time.Second}
 	// If no event reveals a loss, a beacon does, and a Go client acts on that at most once in 4 s.
 	lostEventLimit = limit{"lag of a Go client after a lost event", history.Complete, 5500 * time.Millisecond}
 	// A plain subscriber must wait for the next event, which even the rarest writers send by then.
@@ -41,7 +43,7 @@ type promises struct {
 	stale      limit // for which a Go client's watch or mirror is stale
 	everyEvent bool  // a plain subscriber that stays connected misses nothing
 	keepsLocks bool  // locks with the default TTL survive
-	replays    bool  // WatchFrom does not end, and HTTP watches resume
+	replays    bool  // WatchFrom does not end, and HTTP watches and follow loops resume
 }
 
 var promised promises
