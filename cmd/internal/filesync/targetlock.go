@@ -11,6 +11,7 @@ import (
 // A check of a private copy may hang, so it runs without the directory's lock, which the other
 // targets there need. It locks its own target's [checkLock] instead. Otherwise a second sync of that
 // target could write newer keys during the check, which the older ones would then replace.
+// [checker.checkCopy] handles changes to the other targets.
 //
 // Nobody waits for a checkLock while holding the directory's lock, so the two cannot deadlock.
 
