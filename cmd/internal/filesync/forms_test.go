@@ -31,6 +31,9 @@ func TestTemplateFalse(t *testing.T) {
 	const falseKeys = `{{ range keys "*" }}{{ if .Value }}{{ else }}{{ .Name }} {{ end }}{{ end }}`
 	const defaults = `{{ if key "x" "false" }}a{{ end }}{{ if key "x" "False" }}b{{ end }}{{ if "" | default "false" }}c{{ end }}` +
 		`{{ with key "x" "off" }}{{ . }}{{ end }} {{ key "x" "false" }}`
+	const piped = `{{ if key "x" "false" | lower }}a{{ end }}{{ if key "x" "false" | trim | upper }}b{{ end }}` +
+		`{{ if key "bare" | lower }}c{{ end }}{{ if key "off" | printf "%v" }}d{{ end }}` +
+		`{{ if key "string" | lower }}e{{ end }}{{ if key "off" | trimPrefix "f" }}f{{ end }} {{ key "off" | upper }}`
 	for _, c := range []struct {
 		rule       typed.Rule
 		text, want string
@@ -40,6 +43,9 @@ func TestTemplateFalse(t *testing.T) {
 		{typed.Plain, defaults, "off false"},
 		{typed.Typed, defaults, "off false"},
 		{typed.Strings, defaults, "abcoff false"},
+		{typed.Plain, piped, "ef FALSE"},
+		{typed.Typed, piped, "ef FALSE"},
+		{typed.Strings, piped, "abcdef FALSE"},
 		{typed.Typed, falseKeys, "bare edited off untyped "},
 		{typed.Typed, `{{ json (key "zip") }} {{ json (key "bare") }}`, `"10115" false`},
 		{typed.Plain, `{{ with key "off" }}a{{ else with key "zip" }}{{ . }}{{ end }}`, "10115"},

@@ -23,6 +23,14 @@ type (
 // so a condition gets it as a [falseOperand].
 type falseText string
 
+func spellsFalse(text string) bool { return text == "false" || text == "False" || text == "FALSE" }
+
+// isFalse reports whether v is a [falseText], or the boolean that --typed returns in its place.
+func isFalse(v any) bool {
+	_, ok := v.(falseText)
+	return ok || v == false
+}
+
 // falseOperand has its own type because and and or return an operand, which must be text again.
 type falseOperand bool
 
@@ -190,13 +198,16 @@ func marking(format func(...any) string) func(...any) any {
 	return func(values ...any) any { return marked(format(slices.Clone(values)...), values...) } // the escapers overwrite nulls
 }
 
-// marked returns a text that was made from values, as a [nullText], a [goText] or a string.
+// marked returns a text that was made from values, as a [nullText], a [goText], a [falseText] or
+// a string.
 func marked(text string, values ...any) any {
 	switch {
 	case hasNull(values):
 		return nullText(text)
 	case slices.ContainsFunc(values, inGoNotation):
 		return goText(text)
+	case spellsFalse(text) && slices.ContainsFunc(values, isFalse):
+		return falseText(text)
 	}
 	return text
 }
