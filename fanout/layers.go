@@ -94,9 +94,13 @@ func (m *merger) isCleared(layer int, name string, spelling form.Spelling) bool 
 }
 
 // yields reports whether the stored key e changes nothing: it is a blank over an earlier value, or
-// is empty and over an earlier map.
-func (m *merger) yields(at layerName, e *Event, overValue bool) bool {
-	return m.empty[at] && (e.Blank && overValue || m.hasMap(at))
+// is empty and over an earlier map, which may be one JSON value. below is the put that the earlier
+// layers give the name, or nil.
+func (m *merger) yields(at layerName, e, below *Event) bool {
+	if !m.empty[at] {
+		return false
+	}
+	return below != nil && (e.Blank || typed.Plain.Read(below.Value, below.Type).Kind == typed.Map) || m.hasMap(at)
 }
 
 // hasMap reports whether an earlier layer has a key inside a name that no layer up to this one removes.
@@ -157,7 +161,7 @@ func (m *merger) load(i int, keys *State, merged *keytree.Tree[*Event]) {
 		renamed.Key, renamed.layer = key[len(m.layers[i].prefix):], uint8(i)
 		if at := (layerName{i, renamed.Key}); i > 0 && isEmpty(e) {
 			m.empty[at] = true
-			if m.yields(at, e, merged.Get(at.name) != nil) {
+			if m.yields(at, e, merged.Get(at.name)) {
 				continue
 			}
 		}
@@ -228,27 +232,22 @@ func (m *merger) apply(e *Event, w *MirrorWriter) (changed bool) {
 // resolve returns the put that the layers give a name, or nil.
 func (m *merger) resolve(name string) *Event {
 	var top *Event
-	var layer int
-	var inherited form.Form
 	for i := range m.layers {
-		if top != nil && m.isCleared(i, name, inherited.Spelling) {
-			top, inherited = nil, form.Form{}
+		if top != nil && m.isCleared(i, name, top.Spelling) {
+			top = nil
 		}
 		e := m.stored[i].Get(m.layers[i].prefix + name)
-		if e == nil || m.yields(layerName{i, name}, e, top != nil) {
+		if e == nil || m.yields(layerName{i, name}, e, top) {
 			continue
 		}
+		var inherited form.Form
 		if top != nil {
-			inherited = inherited.PassedOn(top.Value)
+			inherited = top.PassedOn(top.Value)
 		}
-		top, layer, inherited = e, i, e.Over(inherited, e.Value)
+		top = new(*e)
+		top.Key, top.layer, top.Form = name, uint8(i), e.Over(inherited, e.Value)
 	}
-	if top == nil {
-		return nil
-	}
-	renamed := *top
-	renamed.Key, renamed.layer, renamed.Form = name, uint8(layer), inherited
-	return &renamed
+	return top
 }
 
 // state returns the stored keys, which include every change up to a revision.

@@ -170,6 +170,11 @@ func TestLayersInheritFormsAndClearMaps(t *testing.T) {
 			{"b.x=;json", "x=;json x.db=;json"},
 			{"b.x", "x.db.ssl=1"},
 			{"a.x.db.ssl", "x.db=;json"},
+			{"c.x.db={};json", "x.db={};json"},
+			{`b.x.db={"ssl":true}`, `x.db={"ssl":true}`}, // a map in one value
+			{"a.x.db=1;string", "x.db={};json"},          // which is now a string
+			{`b.x.db={"ssl":true};json`, `x.db={"ssl":true};json`},
+			{"b.x.db=[1];json", "x.db={};json"},
 		} {
 			parts, revision := strings.Split(step[0]+";;", ";"), uint64(2+i)
 			e := eventOf(parts[0], revision, 0)

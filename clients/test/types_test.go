@@ -175,6 +175,13 @@ var layerSteps = []struct {
 	{"a.zip.x.y", "5", "spelling=1", readings{"zip.x.y": {"5", "string"}}}, // and no map
 	{"b.zip", "null", "type=json", readings{"zip": {nil, "json"}}},
 	{"b.zip", "", "type=json&blank", readings{"zip.x.y": {"5", "string"}}},
+	{"a.zip.x.y", "delete", "", readings{"zip": {nil, "json"}}},
+	{"b.zip", `{"ssl":true}`, "type=none", readings{"zip": {map[string]any{"ssl": true}, ""}}},
+	{"c.zip", "1", "", readings{"zip": {1.0, ""}}},
+	{"c.zip", "{}", "type=json", readings{"zip": {map[string]any{"ssl": true}, ""}}}, // {} changes no map in one value
+	{"a.zip", "1", "type=string", readings{"zip": {map[string]any{}, "json"}}},       // which is now a string
+	{"b.zip", `{"ssl":true}`, "type=json", readings{"zip": {map[string]any{"ssl": true}, "json"}}},
+	{"b.zip", "[1]", "type=json", readings{"zip": {map[string]any{}, "json"}}},
 }
 
 // TestLayersMergeForms: an override takes the type below it, a json null removes the earlier

@@ -70,7 +70,7 @@ export class Layers {
     for (let layer = 0; layer < this.#prefixes.length; layer++) {
       if (found && this.#removes(values, layer, name, found)) found = undefined;
       const value = this.#get(values, layer, name);
-      if (!value || found && value.blank) continue;
+      if (!value || found && yields(value, found)) continue;
       if (!(layer > 0 && isEmpty(value) && this.#hasMap(values, layer, name))) found = over(value, found);
     }
     return found;
@@ -245,6 +245,18 @@ function isRemoval(value) {
  */
 function isEmpty(value) {
   return value.blank || value.type === "json" && emptyMap.test(decode(value.stored, false));
+}
+
+/**
+ * Reports whether a value leaves the one below it in place: it is a blank, or {} over a JSON map.
+ * @param {Value} value
+ * @param {Value} below
+ */
+function yields(value, below) {
+  if (!isEmpty(value)) return false;
+  if (value.blank) return true;
+  const earlier = decode(below.stored, true, below.type);
+  return typeof earlier === "object" && earlier !== null && !Array.isArray(earlier);
 }
 
 /**

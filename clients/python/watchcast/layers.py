@@ -122,7 +122,7 @@ class Layers:
             if found and self._removes(values, layer, name, found.form):
                 found = None
             stored = self._get(values, layer, name)
-            if not stored or found and stored.form.blank:
+            if not stored or found and _yields(stored, found):
                 continue
             if layer and _is_empty(stored) and self._has_map(values, layer, name, keys() if keys else sorted(values)):
                 continue
@@ -225,6 +225,11 @@ def _is_removal(stored: Stored | None) -> bool:
 def _is_empty(stored: Stored) -> bool:
     """Reports whether a value is a blank, or {} of type json."""
     return stored.form.blank or stored.form.type == "json" and bool(_EMPTY_MAP.fullmatch(stored.data))
+
+
+def _yields(stored: Stored, below: Stored) -> bool:
+    """Reports whether a value leaves the one below it in place: it is a blank, or {} over a JSON map."""
+    return stored.form.blank or _is_empty(stored) and isinstance(decode(below.data, True, below.form.type), dict)
 
 
 def _is_inner_dot(form: Form, dot: int) -> bool:
