@@ -11,7 +11,7 @@ func (c *replay) withoutPurged(e *Event) *Event {
 	switch {
 	case purgedSince == nil || e.Key == "" || !purgedSince(e.Key, e.Revision):
 		return e
-	case e.Op != Put:
+	case e.Op != Put || c.cursor.ring.keptByPurge(e.Key, e.Revision):
 		return e.withoutPrevValue()
 	}
 	c.gathered, c.unread = nil, nil

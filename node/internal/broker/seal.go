@@ -41,14 +41,6 @@ func (b *Broker) Seal(sealed bool) error {
 	return nil
 }
 
-// ServesClients reports whether there is an embedded server that is not sealed. It waits for a
-// reload or a call of [Broker.Seal].
-func (b *Broker) ServesClients() bool {
-	b.reloadMu.Lock()
-	defer b.reloadMu.Unlock()
-	return b.Server() != nil && b.sealed == nil
-}
-
 // replaceServer starts a successor to the stopped server. With nil, it has no listeners.
 func (b *Broker) replaceServer(o server.Options, l *listeners) error {
 	o.DontListen = l == nil

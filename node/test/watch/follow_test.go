@@ -305,3 +305,29 @@ func TestPreviousValues(t *testing.T) {
 		t.Errorf("a watch that may skip changes accepts Prev: %v", err)
 	}
 }
+
+// TestPurgedHistoryEndsNoWatchOfTheCurrentValue: sealing a password and purging its history is a
+// change like any other to a consumer that had the old one.
+func TestPurgedHistoryEndsNoWatchOfTheCurrentValue(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	client, conn := clustertest.NewClient(t, n.NATSURL()), clustertest.Connect(t, n.NATSURL())
+	behind, f := natstest.Follow(t, conn, "kv.since", "k"), natstest.Follow(t, conn, "kv.since", "k", "Kv-Prev", "true")
+	behind.Want("reset")
+	clustertest.Put(t, n, "k", "clear")
+	f.Want("reset", "put k=clear")
+	sealed := clustertest.Put(t, n, "k", "sealed")
+	if err := client.PurgeHistory(wait.Bounded(t), "k"); err != nil {
+		t.Fatal(err)
+	}
+	f.Want("purged k=", "put k=sealed")
+	behind.Want("reset", "put k=sealed")
+	if e := clustertest.Next(t, clustertest.Watch(t, n, "k", fanout.FromRevision(sealed))); string(e.Value) != "sealed" || e.PrevValue != nil || !e.PrevPurged {
+		t.Errorf("an in-process watcher got %v after %q, purged: %v", e, e.PrevValue, e.PrevPurged)
+	}
+
+	mustWrite(t)(client.Delete(wait.Bounded(t), "k", nats.Purge()))
+	if e := clustertest.Next(t, clustertest.Watch(t, n, "k", fanout.FromRevision(sealed))); e.Op != fanout.Reset {
+		t.Errorf("after a full purge, an in-process watcher got %v, want a reset", e)
+	}
+}
