@@ -66,6 +66,7 @@ func TestWatchTriesOtherNodesBeforeReset(t *testing.T) {
 	installing := intercept(t, c.nodes[0], func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 		fmt.Fprintf(w, "id: %s\n\nevent: reset\ndata: {}\n\n", c.position)
 	})
+	frozen := intercept(t, c.nodes[0], func(_ http.ResponseWriter, r *http.Request, _ http.Handler) { <-r.Context().Done() })
 	var turn atomic.Int64
 	proxies := []http.Handler{c.proxy(t, 0), c.proxy(t, 1), c.proxy(t, 2)}
 	balancer := intercept(t, c.nodes[0], func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
@@ -80,6 +81,7 @@ func TestWatchTriesOtherNodesBeforeReset(t *testing.T) {
 		"the last node holds them":  {[]string{first, second, complete}, false, c.changes},
 		"with the current values":   {[]string{first, second, complete}, true, c.changes},
 		"a node in between is down": {[]string{first, down, second, complete}, false, c.changes},
+		"a node in between is frozen": {[]string{first, frozen, complete}, false, c.changes},
 		"a reset after the start":   {[]string{installing, complete}, false, c.changes},
 		"behind a load balancer":    {[]string{balancer}, false, c.changes},
 		"no node holds them":        {[]string{first, second}, false, reset},

@@ -5,6 +5,7 @@ import { describe, isFromProxy, isOutage, redact } from "./errors.js";
 import { Attempt } from "./nodes.js";
 import { afterPoll } from "./pace.js";
 
+const searchSilence = 2000; // how long a reset waits for each of the other nodes
 const defaultSilence = 20_000; // how long a stream may be silent, unless the node specifies another time
 const firstPause = 200; // before reconnecting
 const stable = 5000; // how long a connection must last for the pauses to start over, and how long a stale one is kept
@@ -129,17 +130,18 @@ export class Stream {
   #reset = false; // the next complete update follows a gap
   /** @type {import("./nodes.js").Node[] | undefined} once a node has sent a reset at this position */
   #untried;
+  #searchSilence; // a frozen node must leave time for the rest of the search
 
   /**
    * Unless everyChange is set, a stream that has fallen behind skips to the current values.
    *
    * With it, the stream accepts a reset only after it has tried every node, because one that is new, has crashed or has
-   * installed a snapshot may lack changes that the others hold.
+   * installed a snapshot may lack changes that the others hold. timeout is how long its caller waits for the first update.
    * @param {import("./nodes.js").Nodes} nodes
    * @param {string[]} patterns
    */
   constructor(nodes, patterns, {
-    initial = true, position = "", everyChange = false, prev = false, maxSilence = 5000, quiet = false,
+    initial = true, position = "", everyChange = false, prev = false, maxSilence = 5000, quiet = false, timeout = Infinity,
   } = {}) {
     this.#nodes = nodes;
     this.#path = `/v1/watch?${new URLSearchParams(patterns.map(match => ["match", match]))}${initial ? "&initial=true" : ""}`;
@@ -147,6 +149,7 @@ export class Stream {
     this.#initial = initial;
     this.#position = position;
     this.#everyChange = everyChange;
+    this.#searchSilence = Math.min(searchSilence, timeout / 4);
     this.#maxSilence = maxSilence;
     this.#log = quiet ? undefined : new StreamLog(patterns.join(" "));
     this.problem = initial ? arriving : "no node has responded yet";
@@ -179,10 +182,11 @@ export class Stream {
     if (!this.#connection && this.#backoff.remaining) await sleep(this.#backoff.remaining, signal);
     if (this.closed) return;
     const rounds = Math.floor(this.#failures / this.#nodes.size);
+    const searches = (this.#untried?.length ?? 0) > 1; // the last attempt is at the node that has sent the reset
     /** @type {Connection} */
     const connection = this.#connection ??= {
       node: this.#untried?.shift() ?? this.#nodes.current,
-      attempt: new Attempt(Math.min(this.#maxSilence * 2 ** rounds, defaultSilence), signal),
+      attempt: new Attempt(searches ? this.#searchSilence : Math.min(this.#maxSilence * 2 ** rounds, defaultSilence), signal),
       clock: new NodeClock(),
       overdue: () => 0,
       linger: maxLinger,

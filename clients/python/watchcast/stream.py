@@ -17,6 +17,7 @@ from .connection import BUFFER_SIZE, MAX_LINGER, Connection
 from .errors import Error, describe, is_outage, redact
 from .nodes import Nodes
 
+SEARCH_SILENCE = 2.0  # how long a reset waits for each of the other nodes
 MAX_SILENCE = 20.0  # how long a stream may be silent, unless the node specifies another time
 FIRST_PAUSE = 0.2  # before reconnecting
 STABLE = 5.0  # how long a connection must last for the pauses to start over, and how long a stale one is kept
@@ -278,6 +279,8 @@ class Stream:
     def _connect(self, url: str, deadline: float) -> Iterator[Update | None]:
         started = time.monotonic()
         max_silence = min(self._max_silence * 2**min(self.failures // self._nodes.size, 10), MAX_SILENCE)
+        if self._untried:  # a frozen node must leave time for the rest of the search
+            max_silence = min(SEARCH_SILENCE, (deadline - started) / 3)
         connection = self._nodes.connect(url, max(0.001, min(max_silence, deadline - time.monotonic())))
         connection.listen()
         connection.is_stream = True
