@@ -52,12 +52,7 @@ func (n *Node) compareUsers(ctx context.Context) {
 		Cluster: func() string { return n.identity.Get().Cluster },
 		Users:   func() rights.Definitions { return n.config.clients.Users().Definitions },
 		Logger:  logging.Unlimited(n.log),
-		Members: func() []raft.Server {
-			if n.members.Removed.Load() && !n.broker.ServesClients() { // its own users may now read its status and backups
-				return nil
-			}
-			return n.servers()
-		},
+		Members: n.servers,
 		VersionOf: func(member string) (string, bool) {
 			report := n.health.ReportOf(member)
 			return report.UsersVersion, report.Node != ""

@@ -72,9 +72,9 @@ func TestLateMajorityEndsConnections(t *testing.T) {
 	wait.Eventually(t, "the client reconnects once the majority has its password", conn.IsConnected)
 }
 
-// TestRemovedNodeAdmitsNobodyUntilItKnows: a removed node gets no definitions, and needs seconds to
-// learn of its removal. Afterward, its own users can read its status.
-func TestRemovedNodeAdmitsNobodyUntilItKnows(t *testing.T) {
+// TestRemovedNodeAdmitsNobody: a removed node gets no definitions, so it cannot tell who was
+// revoked, before or after it learns of its removal.
+func TestRemovedNodeAdmitsNobody(t *testing.T) {
 	t.Parallel()
 	leader, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP, func(c *node.Config) {
 		c.NATSConfig, c.NoAdvertise = clustertest.NATSConfigFile(t, usersText(soundUser)), true
@@ -90,7 +90,10 @@ func TestRemovedNodeAdmitsNobodyUntilItKnows(t *testing.T) {
 	if admits(gone, natsgo.UserInfo("admin", "p")) {
 		t.Error("the removed node admits a NATS client")
 	}
-	wait.Eventually(t, "its user can read its status", func() bool {
-		return clustertest.Do(t, "GET", gone.HTTPURL()+"/v1/status", "", "Authorization", basic("admin", "p")).Code == http.StatusOK
-	})
+	if err := gone.WaitReady(wait.Bounded(t)); !errors.Is(err, node.ErrRemoved) {
+		t.Fatalf("the node reports %v, want its removal", err)
+	}
+	if code := clustertest.Do(t, "GET", gone.HTTPURL()+"/v1/status", "", "Authorization", basic("admin", "p")).Code; code != http.StatusServiceUnavailable {
+		t.Errorf("the removed node responds to a user with %d, want 503", code)
+	}
 }
