@@ -85,7 +85,8 @@ type flow struct {
 	weight  int64
 	covered int64 // the part that was read before the current question
 	waiting bool
-	slowed  time.Time // when it first had to wait as a slow sender
+	since   time.Time // the start of its current wait, as far as that is not in waited
+	waited  time.Duration
 	logged  bool
 }
 
@@ -138,7 +139,7 @@ func (k *brake) admit(from producer, reply string, weight int64) {
 		f.sender, f.alias = sender, aliasOf(sender)
 	}
 	if !k.hasRoom(l, f) {
-		f.waiting = true
+		f.waiting, f.since = true, time.Now()
 		k.mu.Unlock()
 		flushDeliveries(from)
 		k.mu.Lock()
@@ -235,7 +236,7 @@ func (k *brake) confirm(load service.Load) (slowed []uint64) {
 	if !load.HoldPublishes {
 		k.publishes.release()
 	}
-	return slices.Concat(k.requests.newlySlowed(k.slow), k.publishes.newlySlowed(k.slow))
+	return slices.Concat(k.requests.newlySlowed(), k.publishes.newlySlowed())
 }
 
 // release forgets the writes that the last question has followed, and the clients that have sent none.
@@ -249,14 +250,15 @@ func (l *ledger) release() {
 	l.room.Broadcast()
 }
 
-// newlySlowed returns each client once, when it has had to wait as a slow sender for warnAfter.
-func (l *ledger) newlySlowed(slow map[string]bool) (ids []uint64) {
+// newlySlowed returns each client once, when it has had to wait for warnAfter in total.
+func (l *ledger) newlySlowed() (ids []uint64) {
 	for id, f := range l.flows {
-		switch {
-		case !f.waiting || !slow[f.alias] || f.logged:
-		case f.slowed.IsZero():
-			f.slowed = time.Now()
-		case time.Since(f.slowed) > warnAfter:
+		if !f.waiting || f.logged {
+			continue
+		}
+		now := time.Now()
+		f.waited, f.since = f.waited+now.Sub(f.since), now
+		if f.waited > warnAfter {
 			f.logged = true
 			ids = append(ids, id)
 		}
