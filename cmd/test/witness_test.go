@@ -1,6 +1,7 @@
 package test
 
 import (
+	"strings"
 	"testing"
 
 	natsgo "github.com/nats-io/nats.go"
@@ -38,6 +39,9 @@ func (w *witness) record(m *natsgo.Msg) {
 	var s nats.Subjects
 	if err := s.Check(); err != nil {
 		w.t.Fatal(err)
+	}
+	if strings.HasPrefix(m.Subject, s.Flood()) { // the brake's questions and replies
+		return
 	}
 	switch m.Subject {
 	case s.Beacon():

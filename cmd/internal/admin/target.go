@@ -67,7 +67,7 @@ func parse(ctx context.Context, flags httpCommand, name, text string, args []str
 	}
 	if !t.anyCluster && !slices.ContainsFunc(args, namesNode) {
 		if err := f.checkCluster(ctx, name, t.limit); err != nil {
-			fmt.Fprintf(stderr, "%s: %s\n", name, err)
+			fmt.Fprintf(stderr, "%s: %s\n", name, cli.OneLine(err))
 			return cli.Failed, true
 		}
 	}
