@@ -39,7 +39,7 @@ func supports(oldest, latest int) func(*node.Config) {
 // election, and no node can join while that happens.
 func TestFormatFollowsTheMembers(t *testing.T) {
 	t.Parallel()
-	const latest, previous = fsm.LatestFormat, fsm.LatestFormat - 1
+	const latest, previous = fsm.LatestFormat, fsm.WindowFormat // the last format that rejects some writes
 	ctx := wait.Bounded(t)
 	nodes := clustertest.StartCluster(t, 3, supports(previous, latest), func(c *node.Config) {
 		if c.ID == "n3" {

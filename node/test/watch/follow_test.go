@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/micro"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
@@ -234,7 +235,12 @@ func TestFollowIsNotCurrentWithoutAQuorum(t *testing.T) {
 	}
 	f.Subject = "kv.stale.since"
 	f.Header.Set("Kv-Follow", "1ms")
-	if m := sendFollow(t, f)(); m.Header.Get(micro.ErrorCodeHeader) != "503" {
+	var m *natsgo.Msg
+	wait.Eventually(t, "a request reaches the node", func() bool { // such a node disconnects its clients once
+		m, _ = f.Conn.RequestMsg(f.Request(), 2*service.AwaitTime)
+		return m != nil
+	})
+	if m.Header.Get(micro.ErrorCodeHeader) != "503" {
 		t.Errorf("a node without a quorum replied with %v, want 503", m.Header)
 	}
 }
