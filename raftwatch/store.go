@@ -18,6 +18,7 @@ type store struct {
 	index    *index
 	registry *fanout.Registry
 	raft     *raft.Raft
+	proofs   *proofs
 }
 
 var (
@@ -32,7 +33,7 @@ var (
 // [raft.Raft.VerifyLeader] would append nothing, but it also counts responses from non-voters, and
 // responses to heartbeats that were sent before the call.
 func (s store) Linearize(ctx context.Context) error {
-	if err := barrier(ctx, s.raft, 1); err != nil {
+	if err := s.proofs.await(ctx, func() error { return barrier(ctx, s.raft, 1) }); err != nil {
 		return &protocol.Error{Code: protocol.CodeUnavailable, Description: fmt.Sprintf("this node is not the leader, or cannot confirm that it is: %v; retry", err)}
 	}
 	return nil

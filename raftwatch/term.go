@@ -166,7 +166,7 @@ func (t *term) serve(ctx context.Context) {
 			timing.Sleep(ctx, retryPause)
 			continue
 		}
-		s, err := service.Start(store{t.machine.index, t.machine.registry, t.raft}, service.Options{
+		s, err := service.Start(store{t.machine.index, t.machine.registry, t.raft, newProofs()}, service.Options{
 			Conn:     t.service,
 			Subjects: t.o.Subjects,
 			Version:  "0.0.0",
