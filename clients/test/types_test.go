@@ -224,11 +224,10 @@ func TestCacheKeepsBlanks(t *testing.T) {
 		at, want := s.newSite(nil), readings{"db.ssl": {"require", "string"}}
 		putForm(t, at.Node, "a.db.ssl", "require", "type=string")
 		putForm(t, at.Node, "b.db", "", "type=json&blank")
-		open := func(how string) *driver {
+		open := func(how string) {
 			d := startTyped(t, l, at.url)
 			d.do("report", []string{"a.>", "b.>"}, "status", "", options{"cache": s.path})
 			d.wantReadings(how, result[readings](d, "readings"), want)
-			return d
 		}
 		open("a mirror")
 		wait.Eventually(t, "the file holds the blank", func() bool {

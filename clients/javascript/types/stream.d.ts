@@ -1,13 +1,14 @@
 export const arriving: "values are still arriving";
 export const late: "this process is too far behind the node";
 export class Stream {
-    constructor(nodes: import("./nodes.js").Nodes, patterns: string[], { initial, position, everyChange, prev, maxSilence, quiet, }?: {
+    constructor(nodes: import("./nodes.js").Nodes, patterns: string[], { initial, position, everyChange, prev, maxSilence, quiet, timeout, }?: {
         initial?: boolean | undefined;
         position?: string | undefined;
         everyChange?: boolean | undefined;
         prev?: boolean | undefined;
         maxSilence?: number | undefined;
         quiet?: boolean | undefined;
+        timeout?: number | undefined;
     });
     persistent: boolean;
     problem: string;
