@@ -78,14 +78,14 @@ func TestWatchTriesOtherNodesBeforeReset(t *testing.T) {
 		initial bool
 		want    []event
 	}{
-		"the last node holds them":  {[]string{first, second, complete}, false, c.changes},
-		"with the current values":   {[]string{first, second, complete}, true, c.changes},
-		"a node in between is down": {[]string{first, down, second, complete}, false, c.changes},
+		"the last node holds them":    {[]string{first, second, complete}, false, c.changes},
+		"with the current values":     {[]string{first, second, complete}, true, c.changes},
+		"a node in between is down":   {[]string{first, down, second, complete}, false, c.changes},
 		"a node in between is frozen": {[]string{first, frozen, complete}, false, c.changes},
-		"a reset after the start":   {[]string{installing, complete}, false, c.changes},
-		"behind a load balancer":    {[]string{balancer}, false, c.changes},
-		"no node holds them":        {[]string{first, second}, false, reset},
-		"the other node is down":    {[]string{first, down}, false, reset},
+		"a reset after the start":     {[]string{installing, complete}, false, c.changes},
+		"behind a load balancer":      {[]string{balancer}, false, c.changes},
+		"no node holds them":          {[]string{first, second}, false, reset},
+		"the other node is down":      {[]string{first, down}, false, reset},
 	} {
 		for _, l := range httpClients {
 			t.Run(name+"/"+string(l), func(t *testing.T) {
