@@ -50,11 +50,11 @@ func newNKey(t *testing.T) (public string, sign natsgo.SignatureHandler) {
 
 // TestFleetLogsInDespiteWrongPasswords: 600 clients with a hashed password log in over NATS and
 // HTTP at a node that has just started, while 300 others use three old ones. Running bcrypt for
-// each would take longer than the test waits.
+// each would take longer than the test waits. It runs alone, because all nodes in a process share
+// their turns at bcrypt, and the race detector makes each take seconds.
 func TestFleetLogsInDespiteWrongPasswords(t *testing.T) {
-	t.Parallel()
 	config := clustertest.SingleWithHTTP(t)
-	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(hashedUser(t, "app", "secret", 11)))
+	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(hashedUser(t, "app", "secret", bcrypt.DefaultCost)))
 	n := clustertest.StartReady(t, config)
 	ctx := wait.Bounded(t)
 	connect := func(password string) error {
