@@ -182,7 +182,12 @@ func newCluster(t *testing.T, size int, url string) *cluster {
 			changed:        func(*raft.Config) {},
 			machineOptions: func(*Options) {},
 		}
-		n.store, n.snapshots = raft.NewInmemStore(), raft.NewInmemSnapshotStore()
+		// Raft's in-memory store hands out a snapshot that is still being written.
+		snapshots, err := raft.NewFileSnapshotStore(t.TempDir(), 1, io.Discard)
+		if err != nil {
+			t.Fatal(err)
+		}
+		n.store, n.snapshots = raft.NewInmemStore(), snapshots
 		c.nodes = append(c.nodes, n)
 		c.members.Servers = append(c.members.Servers, raft.Server{ID: n.id, Address: n.address})
 	}
