@@ -63,9 +63,9 @@ func (m resumable) flood(t *testing.T) {
 	}
 }
 
-func (m resumable) watchAfter(t *testing.T, pattern string, after uint64, opts ...fanout.WatchOption) *fanout.Watcher {
+func (m resumable) watchAfter(t *testing.T, after uint64, opts ...fanout.WatchOption) *fanout.Watcher {
 	t.Helper()
-	w, err := m.registry.Watch(t.Context(), pattern, append(opts, fanout.FromRevision(after+1))...)
+	w, err := m.registry.Watch(t.Context(), "a.>", append(opts, fanout.FromRevision(after+1))...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -350,7 +350,7 @@ func TestReplayFromHistoryIsCompleteOrRefused(t *testing.T) {
 // reads, first from the ring and then from the history.
 func TestOvertakenWatcherContinuesFromHistory(t *testing.T) {
 	m := resumableWithHistory(t)
-	w := m.watchAfter(t, "a.>", m.must(t, put("a.k", "1"))-1)
+	w := m.watchAfter(t, m.must(t, put("a.k", "1"))-1)
 	wantNext(t, w, "put 1")
 	m.must(t, put("a.k", "2"), put("a.k", "3"))
 	m.flood(t)
@@ -367,7 +367,7 @@ func TestConflatedReplayFromHistory(t *testing.T) {
 	m.must(t, put("a.k", "1"), put("a.k", "2"))
 	m = m.crashed(t)
 	m.must(t, put("a.k", "3"))
-	w := m.watchAfter(t, "a.>", after, fanout.WithPolicy(fanout.Conflate))
+	w := m.watchAfter(t, after, fanout.WithPolicy(fanout.Conflate))
 	if e, ok := w.TryNext(); !ok || string(e.Value) != "3" || string(e.PrevValue) != "seen" {
 		t.Errorf("the watcher received %#v, want the value 3 after the one that it has seen", e)
 	}
@@ -380,7 +380,7 @@ func TestPurgeDuringAReplayFromHistory(t *testing.T) {
 	after := m.last
 	m.must(t, put("a.k", "public"), put("a.s", "secret"), put("a.k", "later"))
 	m = m.crashed(t)
-	every, conflating := m.watchAfter(t, "a.>", after), m.watchAfter(t, "a.>", after, fanout.WithPolicy(fanout.Conflate))
+	every, conflating := m.watchAfter(t, after), m.watchAfter(t, after, fanout.WithPolicy(fanout.Conflate))
 	filter, _ := fanout.PatternFilter("a.>")
 	err := m.Replay(filter, after, m.last, func() error { return nil }, func(e *fanout.Event) error {
 		if e.Key == "a.s" {
