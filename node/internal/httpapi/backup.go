@@ -135,7 +135,7 @@ func (s *Server) restore(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	s.options.Restored(r, restored.Revision)
-	WriteJSON(w, http.StatusOK, restored)
+	errs.WriteJSON(w, http.StatusOK, restored)
 }
 
 // fail responds with an error as text.

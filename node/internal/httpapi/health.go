@@ -50,9 +50,9 @@ func (s *Server) serveWhileStarting(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path == "/healthz":
 		healthy(w, r)
 	case strings.HasPrefix(r.URL.Path, membersPath): // clients of this path expect errors as JSON
-		WriteJSON(w, http.StatusServiceUnavailable, errs.Body{Code: "no_leader", Text: reason})
+		errs.WriteJSON(w, http.StatusServiceUnavailable, errs.Body{Code: "no_leader", Text: reason})
 	case s.options.ForKeys(r):
-		WriteJSON(w, http.StatusServiceUnavailable, errs.Body{Code: "unavailable", Text: reason})
+		errs.WriteJSON(w, http.StatusServiceUnavailable, errs.Body{Code: "unavailable", Text: reason})
 	default:
 		http.Error(w, reason, http.StatusServiceUnavailable)
 	}

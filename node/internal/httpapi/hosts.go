@@ -33,7 +33,7 @@ func (s *Server) requireKnownHost(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: "use this node's IP address or localhost; other host names are accepted only if the node requires a login, or if --http-hosts lists them"})
+		errs.WriteJSON(w, http.StatusForbidden, errs.Body{Code: "forbidden", Text: "use this node's IP address or localhost; other host names are accepted only if the node requires a login, or if --http-hosts lists them"})
 	})
 }
 

@@ -13,7 +13,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/httpapi"
 	"github.com/watchcast/watchcast/node/internal/rights"
 )
 
@@ -41,7 +40,7 @@ func (c *Comparer) Serve(w http.ResponseWriter, r *http.Request) {
 	members, caller := c.o.Members(), r.URL.Query()
 	if len(members) == 0 { // this node is joining or was removed, so its users do not count
 		body, status := errs.ToHTTP(errs.ErrNoLeader)
-		httpapi.WriteJSON(w, status, body)
+		errs.WriteJSON(w, status, body)
 		return
 	}
 	served := response{Node: c.o.ID, Cluster: c.o.Cluster()}
@@ -53,7 +52,7 @@ func (c *Comparer) Serve(w http.ResponseWriter, r *http.Request) {
 			served.Users[name] = definition{user.Rights, user.Password.Hash()}
 		}
 	}
-	httpapi.WriteJSON(w, http.StatusOK, served)
+	errs.WriteJSON(w, http.StatusOK, served)
 }
 
 func isMember(members []raft.Server, id raft.ServerID) bool {
