@@ -83,6 +83,21 @@ func readSurface(t *testing.T, file string) surface {
 	return s
 }
 
+// findFile returns the path of a file under dir, whose folders differ between versions.
+func findFile(t *testing.T, dir, name string) (found string) {
+	t.Helper()
+	err := filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
+		if filepath.Base(path) == name {
+			found = path
+		}
+		return err
+	})
+	if err != nil || found == "" {
+		t.Fatalf("found no %s under %s: %v", name, dir, err)
+	}
+	return found
+}
+
 // surfaceOf runs the binaries of either version, and reads the reference and the OpenAPI description
 // in its source.
 func surfaceOf(t *testing.T, programs, source string) surface {
@@ -92,7 +107,7 @@ func surfaceOf(t *testing.T, programs, source string) surface {
 	n := startProgram(t, filepath.Join(programs, "node"), t.TempDir(), "--detailed-metrics")
 	fill(n, "")
 	s.addOutputs(t, programs, n)
-	routes := s.addDescription(t, readFile(t, filepath.Join(source, "node/internal/httpapi/openapi.yaml")))
+	routes := s.addDescription(t, readFile(t, findFile(t, filepath.Join(source, "node"), "openapi.yaml")))
 	s.addRoutes(n, append(routes, "GET /", "GET /v1/openapi.yaml"))
 	s.addMetrics(t, n, source)
 	return s

@@ -10,13 +10,13 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/internal/base/timing"
-	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/cluster/health"
+	"github.com/watchcast/watchcast/node/internal/cluster/membership"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/health"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
-	"github.com/watchcast/watchcast/node/internal/membership"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
-	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
+	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
 
 // Users are not replicated, so one open node would expose the keys of the whole cluster. A node may

@@ -3,9 +3,9 @@ package node
 import (
 	"fmt"
 
-	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
 )
 
 // An empty data directory may be a member's disk that is lost or not mounted. If that member

@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
-	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
+	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
 
 // oldestFormat is the oldest log format in which a leader serves. A node applies the older ones

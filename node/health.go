@@ -1,8 +1,8 @@
 package node
 
 import (
-	"github.com/watchcast/watchcast/node/internal/health"
-	"github.com/watchcast/watchcast/node/internal/reads"
+	"github.com/watchcast/watchcast/node/internal/cluster/health"
+	"github.com/watchcast/watchcast/node/internal/cluster/reads"
 )
 
 func (n *Node) newHealthChecker() *health.Checker {

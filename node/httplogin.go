@@ -7,9 +7,9 @@ import (
 	"github.com/watchcast/watchcast/internal/admin/localtoken"
 	"github.com/watchcast/watchcast/internal/base/workdir"
 	"github.com/watchcast/watchcast/internal/network/certs"
-	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/httpapi"
+	"github.com/watchcast/watchcast/node/internal/http/httpapi"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
 )
 
 func (c *Config) checkHTTP(found *problems) {

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/node/internal/cluster/membership"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
-	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
 // TestWatchMembersSlow: a slow consumer delays no one. Afterwards it receives one value, the

@@ -5,8 +5,8 @@ import (
 	"math"
 
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/httpapi"
-	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/http/httpapi"
+	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
 
 // The open-file limit is divided among the kinds of connections and the node itself. Each

@@ -8,7 +8,7 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/base/logging"
 	"github.com/watchcast/watchcast/internal/server/service"
-	"github.com/watchcast/watchcast/node/internal/health"
+	"github.com/watchcast/watchcast/node/internal/cluster/health"
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 )
 

@@ -10,9 +10,9 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/node/internal/cluster/reads"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/kvapi"
-	"github.com/watchcast/watchcast/node/internal/reads"
+	"github.com/watchcast/watchcast/node/internal/http/kvapi"
 )
 
 // store implements [service.Store] for requests over NATS and HTTP. With a leaderTerm it is the

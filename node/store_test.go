@@ -14,7 +14,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
 )
 
 // TestLargestEntries: the largest put and the largest batch survive a restart. One more byte is

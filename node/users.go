@@ -9,13 +9,13 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/internal/base/logging"
-	"github.com/watchcast/watchcast/node/internal/broker"
-	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/access/rights"
+	"github.com/watchcast/watchcast/node/internal/access/userdiff"
 	"github.com/watchcast/watchcast/node/internal/errs"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
-	"github.com/watchcast/watchcast/node/internal/rights"
-	"github.com/watchcast/watchcast/node/internal/transport"
-	"github.com/watchcast/watchcast/node/internal/userdiff"
+	"github.com/watchcast/watchcast/node/internal/nats/broker"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
+	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
 
 // checkUsers reads NATSConfig or HTTPUsersFile.

@@ -21,7 +21,7 @@ var (
 	keptDeletes *int
 	//go:linkname keptRequests github.com/watchcast/watchcast/fsm.simKeptRequests
 	keptRequests *int
-	//go:linkname segmentBytes github.com/watchcast/watchcast/node/internal/raftstore.simSegmentBytes
+	//go:linkname segmentBytes github.com/watchcast/watchcast/node/internal/raft/raftstore.simSegmentBytes
 	segmentBytes int
 )
 

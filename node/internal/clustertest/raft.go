@@ -11,10 +11,10 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
-	"github.com/watchcast/watchcast/node/internal/consensus"
-	"github.com/watchcast/watchcast/node/internal/datadir"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
-	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/raft/consensus"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
+	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
 
 // Impersonator sends Raft requests in a node's name, over its own connections. The node may be

@@ -23,8 +23,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/kvapi"
-	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/http/kvapi"
+	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
 
 // routeRows lists every route of HTTP, AdminHandler and the Raft port. True means that the first

@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"github.com/watchcast/watchcast/nats"
-	"github.com/watchcast/watchcast/node/internal/broker"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
+	"github.com/watchcast/watchcast/node/internal/nats/broker"
 )
 
 // This file generates users, and decides what they may read without the code under test.

@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/raft/consensus"
 )
 
 // TestRestoreBelowOldLeader: a leader that has lost its quorum gets ahead of the others, which

@@ -7,7 +7,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
 
 // TestHungDiskHoldsFewSnapshots: however often the leader resends its snapshot, a follower with a

@@ -12,10 +12,10 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/cluster/membership"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 	"github.com/watchcast/watchcast/node/internal/inside"
-	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
 // asInGuide undoes the harness's timings, which skip most of a bootstrap, and follows "Embed a

@@ -12,8 +12,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/consensus"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/raft/consensus"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
 )
 
 // pipelineTo returns a pipeline to the node at an address, as Raft creates it.

@@ -22,7 +22,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/raft/consensus"
 )
 
 // TestCloseUnderWrites closes a node while many goroutines write. Each write returns, even without

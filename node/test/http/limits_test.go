@@ -18,7 +18,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
 
 // connectAndSend connects to an address and sends some bytes.

@@ -12,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/internal/admin/census"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/usage"
+	"github.com/watchcast/watchcast/node/internal/http/usage"
 )
 
 // usageAt returns the usage of a prefix as of a time, and its rows with totals in place of rates.

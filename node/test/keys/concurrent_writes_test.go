@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/raft/consensus"
 )
 
 // TestConcurrentWriters: many goroutines write a few keys. Their results match what two kinds of

@@ -15,7 +15,7 @@ import (
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/raft/consensus"
 )
 
 // TestLinearizableReadsOnAnyNode: every node serves a linearizable read with every write that was

@@ -14,7 +14,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/consensus"
+	"github.com/watchcast/watchcast/node/internal/raft/consensus"
 )
 
 // TestPutGetDelete: a key is created, changed, read and deleted. A watcher receives each change.

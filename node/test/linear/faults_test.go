@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/node/internal/health"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/cluster/health"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
 )
 
 // faults injects one fault at a time and repairs it.

@@ -19,9 +19,9 @@ import (
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
 )
 
 // acceptsRaft reports whether a node's Raft port accepts connections.

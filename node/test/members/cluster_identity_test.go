@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/datadir"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
 )
 
 // TestClusterIDIsStoredBeforeFirstWrite: the ID of the cluster is on disk before a write is

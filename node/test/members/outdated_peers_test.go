@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
 
 // TestOutdatedPeersStopNobody: n3 is down, and the others' Peers list an address for it at which

@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/transport"
+	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
 
 // TestLostNodeDoesNotStopALoadingRecovery: a lost node returns while the first node of the new

@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/cluster/replicas"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/replicas"
 )
 
 // compare returns the IDs of the members by result, or nothing while the cluster is unavailable.

@@ -12,9 +12,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
 )
 
 // TestOneNodePerDirectory: a second node cannot use a directory that is in use. The first one keeps

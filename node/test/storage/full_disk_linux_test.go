@@ -23,9 +23,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
-	"github.com/watchcast/watchcast/node/internal/raftstore"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
+	"github.com/watchcast/watchcast/node/internal/raft/raftstore"
 )
 
 // wantFree waits until this many bytes are free. A process forked by another test inherits this

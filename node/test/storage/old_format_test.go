@@ -11,8 +11,8 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
+	"github.com/watchcast/watchcast/node/internal/cluster/membership"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/membership"
 )
 
 // inFormat4 makes a node lead in log format 4, as a node of 0.19 can.

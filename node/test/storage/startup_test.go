@@ -23,9 +23,9 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
-	"github.com/watchcast/watchcast/node/internal/consensus"
-	"github.com/watchcast/watchcast/node/internal/datadir"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
+	"github.com/watchcast/watchcast/node/internal/raft/consensus"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
 )
 
 // heldLog is a log handler that blocks at a certain message until it is released. It keeps all
