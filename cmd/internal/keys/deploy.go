@@ -48,14 +48,19 @@ type deployFlags struct {
 // deployLockTTL is how long a deploy that was killed delays the next one.
 const deployLockTTL = 15 * time.Second
 
+// deployAdvice does not offer parts, because a deploy is always one revision.
+var deployAdvice = batchAdvice{
+	tooLarge:  "change less at a time, or deploy each folder under its own prefix",
+	forbidden: "allow this user to send batches",
+	contended: "try again",
+}
+
 // deployment is one run of watchcast deploy: an import with --delete, under a lock, and a rollout.
 type deployment struct {
-	flags    *deployFlags
-	importer *importFlags
-	root     string
-	tree     *tree
-	stdout   io.Writer
-	reporter *connect.Reporter
+	flags *deployFlags
+	*planner
+	tree   *tree
+	stdout io.Writer
 
 	client    *nats.Client
 	consumers *rollout.Consumers // nil without --rollout
@@ -70,14 +75,18 @@ func Deploy(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return code
 	}
 	stdout, stderr = connect.WithoutSIGPIPE(stdout), connect.WithoutSIGPIPE(stderr) // a reader that exits must not prevent a rollback
-	d := &deployment{flags: f, stdout: stdout, reporter: connect.NewReporter(name, stderr)}
+	f.watches = !f.DryRun
+	d := &deployment{flags: f, stdout: stdout, planner: &planner{
+		request: &f.request, deletes: true, retype: f.Retype, ifRev: f.IfRev, advice: deployAdvice,
+		progress: newProgress(stderr), reporter: connect.NewReporter(name, stderr),
+	}}
 	if err := d.read(ctx); err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
 	ctx, stop := connect.CancelOnHangup(ctx)
 	defer stop()
 	var outcome atomic.Int32 // send may abandon its goroutine
-	failure := d.importer.send(ctx, name, stderr, func(c *nats.Client) error {
+	failure := f.send(ctx, name, stderr, func(c *nats.Client) error {
 		d.client = c
 		run := d.run
 		if f.DryRun {
@@ -85,7 +94,7 @@ func Deploy(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		}
 		code, err := run(ctx)
 		outcome.Store(int32(code))
-		return withoutInParts(err)
+		return err
 	})
 	return cmp.Or(int(outcome.Load()), failure)
 }
@@ -99,9 +108,10 @@ func (d *deployment) read(ctx context.Context) (err error) {
 	if f.Prefix == "" || f.Prefix == ">" {
 		return connect.UsageErrorf("pass --prefix with a key, such as shop; a deploy deletes the keys under it that the tree lacks")
 	}
-	d.importer = &importFlags{Prefix: f.Prefix, Delete: true, ExitCode: f.ExitCode, DryRun: f.DryRun, IfRev: f.IfRev, From: f.From, retypeFlag: f.retypeFlag}
-	d.importer.request, d.importer.watches = f.request, !f.DryRun
-	if d.root, err = d.importer.root(); err != nil {
+	if f.ExitCode && !f.DryRun {
+		return connect.UsageErrorf("--exit-code needs --dry-run")
+	}
+	if d.root, err = parsePrefix(f.Prefix); err != nil {
 		return err
 	}
 	d.tree, err = readTree(ctx, f.From, d.root, f.Raw)
@@ -111,32 +121,21 @@ func (d *deployment) read(ctx context.Context) (err error) {
 	if err != nil {
 		return connect.UsageErrorf("%w", err)
 	}
+	d.wanted = d.tree.entries
 	for _, glob := range d.tree.unmatched {
 		d.reporter.Printf("--raw %s matches no file; pass a base name, or a path inside %s", cli.ShellQuote(glob), f.From)
 	}
 	return nil
 }
 
-// withoutInParts replaces import's advice, because a deploy is always one revision.
-func withoutInParts(err error) error {
-	const advice = "deploy each folder under its own prefix"
-	if rejection, ok := errors.AsType[*nats.Error](err); ok {
-		rejection.Description = strings.Replace(rejection.Description, orInParts, advice, 1)
-	} else if err != nil && strings.HasSuffix(err.Error(), orInParts) {
-		return errors.New(strings.TrimSuffix(err.Error(), orInParts) + "allow this user to send batches")
-	}
-	return err
-}
-
 func (d *deployment) dryRun(ctx context.Context) (code int, _ error) {
-	p := newProgress(d.reporter.Output)
-	defer p.end()
-	plan, err := d.importer.plan(ctx, d.client, d.root, d.tree.entries, p, d.reporter)
+	defer d.progress.end()
+	plan, err := d.plan(ctx)
 	if err != nil {
 		return 0, err
 	}
-	err = connect.PrintError(d.importer.printPlan(plan, d.stdout, d.reporter))
-	err = cmp.Or(err, d.checkLargestValue(plan), d.importer.checkPlan(ctx, plan, d.reporter), d.checkRollbackFits(plan))
+	err = connect.PrintError(d.printPlan(plan, d.stdout))
+	err = cmp.Or(err, d.checkLargestValue(plan), d.checkDryRun(ctx, plan), d.checkRollbackFits(plan))
 	if err == nil && d.flags.ExitCode && len(plan.Changes) > 0 {
 		code = cli.Differs
 	}
@@ -216,14 +215,12 @@ func (d *deployment) takeTurn(ctx context.Context) (*lock.Lock, error) {
 
 // write makes the keys equal the tree, prints the summary, and sets d.written.
 func (d *deployment) write(ctx context.Context, held *lock.Lock) (err error) {
-	f, p := d.importer, newProgress(d.reporter.Output)
-	defer p.end()
-	plan := func(reporter *connect.Reporter) (*Differences, error) {
-		plan, err := f.plan(ctx, d.client, d.root, d.tree.entries, p, reporter)
+	defer d.progress.end()
+	check := func(plan *Differences, err error) (*Differences, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := cmp.Or(d.checkLargestValue(plan), f.checkRequest(ctx, plan.Batch()), d.checkRollbackFits(plan)); err != nil {
+		if err := cmp.Or(d.checkLargestValue(plan), d.checkFits(ctx, plan.Batch()), d.checkRollbackFits(plan)); err != nil {
 			return nil, err
 		}
 		if d.consumers != nil {
@@ -236,17 +233,17 @@ func (d *deployment) write(ctx context.Context, held *lock.Lock) (err error) {
 		}
 		return plan, nil
 	}
-	if d.written, err = plan(d.reporter); err != nil {
+	if d.written, err = check(d.plan(ctx)); err != nil {
 		return err
 	}
-	written, err := f.write(d.flags.withMessage(ctx), d.client, d.written, p, func() (*Differences, error) {
-		return plan(connect.NewReporter("", io.Discard)) // without repeating the warnings
+	written, err := d.planner.write(d.flags.withMessage(ctx), d.written, func(ctx context.Context) (*Differences, error) {
+		return check(d.replan(ctx))
 	})
 	if err == nil {
 		// Unlike an import, a deploy does not verify a write that had no guard. The lock excludes other
 		// deploys, and a simultaneous change by hand must not prevent the wait and the rollback.
 		d.written.written = cmp.Or(d.written.written, d.written.writtenAt)
-		if err := d.written.Summary(d.stdout, f.JSON, d.reporter.Printf); err != nil { // the consumers matter more
+		if err := d.written.Summary(d.stdout, d.JSON, d.reporter.Printf); err != nil { // the consumers matter more
 			d.reporter.Printf("%v", connect.PrintError(err))
 		}
 	} else if written {
@@ -257,7 +254,7 @@ func (d *deployment) write(ctx context.Context, held *lock.Lock) (err error) {
 
 // checkLargestValue names the file with a value that would not fit in a request even by itself.
 func (d *deployment) checkLargestValue(plan *Differences) error {
-	i, limit := plan.largest(), d.importer.maxPayload()
+	i, limit := plan.largest(), d.maxPayload()
 	if i < 0 || len(plan.Changes[i].Value) <= limit {
 		return nil
 	}
@@ -272,7 +269,7 @@ func (d *deployment) checkRollbackFits(plan *Differences) error {
 	if len(d.flags.Rollout) == 0 || len(plan.Changes) == 0 {
 		return nil
 	}
-	size, limit := payloadSize(rollbackOperations(undoSteps(plan.Changes, math.MaxInt64))), d.importer.maxPayload()-authorname.MaxMessageBytes
+	size, limit := payloadSize(rollbackOperations(undoSteps(plan.Changes, math.MaxInt64))), d.maxPayload()-authorname.MaxMessageBytes
 	if size <= limit {
 		return nil
 	}
@@ -291,11 +288,11 @@ func (d *deployment) change(plan *Differences) rollout.Change {
 // printAdvice prints the commands that may follow a successful deploy.
 func (d *deployment) printAdvice(ctx context.Context) {
 	d.printUndo(ctx, nil)
-	d.importer.printPurgeHints(ctx, d.client, d.reporter, d.written.Changes...)
+	d.printPurgeHints(ctx, d.client, d.reporter, d.written.Changes...)
 }
 
 func (d *deployment) printUndo(ctx context.Context, failure error) {
-	d.importer.printUndoOfImport(ctx, d.client, d.written, d.reporter, failure)
+	d.printUndoOfPlan(ctx, d.written, failure)
 }
 
 // printResult prints what watchcast rollout would. With --json, standard output has only the summary

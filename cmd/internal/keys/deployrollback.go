@@ -65,15 +65,13 @@ func (d *deployment) rollBack(ctx context.Context) error {
 }
 
 func (d *deployment) writeRollback(ctx context.Context) (*rollback, error) {
-	if d.flags.Message != "" { // otherwise the cluster may not support messages yet
-		ctx = nats.WithMessage(ctx, fmt.Sprintf("rollback of revision %d", d.written.writtenAt))
-	}
+	ctx = nats.WithMessage(ctx, fmt.Sprintf("rollback of revision %d", d.written.writtenAt))
 	r, err := d.planRollback(ctx)
 	if err != nil {
 		return nil, err
 	}
 	write := func(r *rollback) (err error) {
-		r.revision, err = d.importer.sendAsOne(ctx, d.client, rollbackOperations(r.steps))
+		r.revision, err = d.sendAsOne(ctx, d.client, rollbackOperations(r.steps))
 		return err
 	}
 	outdated := func(err error) bool { return vanished(err) || rejected(err, nats.ErrConflict) }

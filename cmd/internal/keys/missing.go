@@ -93,25 +93,23 @@ func parents(root, key string, s form.Spelling) (all []string) {
 	}
 }
 
-// writeMissing is like [importFlags.write], but plans again if somebody else creates a key first,
+// writeMissing is like [planner.write], but plans again if somebody else creates a key first,
 // as replicas that start together do. It gives up after [maxPlans] plans that are no shorter than
 // an earlier one, because keys are then also being deleted. Afterward, d includes what the earlier
 // plans have written.
-func (f *importFlags) writeMissing(
-	ctx context.Context, c *nats.Client, d *Differences, p *progress, replan func() (*Differences, error),
-) (written bool, _ error) {
+func (p *planner) writeMissing(ctx context.Context, d *Differences, replan func(context.Context) (*Differences, error)) (written bool, _ error) {
 	var created []Difference
 	defer func() {
 		d.Changes = append(created, d.Changes...)
 		d.Unchanged = max(0, d.Unchanged-len(created))
 	}()
 	for shortest, futile := len(d.Changes), 0; futile < maxPlans; {
-		wrote, err := f.write(ctx, c, d, p, replan)
+		wrote, err := p.write(ctx, d, replan)
 		written = written || wrote
 		if !errors.Is(err, nats.ErrConflict) {
 			return written, err
 		}
-		next, err := replan()
+		next, err := replan(ctx)
 		if err != nil {
 			return written, err
 		}

@@ -39,8 +39,8 @@ func (c Difference) convertsValue(e keyfile.Entry) bool {
 
 // checkRetype stops an import that would change what existing consumers read, although the file
 // means the same. With --retype, it instead deletes the keys that had %2E for a dot.
-func (f *importFlags) checkRetype(ctx context.Context, root string, wanted map[string]keyfile.Entry, d *Differences) error {
-	moved, err := d.findMoved(ctx, f.session, root, wanted)
+func (p *planner) checkRetype(ctx context.Context, d *Differences) error {
+	moved, err := d.findMoved(ctx, p.session, p.root, p.wanted)
 	if err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (f *importFlags) checkRetype(ctx context.Context, root string, wanted map[s
 		planned[change.Key] = true
 		switch {
 		case change.Delete || !change.Exists:
-		case change.convertsValue(wanted[change.Key]):
+		case change.convertsValue(p.wanted[change.Key]):
 			converted = append(converted, change.Key)
 			d.Changes[i].Type = cmp.Or(change.Type, form.String) // a flat file has no types, and only the quotes made it a string
 		case keyfile.EnvName(change.Key, change.OldForm.Spelling) != keyfile.EnvName(change.Key, change.newForm().Spelling):
@@ -70,9 +70,9 @@ func (f *importFlags) checkRetype(ctx context.Context, root string, wanted map[s
 	}
 	d.sort()
 	switch {
-	case len(converted) > 0 && f.withoutForms:
+	case len(converted) > 0 && p.withoutForms:
 		return misreadWithoutForms(converted)
-	case f.Retype:
+	case p.retype:
 	case len(converted) > 0:
 		return connect.UsageErrorf("this would convert %s from the notation of 0.20's import --typed to plain text with a type, so nothing was written; "+
 			"upgrade the typed consumers first, then pass --retype once", someKeys(converted))
@@ -135,20 +135,20 @@ func (d *Differences) lookAround(ctx context.Context, s *connect.Session, keys, 
 
 // checkTyped stops an import with --typed if the cluster cannot store the form of a key that a typed
 // reader would misread without it.
-func (f *importFlags) checkTyped(root string, wanted map[string]keyfile.Entry, d *Differences) error {
-	if !f.Typed || !f.withoutForms {
+func (p *planner) checkTyped(d *Differences) error {
+	if !p.typed || !p.withoutForms {
 		return nil
 	}
-	keys := slices.Sorted(maps.Keys(wanted))
-	if f.Missing {
+	keys := slices.Sorted(maps.Keys(p.wanted))
+	if p.missing {
 		keys = nil
 		for _, change := range d.Changes {
 			keys = append(keys, change.Key)
 		}
 	}
 	keys = slices.DeleteFunc(keys, func(key string) bool {
-		e := wanted[key]
-		return legacyKey(root, e) == key && bytes.Equal(e.LegacyValue(), e.Value)
+		e := p.wanted[key]
+		return legacyKey(p.root, e) == key && bytes.Equal(e.LegacyValue(), e.Value)
 	})
 	if len(keys) == 0 {
 		return nil
@@ -158,7 +158,7 @@ func (f *importFlags) checkTyped(root string, wanted map[string]keyfile.Entry, d
 
 func misreadWithoutForms(keys []string) error {
 	return &nats.Error{Code: nats.CodeOldMember, Description: fmt.Sprintf(
-		"the cluster cannot store types yet, and typed consumers would misread %s, so nothing was written; finish the upgrade, or import with watchcast 0.20 until then", someKeys(keys))}
+		"this store cannot keep types, and typed consumers would misread %s, so nothing was written", someKeys(keys))}
 }
 
 // mayLackForms reports whether err may mean that the cluster cannot store forms, because a member

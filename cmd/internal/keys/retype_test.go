@@ -99,11 +99,11 @@ func TestPlansShowTypes(t *testing.T) {
 	}
 }
 
-// A leader of 0.20 rejects a type and the question about forms, as this node does once they are misspelled.
-func TestImportBeforeTheClusterStoresForms(t *testing.T) {
+// An application's own store rejects a type and the question about forms, as this node does once they are misspelled.
+func TestImportIntoAStoreWithoutForms(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
-	oldLeader := func(code int, document string, flags ...string) string {
+	withoutForms := func(code int, document string, flags ...string) string {
 		t.Helper()
 		term := observed(t, n, func(sent []byte) {
 			copy(sent, strings.NewReplacer("Kv-Type", "Kv-Typo", "Kv-Asking: forms", "Kv-Asking: farms").Replace(string(sent)))
@@ -111,16 +111,16 @@ func TestImportBeforeTheClusterStoresForms(t *testing.T) {
 		return term.run(code, append([]string{"import", clitest.TempFile(t, "a.yaml", document), "--prefix=app"}, flags...)...)
 	}
 	term := terminal{t, []string{"-s", n.NATSURL()}}
-	term.want(oldLeader(cli.Failed, "zip: '8080'", "--typed"), "typed consumers would misread app.zip")
-	term.want(oldLeader(cli.OK, "port: 80", "--typed"), "rerun this command afterward\n1 key written")
-	term.want(oldLeader(cli.OK, "zip: '8080'"), "rerun this command afterward\n1 key written")
-	term.want(oldLeader(cli.OK, "zip: '8080'"), "\n0 keys written, 0 deleted, 1 unchanged\n$")
-	term.want(oldLeader(cli.OK, "zip: '8080'", "--dry-run", "--exit-code"), "nothing would change")
-	term.want(oldLeader(cli.OK, "zip: '8080'", "--typed", "--missing"), "0 keys written")
+	term.want(withoutForms(cli.Failed, "zip: '8080'", "--typed"), "typed consumers would misread app.zip")
+	term.want(withoutForms(cli.OK, "port: 80", "--typed"), "so the keys have none\n1 key written")
+	term.want(withoutForms(cli.OK, "zip: '8080'"), "so the keys have none\n1 key written")
+	term.want(withoutForms(cli.OK, "zip: '8080'"), "\n0 keys written, 0 deleted, 1 unchanged\n$")
+	term.want(withoutForms(cli.OK, "zip: '8080'", "--dry-run", "--exit-code"), "nothing would change")
+	term.want(withoutForms(cli.OK, "zip: '8080'", "--typed", "--missing"), "0 keys written")
 	clitest.Put(t, n, "app.code", `"1"`)
-	term.want(oldLeader(cli.Failed, "code: '1'", "--retype"), "typed consumers would misread app.code")
+	term.want(withoutForms(cli.Failed, "code: '1'", "--retype"), "typed consumers would misread app.code")
 	clitest.Put(t, n, "app.code", `"null"`)
-	term.want(oldLeader(cli.Failed, "code=null", "--format=properties", "--retype"), "typed consumers would misread app.code")
+	term.want(withoutForms(cli.Failed, "code=null", "--format=properties", "--retype"), "typed consumers would misread app.code")
 	if got := values(t, n); got != `app.code="null" app.port=80 app.zip=8080 ` {
 		t.Errorf("the keys are %s, want those of a plain import by 0.20", got)
 	}
