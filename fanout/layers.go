@@ -35,6 +35,25 @@ func (l *layer) has(key string) bool {
 	return len(key) > len(l.prefix) && strings.HasPrefix(key, l.prefix) && (l.filter == nil || l.filter.Match(key))
 }
 
+// layerPair holds the positions of two layers, four bits each: the one that provides the value of a
+// name, and the earliest one whose value that overrides.
+type layerPair uint8
+
+func onlyLayer(i int) layerPair { return layerPair(i<<4 | i) }
+
+func (p layerPair) top() int   { return int(p & 15) }
+func (p layerPair) first() int { return int(p >> 4) }
+
+// inherit makes e, which is a copy, the override of below. It takes what its form lacks from below,
+// and also its rank, so that overriding an entry does not move it.
+func (e *Event) inherit(below *Event) {
+	if e.Place().IsRank() && below.Place() != form.WholeFile {
+		e.SetPlace(0)
+	}
+	e.Form = e.Over(below.PassedOn(below.Value), e.Value)
+	e.layers = below.layers&^15 | e.layers&15
+}
+
 // merger turns the changes of stored keys into those of their names. Besides overriding a name, a
 // key takes what its form lacks from the one that it overrides, and may clear those under it.
 // A blank or {} can instead yield to the earlier layers.
@@ -60,7 +79,7 @@ func newMerger(layers []layer) *merger {
 
 // clears reports whether a stored key removes the keys that earlier layers have under it. Without
 // a type of its own, null is only a placeholder, as it was before there were types.
-func clears(e *Event) bool { return e.Op == Put && e.IsNull(e.Value) && !e.Blank }
+func clears(e *Event) bool { return e.Op == Put && e.IsNull(e.Value) && !e.IsBlank() }
 
 // isEmpty reports whether a stored key is a blank, or {} with a type of its own.
 func isEmpty(e *Event) bool {
@@ -100,7 +119,7 @@ func (m *merger) yields(at layerName, e, below *Event) bool {
 	if !m.empty[at] {
 		return false
 	}
-	return below != nil && (e.Blank || typed.Plain.Read(below.Value, below.Type).Kind == typed.Map) || m.hasMap(at)
+	return below != nil && (e.IsBlank() || typed.Plain.Read(below.Value, below.Type).Kind == typed.Map) || m.hasMap(at)
 }
 
 // hasMap reports whether an earlier layer has a key inside a name that no layer up to this one removes.
@@ -158,7 +177,7 @@ func (m *merger) load(i int, keys *State, merged *keytree.Tree[*Event]) {
 		}
 		renamed := &block[0]
 		*renamed, block = *e, block[1:]
-		renamed.Key, renamed.layer = key[len(m.layers[i].prefix):], uint8(i)
+		renamed.Key, renamed.layers = key[len(m.layers[i].prefix):], onlyLayer(i)
 		if at := (layerName{i, renamed.Key}); i > 0 && isEmpty(e) {
 			m.empty[at] = true
 			if m.yields(at, e, merged.Get(at.name)) {
@@ -166,7 +185,7 @@ func (m *merger) load(i int, keys *State, merged *keytree.Tree[*Event]) {
 			}
 		}
 		if overridden := merged.Set(renamed.Key, e.Revision, renamed); overridden != nil {
-			renamed.Form = e.Over(overridden.PassedOn(overridden.Value), e.Value)
+			renamed.inherit(overridden)
 		}
 		if !clears(e) {
 			continue
@@ -219,8 +238,8 @@ func (m *merger) apply(e *Event, w *MirrorWriter) (changed bool) {
 			next = &Event{Op: Delete, Key: name, Revision: e.Revision, Time: e.Time}
 		case next == nil:
 			next = new(*e)
-			next.Key, next.layer = name, uint8(i)
-		case shown != nil && shown.layer == next.layer && shown.Form == next.Form && at != (layerName{int(next.layer), name}):
+			next.Key, next.layers = name, onlyLayer(i)
+		case shown != nil && shown.layers == next.layers && shown.Form == next.Form && at != (layerName{next.layers.top(), name}):
 			continue
 		}
 		w.stage(next)
@@ -240,12 +259,12 @@ func (m *merger) resolve(name string) *Event {
 		if e == nil || m.yields(layerName{i, name}, e, top) {
 			continue
 		}
-		var inherited form.Form
+		next := new(*e)
+		next.Key, next.layers = name, onlyLayer(i)
 		if top != nil {
-			inherited = top.PassedOn(top.Value)
+			next.inherit(top)
 		}
-		top = new(*e)
-		top.Key, top.layer, top.Form = name, uint8(i), e.Over(inherited, e.Value)
+		top = next
 	}
 	return top
 }
@@ -264,7 +283,7 @@ func (m *merger) state(revision uint64) *State {
 func (s *State) StoredKey(key string) string {
 	if s.layers != nil {
 		if e := s.Entry(key); e != nil {
-			return s.layers[e.layer].prefix + key
+			return s.layers[e.layers.top()].prefix + key
 		}
 	}
 	return key

@@ -182,7 +182,7 @@ func TestLayersInheritFormsAndClearMaps(t *testing.T) {
 			if e.Form, err = form.Parse(strings.Replace(parts[1], "blank", "json", 1), parts[2]); err != nil {
 				t.Fatal(err)
 			}
-			e.Blank = parts[1] == "blank"
+			e.SetBlank(parts[1] == "blank")
 			record(stored, slices.Values([]*fanout.Event{e}))
 			l.commit(e.Key[:1], "", revision, 0, e)
 			loaded, err := hooks.MirrorLayers(t.Context(), []string{"a.>", "b.>", "c.>"}, func(ctx context.Context, pattern string) (*fanout.Mirror, error) {

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"errors"
+	"slices"
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/kv/form"
@@ -9,7 +10,7 @@ import (
 
 func putBlank(key string) Command {
 	c := put(key, "").as(form.JSON, form.Plain)
-	c.Blank = true
+	c.SetBlank(true)
 	return c
 }
 
@@ -41,15 +42,35 @@ func TestBackupKeepsBlanks(t *testing.T) {
 	m, blank := withHistory(t, 5, 1<<20), putBlank("db")
 	m.must(t, blank, put("db", "").as(form.JSON, 0), batchOf(blank))
 	versions, err := m.reloaded(t).History("db")
-	if err != nil || len(versions) != 3 || !versions[0].Blank || versions[1].Blank || !versions[2].Blank {
+	if err != nil || len(versions) != 3 || !versions[0].IsBlank() || versions[1].IsBlank() || !versions[2].IsBlank() {
 		t.Errorf("the history is %+v, %v; want a blank, a null and a blank", versions, err)
 	}
 }
 
-// TestBlankIsANullBeforeFormat8: a member of 0.21 would stop at an entry with the flag.
-func TestBlankIsANullBeforeFormat8(t *testing.T) {
+func putAt(key string, p form.Place) Command {
+	c := put(key, "").as(form.JSON, form.Plain)
+	c.SetPlace(p)
+	return c
+}
+
+// TestEditKeepsThePlace: also through a backup, and a change of the place alone is a version.
+func TestEditKeepsThePlace(t *testing.T) {
+	m := withHistory(t, 10, 1<<20)
+	m.must(t, putAt("db", 7), put("db", "1"), batchOf(putAt("db", form.WholeFile)), putAt("db", form.MaxRank), putAt("db", form.NoPlace))
+	versions, err := m.reloaded(t).History("db")
+	var got []form.Place
+	for _, v := range versions {
+		got = append(got, v.Place())
+	}
+	if want := []form.Place{0, form.MaxRank, form.WholeFile, 7, 7}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("the versions have the places %v, %v; want %v", got, err, want)
+	}
+}
+
+// TestLayoutIsOmittedBeforeFormat8: a member of 0.21 would stop at an entry with a blank or a place.
+func TestLayoutIsOmittedBeforeFormat8(t *testing.T) {
 	m := withFormat7(t)
-	for _, c := range []Command{putBlank("db"), batchOf(putBlank("db"))} {
+	for _, c := range []Command{putBlank("db"), batchOf(putBlank("db")), putAt("db", 1), batchOf(putAt("db", form.WholeFile))} {
 		fitted := c
 		fitted.FitForms(m.Format())
 		m.must(t, fitted)

@@ -88,7 +88,7 @@ func (n *Node) serviceOptions() service.Options {
 		Memory:     n.config.memory.total,
 		LinkIsFull: n.uplink.LinkIsFull,
 
-		StoresForms:  func() bool { return n.machine.Format() >= fsm.FormFormat },
-		StoresBlanks: func() bool { return n.machine.Format() >= fsm.ResumeFormat },
+		StoresForms:   func() bool { return n.machine.Format() >= fsm.FormFormat },
+		StoresLayouts: func() bool { return n.machine.Format() >= fsm.ResumeFormat },
 	}
 }

@@ -48,7 +48,7 @@ func (s store) Timeline(q service.TimelineRequest, turn func(work func()) error)
 // timelineSize returns what a version counts toward [service.TimelineBytes].
 func timelineSize(v fsm.KeyVersion) int {
 	const otherFields = 24
-	return len(v.Key) + min(len(v.Value), protocol.PreviewBytes) + len(v.Author.Name) + len(v.Author.Message) + len(v.Type.String()) + len(v.Spelling.String()) + otherFields
+	return len(v.Key) + min(len(v.Value), protocol.PreviewBytes) + len(v.Author.Name) + len(v.Author.Message) + len(v.Type.String()) + len(v.Spelling.String()) + len(v.Place().String()) + otherFields
 }
 
 func timelineRevision(versions []fsm.KeyVersion) protocol.TimelineRevision {
@@ -60,7 +60,7 @@ func timelineRevision(versions []fsm.KeyVersion) protocol.TimelineRevision {
 			Op:      v.Kind,
 			Size:    len(v.Value),
 			Preview: protocol.Preview(v.Value),
-			Form:    v.Form,
+			Fields:  v.Fields(),
 		})
 	}
 	return r

@@ -67,7 +67,7 @@ func TestEditKeepsOrSetsTheType(t *testing.T) {
 // TestEditOfABlankSetsNoType: and reverting the edit brings back the blank.
 func TestEditOfABlankSetsNoType(t *testing.T) {
 	n, ctx := open(t)
-	c, blank := clientOf(t, n), form.Form{Type: form.JSON, Blank: true}
+	c, blank := clientOf(t, n), form.Fields{Type: form.JSON, Blank: true}.Form()
 	importInParts(t, n, []nats.Operation{{Key: "shop.tag", Form: blank}})
 	opens(t, ctx, "shop.tag", "")
 	awaitType(t, ctx, "json")

@@ -7,7 +7,7 @@ import (
 	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
-var blank = form.Form{Type: form.JSON, Blank: true}
+var blank = form.Fields{Type: form.JSON, Blank: true}.Form()
 
 // TestExportKeepsBlanks: as a null, a blank would remove keys from earlier layers.
 func TestExportKeepsBlanks(t *testing.T) {
@@ -22,7 +22,7 @@ func TestExportKeepsBlanks(t *testing.T) {
 			t.Fatalf("%s\nreads as %+v, %v", data, back, err)
 		}
 		for i, e := range sorted(back) {
-			if want := entries[i]; !same(e, want) || e.Type != want.Type || e.Blank != want.Blank {
+			if want := entries[i]; !same(e, want) || e.Type != want.Type || e.IsBlank() != want.IsBlank() {
 				t.Errorf("%s\nhas the entry %+v, want %+v", data, e, want)
 			}
 		}

@@ -43,8 +43,8 @@ func (c Codec) Variables(entries []Entry) ([]Variable, error) {
 }
 
 func (e Entry) overrides(other Entry) bool {
-	if e.Blank != other.Blank {
-		return other.Blank
+	if e.IsBlank() != other.IsBlank() {
+		return other.IsBlank()
 	}
 	return e.Layer > other.Layer
 }

@@ -61,7 +61,7 @@ func (d *decoder) addMember(path []string, m document.Node) (err error) {
 	}
 	if !wrapped {
 		e.Value, e.Type = storedValue(m)
-		e.Blank = m.Blank
+		e.SetBlank(m.Blank)
 	} else if err := unwrap(&e, m); err != nil {
 		return err
 	}

@@ -103,7 +103,7 @@ func (c Codec) valueNode(e Entry) document.Node {
 	case typed.String:
 		return stringNode("", borrowString(v.Data))
 	case typed.Null:
-		return document.Node{Blank: e.Blank}
+		return document.Node{Blank: e.IsBlank()}
 	case typed.Number:
 		return document.Node{Kind: document.Number, Text: borrowString(bytes.TrimSpace(v.Data))}
 	case typed.Bool:

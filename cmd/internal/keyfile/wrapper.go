@@ -107,7 +107,7 @@ func unwrap(e *Entry, wrapper document.Node) error {
 			e.Value, err = base64.StdEncoding.DecodeString(m.Text)
 			e.Type, ok = form.String, m.Kind < document.Map
 		case typeName:
-			if e.Blank = m.Text == blankType; e.Blank {
+			if e.SetBlank(m.Text == blankType); e.IsBlank() {
 				e.Type = form.JSON
 			} else {
 				err = e.Type.UnmarshalText([]byte(m.Text))

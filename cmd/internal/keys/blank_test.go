@@ -50,7 +50,7 @@ func TestImportBeforeTheClusterStoresBlanks(t *testing.T) {
 	n := clitest.StartNode(t)
 	oldLeader := func() terminal {
 		return observed(t, n, func(sent []byte) {
-			copy(sent, strings.NewReplacer(`"blank"`, `"blink"`, "Kv-Asking: blanks", "Kv-Asking: blinks").Replace(string(sent)))
+			copy(sent, strings.NewReplacer(`"blank"`, `"blink"`, "Kv-Asking: layouts", "Kv-Asking: layoffs").Replace(string(sent)))
 		})
 	}
 	term := terminal{t, []string{"-s", n.NATSURL()}}

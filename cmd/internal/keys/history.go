@@ -170,7 +170,7 @@ func typeSuffix(f form.Form) string {
 
 // typeName returns the type of a value for people, who see a blank as a type of its own.
 func typeName(f form.Form) string {
-	if f.Blank {
+	if f.IsBlank() {
 		return "blank"
 	}
 	return cmp.Or(f.Type, form.None).String()
@@ -231,11 +231,11 @@ func printVersionsJSON(out io.Writer, key string, versions []nats.Version, withD
 			Verified bool             `json:"verified"`
 			Message  string           `json:"message,omitempty"`
 			jsonValue
-			form.Form
+			form.Fields
 			Diff string `json:"diff,omitempty"`
 		}{Key: fanout.SubjectForm(key), Op: v.Kind, Revision: v.Revision, Time: v.Time, Author: v.Author.Name, Verified: v.Author.Verified, Message: v.Author.Message}
 		if v.Kind == nats.VersionPut {
-			line.jsonValue, line.Form = jsonValueOf(v.Value), v.Form
+			line.jsonValue, line.Fields = jsonValueOf(v.Value), v.Fields()
 		}
 		if withDiff {
 			line.Diff = diffOf(versions, i)

@@ -54,7 +54,7 @@ type object struct {
 	Time         time.Time `json:"time,omitzero"`      // missing for a deletion that was only noticed later
 	Batch        string    `json:"batch,omitempty"`    // i/n for change i of n in a batch
 	Position     string    `json:"position,omitempty"` // for --from
-	form.Form
+	form.Fields
 }
 
 // jsonPrinter returns a function that prints an event as one line of JSON.
@@ -69,7 +69,7 @@ func jsonPrinter(w io.Writer) func(e *fanout.Event, position string) error {
 			PrevPurged:   e.PrevPurged,
 			Time:         e.Time,
 			Position:     position,
-			Form:         e.Form,
+			Fields:       e.Fields(),
 		}
 		if e.Op == fanout.Put {
 			o.Value, o.ValueBase64 = textOrBytes(e.Value)

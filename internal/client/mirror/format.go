@@ -36,7 +36,7 @@ type entry struct {
 	Value    *string `json:"value,omitempty"`
 	Base64   []byte  `json:"base64,omitempty"` // instead of a value that is not UTF-8
 	Revision uint64  `json:"revision"`
-	form.Form
+	form.Fields
 }
 
 func encode(scope Scope, s *Snapshot, servers []string, now time.Time) ([]byte, error) {
@@ -46,7 +46,7 @@ func encode(scope Scope, s *Snapshot, servers []string, now time.Time) ([]byte, 
 		Saved: new(now.UTC().Truncate(time.Second)), Forms: !s.formless, Keys: make([]entry, 0, stored.Len()),
 	}
 	for e := range stored.All() {
-		key := entry{Key: fanout.SubjectForm(e.Key), Revision: e.Revision, Form: e.Form}
+		key := entry{Key: fanout.SubjectForm(e.Key), Revision: e.Revision, Fields: e.Fields()}
 		if utf8.Valid(e.Value) {
 			key.Value = new(string(e.Value))
 		} else {
@@ -94,7 +94,7 @@ func decode(scope Scope, data []byte) (*Snapshot, error) {
 		if (e.Value == nil) == (e.Base64 == nil) {
 			return nil, fmt.Errorf("it is corrupt: its key %.100q needs either value or base64", e.Key)
 		}
-		puts[i] = &fanout.Event{Op: fanout.Put, Key: key, Value: e.Base64, Revision: e.Revision, Form: e.Form}
+		puts[i] = &fanout.Event{Op: fanout.Put, Key: key, Value: e.Base64, Revision: e.Revision, Form: e.Form()}
 		if e.Value != nil {
 			puts[i].Value = []byte(*e.Value)
 		}

@@ -1,6 +1,6 @@
 // Package form defines what each version of a key remembers about the file that it came from: the
-// type of its value, and the spelling of its name. Nodes store and deliver a form, and package typed
-// interprets it. The bytes of the key and the value stay plain text.
+// type of its value, the spelling of its name, and its place. Nodes store and deliver a form, and
+// package typed and the commands interpret it. The bytes of the key and the value stay plain text.
 package form
 
 import (
@@ -11,14 +11,62 @@ import (
 	"unicode/utf8"
 )
 
-// Form is the type of a value and the spelling of its key. In what is stored or read, a zero field
-// means that the key has none. In a write, it keeps the key's own; see [Form.Over].
+// Form is the type of a value, and the spelling and place of its key. In what is stored or read, a
+// zero part means that the key has none. In a write, it keeps the key's own; see [Form.Over].
+//
+// Embed [Fields] instead in a struct that becomes JSON.
 type Form struct {
 	Type Type `json:"type,omitzero"`
-	// Blank marks a null that its file did not spell out, such as "db:" in YAML. It needs the type
-	// JSON and an empty value, and no put keeps it.
+	// layout holds the flag of a blank in its lowest bit, and the place above it. It fills the padding
+	// after Type, because a larger Form would move every event to the next size class.
+	layout   [3]byte
+	Spelling Spelling `json:"spelling,omitzero"`
+}
+
+func (f Form) layoutBits() uint32 {
+	return uint32(f.layout[0]) | uint32(f.layout[1])<<8 | uint32(f.layout[2])<<16
+}
+
+func (f *Form) setLayoutBits(n uint32) { f.layout = [3]byte{byte(n), byte(n >> 8), byte(n >> 16)} }
+
+// IsBlank reports whether the value is a null that its file did not spell out, such as "db:" in YAML.
+func (f Form) IsBlank() bool { return f.layout[0]&1 != 0 }
+
+// SetBlank sets the result of [Form.IsBlank]. A blank needs the type JSON and an empty value, and no
+// put keeps it.
+func (f *Form) SetBlank(blank bool) {
+	f.layout[0] &^= 1
+	if blank {
+		f.layout[0] |= 1
+	}
+}
+
+// Place returns the place of the key in its file.
+func (f Form) Place() Place { return Place(f.layoutBits() >> 1) }
+
+// SetPlace sets the result of [Form.Place].
+func (f *Form) SetPlace(p Place) { f.setLayoutBits(uint32(p)<<1 | f.layoutBits()&1) }
+
+// WithoutLayout returns f without the parts that log format 8 added: the flag of a blank, and the place.
+func (f Form) WithoutLayout() Form { return Form{Type: f.Type, Spelling: f.Spelling} }
+
+// Fields are the parts of a [Form] as they appear in JSON.
+type Fields struct {
+	Type     Type     `json:"type,omitzero"`
 	Blank    bool     `json:"blank,omitzero"`
 	Spelling Spelling `json:"spelling,omitzero"`
+	Place    Place    `json:"place,omitzero"`
+}
+
+// Fields returns the parts of f.
+func (f Form) Fields() Fields { return Fields{f.Type, f.IsBlank(), f.Spelling, f.Place()} }
+
+// Form is the inverse of [Form.Fields].
+func (parts Fields) Form() Form {
+	f := Form{Type: parts.Type, Spelling: parts.Spelling}
+	f.SetBlank(parts.Blank)
+	f.SetPlace(parts.Place)
+	return f
 }
 
 // Type is the type of a value.
@@ -86,6 +134,12 @@ func (f Form) Over(current Form, value []byte) Form {
 	case 0:
 		f.Spelling = current.Spelling
 	}
+	switch f.Place() {
+	case NoPlace:
+		f.SetPlace(0)
+	case 0:
+		f.SetPlace(current.Place())
+	}
 	return f
 }
 
@@ -98,7 +152,8 @@ func (f Form) IsNull(value []byte) bool {
 // says nothing about the type of a later value. Like [Form.Over], this rule must never change.
 func (f Form) PassedOn(value []byte) Form {
 	if f.IsNull(value) {
-		f.Type, f.Blank = 0, false
+		f.Type = 0
+		f.SetBlank(false)
 	}
 	return f
 }
@@ -112,13 +167,16 @@ func (f Form) Replacing(current Form) Form {
 	if f.Spelling == 0 && current.Spelling != 0 {
 		f.Spelling = NoSpelling
 	}
+	if f.Place() == 0 && current.Place() != 0 {
+		f.SetPlace(NoPlace)
+	}
 	return f
 }
 
 // IsRedundant reports whether f only sets a type with which a typed reader gets the same value as
 // without one. A cluster that cannot store forms yet can then take the put without it.
 func (f Form) IsRedundant(value []byte) bool {
-	if f.Type == 0 || f.Spelling != 0 || f.Blank {
+	if f.Type == 0 || f.Spelling != 0 || f.layoutBits() != 0 {
 		return false
 	}
 	isJSON := json.Valid(value) && utf8.Valid(value)
@@ -126,26 +184,22 @@ func (f Form) IsRedundant(value []byte) bool {
 }
 
 // A packed form holds the type, the spelling, and from bit [LayoutShift] on, the layout: the parts
-// that log format 8 added, which clients of 0.21 reject. The bits above blankBit are free.
+// that log format 8 added, which clients of 0.21 reject. Its top five bits are free.
 const (
 	typeBits    = 3
 	LayoutShift = typeBits + 32
-	blankBit    = 1 << LayoutShift
 )
 
 // Pack returns the form as a number for the log, snapshots and messages. The zero Form is 0, and one
 // without a layout or dots in its names is below 32.
 func (f Form) Pack() uint64 {
-	n := uint64(f.Spelling)<<typeBits | uint64(f.Type)
-	if f.Blank {
-		n |= blankBit
-	}
-	return n
+	return uint64(f.layoutBits())<<LayoutShift | uint64(f.Spelling)<<typeBits | uint64(f.Type)
 }
 
 // Unpack is the inverse of [Form.Pack].
 func Unpack(n uint64) (Form, error) {
-	f := Form{Type: Type(n & (1<<typeBits - 1)), Spelling: Spelling(n >> typeBits), Blank: n&blankBit != 0}
+	f := Form{Type: Type(n & (1<<typeBits - 1)), Spelling: Spelling(n >> typeBits)}
+	f.setLayoutBits(uint32(n >> LayoutShift))
 	if f.Pack() != n || f.Check() != nil {
 		return Form{}, fmt.Errorf("form %d is unknown", n)
 	}
@@ -162,7 +216,7 @@ func (f Form) Check() error {
 
 // CheckBlank returns an error if f marks a value as a blank that cannot be one.
 func (f Form) CheckBlank(value []byte) error {
-	if f.Blank && (f.Type != JSON || len(value) > 0) {
+	if f.IsBlank() && (f.Type != JSON || len(value) > 0) {
 		return errors.New("a blank needs the type json and an empty value; set both, or omit blank")
 	}
 	return nil

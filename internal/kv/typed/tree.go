@@ -68,8 +68,8 @@ type item struct {
 
 // overrides reports whether it wins over another item that has the same names.
 func (it *item) overrides(other *item) bool {
-	if it.Blank != other.Blank {
-		return other.Blank
+	if it.IsBlank() != other.IsBlank() {
+		return other.IsBlank()
 	}
 	if it.Layer != other.Layer {
 		return it.Layer > other.Layer
@@ -157,7 +157,7 @@ func (r Rule) settle(b *branch) {
 		return
 	}
 	v, layer := r.Read(b.own.Value, b.own.Type), b.own.Layer
-	if !v.IsPlaceholder() || b.own.IsNull(b.own.Value) && !b.own.Blank {
+	if !v.IsPlaceholder() || b.own.IsNull(b.own.Value) && !b.own.IsBlank() {
 		b.under = slices.DeleteFunc(slices.Clone(b.under), func(it item) bool { return it.Layer < layer })
 	}
 	// Later keys only add to a map that is stored in one key.

@@ -19,7 +19,7 @@ func entriesOf(t *testing.T, text string) (entries []Entry) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			f.Blank = parts[1] == "blank"
+			f.SetBlank(parts[1] == "blank")
 			entries = append(entries, Entry{key, []byte(value), f, layer})
 		}
 	}

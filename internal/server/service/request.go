@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/internal/kv/keyhistory"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
@@ -143,9 +144,11 @@ func (r *responder) parseWrite(req *nats.Msg, o *protocol.Operation, known []str
 	} else if o.Purge, err = h.flag(protocol.HeaderPurge); err != nil {
 		return "", err
 	}
+	var parts form.Fields
 	err = cmp.Or(
-		h.read(protocol.HeaderSetType, "of string, json or none", func(value string) bool { return o.Type.UnmarshalText([]byte(value)) == nil }),
-		h.read(protocol.HeaderSetSpelling, "spelling that you have read, or omit it", func(value string) bool { return o.Spelling.UnmarshalText([]byte(value)) == nil }),
+		h.read(protocol.HeaderSetType, "of string, json or none", func(value string) bool { return parts.Type.UnmarshalText([]byte(value)) == nil }),
+		h.read(protocol.HeaderSetSpelling, "spelling that you have read, or omit it", func(value string) bool { return parts.Spelling.UnmarshalText([]byte(value)) == nil }),
+		h.read(protocol.HeaderSetPlace, "place that you have read, or omit it", func(value string) bool { return parts.Place.UnmarshalText([]byte(value)) == nil }),
 	)
 	if err != nil {
 		return "", err
@@ -157,9 +160,10 @@ func (r *responder) parseWrite(req *nats.Msg, o *protocol.Operation, known []str
 	if err != nil {
 		return "", err
 	}
-	if o.Blank, err = h.flag(protocol.HeaderSetBlank); err != nil {
+	if parts.Blank, err = h.flag(protocol.HeaderSetBlank); err != nil {
 		return "", err
 	}
+	o.Form = parts.Form()
 	if o.KeepTTL, err = h.flag(protocol.HeaderKeepTTL); err != nil {
 		return "", err
 	}

@@ -29,8 +29,8 @@ type Options struct {
 	Cluster func() string
 	// StoresForms reports whether the store accepts writes with forms. Default: it does not.
 	StoresForms func() bool
-	// StoresBlanks reports whether the store keeps the flag of a blank. Default: it does not.
-	StoresBlanks func() bool
+	// StoresLayouts reports whether the store keeps blanks and places. Default: it does not.
+	StoresLayouts func() bool
 	// WithTTLs serves the stale lists that ask for TTLs. Default: the service's own store.
 	WithTTLs Store
 	// Logger gets problems that cannot be reported in a reply. Default: nothing is logged.

@@ -75,7 +75,7 @@ func Start(store Store, o Options) (*Service, error) {
 		cancel:    cancel,
 	}
 	s.clock = &clock{store: store}
-	s.stores = map[string]func() bool{protocol.ProbeForms: o.StoresForms, protocol.ProbeBlanks: o.StoresBlanks}
+	s.stores = map[string]func() bool{protocol.ProbeForms: o.StoresForms, protocol.ProbeLayouts: o.StoresLayouts}
 	s.failed = s.noteFailure
 	s.listings, s.follows = newListings(&s.responder, o), newFollows(&s.responder, o, true)
 	s.wg.Go(s.replyToWrites)

@@ -22,17 +22,17 @@ import (
 
 // wireOperation is an element of the JSON array in which a batch is sent.
 type wireOperation struct {
-	Op        string  `json:"op"`                 // see [Operation.Name]
-	Key       string  `json:"key,omitempty"`      // in its subject form
-	Value     *string `json:"value,omitempty"`    // the value of a put, if it is text
-	Base64    []byte  `json:"base64,omitempty"`   // the value of a put, if it is not text
-	IfRev     *uint64 `json:"if_rev,omitempty"`   // like the header Kv-If-Rev
-	TTL       *string `json:"ttl,omitempty"`      // of a put, like the header Kv-TTL
-	KeepTTL   bool    `json:"keep_ttl,omitempty"` // of a put, like the header Kv-Keep-TTL
-	form.Form         // of a put, like the headers Kv-Type, Kv-Blank and Kv-Spelling
-	Purge     bool    `json:"purge,omitempty"` // of a delete, like the header Kv-Purge
-	Match     *string `json:"match,omitempty"` // of an unchanged, instead of Key
-	Since     *uint64 `json:"since,omitempty"` // of an unchanged, instead of IfRev
+	Op          string  `json:"op"`                 // see [Operation.Name]
+	Key         string  `json:"key,omitempty"`      // in its subject form
+	Value       *string `json:"value,omitempty"`    // the value of a put, if it is text
+	Base64      []byte  `json:"base64,omitempty"`   // the value of a put, if it is not text
+	IfRev       *uint64 `json:"if_rev,omitempty"`   // like the header Kv-If-Rev
+	TTL         *string `json:"ttl,omitempty"`      // of a put, like the header Kv-TTL
+	KeepTTL     bool    `json:"keep_ttl,omitempty"` // of a put, like the header Kv-Keep-TTL
+	form.Fields         // of a put, like the headers Kv-Type, Kv-Blank, Kv-Spelling and Kv-Place
+	Purge       bool    `json:"purge,omitempty"` // of a delete, like the header Kv-Purge
+	Match       *string `json:"match,omitempty"` // of an unchanged, instead of Key
+	Since       *uint64 `json:"since,omitempty"` // of an unchanged, instead of IfRev
 }
 
 const batchExample = `[{"op":"put","key":"a","value":"1"},{"op":"delete","key":"b","if_rev":7}]`
@@ -83,7 +83,7 @@ func (o Operation) checkTarget() error {
 
 // wire returns the operation as it is sent. [wireOperation.decode] is the inverse.
 func (o Operation) wire() wireOperation {
-	w := wireOperation{Op: o.Name(), KeepTTL: o.KeepTTL, Purge: o.Purge, Form: o.Form}
+	w := wireOperation{Op: o.Name(), KeepTTL: o.KeepTTL, Purge: o.Purge, Fields: o.Fields()}
 	if o.Kind == OpUnchanged {
 		w.Match, w.Since = new(o.Match()), o.IfRevision
 	} else {
@@ -205,7 +205,7 @@ func (w wireOperation) decode() (Operation, error) {
 		return Operation{}, &Error{CodeBadRequest, "only a delete can purge; remove the field purge"}
 	}
 	o := f.kind
-	o.Value, o.KeepTTL, o.Purge, o.Form = w.Base64, w.KeepTTL, w.Purge, w.Form
+	o.Value, o.KeepTTL, o.Purge, o.Form = w.Base64, w.KeepTTL, w.Purge, w.Form()
 	var err error
 	if o.Key, o.IfRevision, err = w.target(f); err != nil {
 		return Operation{}, err
@@ -242,7 +242,7 @@ func (w wireOperation) target(f *shape) (key string, revision *uint64, err error
 }
 
 // fields are the JSON field names of a [wireOperation].
-var fields = []string{"op", "key", "value", "base64", "if_rev", "ttl", "keep_ttl", "type", "blank", "spelling", "purge", "match", "since"}
+var fields = []string{"op", "key", "value", "base64", "if_rev", "ttl", "keep_ttl", "type", "blank", "spelling", "place", "purge", "match", "since"}
 
 // checkFields rejects a batch in which an operation has a duplicate field, or a field name in the
 // wrong case. encoding/json accepts both and uses the last value, which could silently drop a

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // decodePlainBatch decodes the usual output of [EncodeBatch] in a fraction of the time of
@@ -30,8 +31,8 @@ func (r *plainReader) operation() (o Operation, ok bool) {
 	if o.Delete = r.skip(`{"op":"delete","key":"`); !o.Delete && !r.skip(`{"op":"put","key":"`) {
 		return o, false
 	}
-	form, ok := r.text()
-	key, err := fanout.ParseSubjectForm(string(form))
+	subject, ok := r.text()
+	key, err := fanout.ParseSubjectForm(string(subject))
 	if o.Key = key; !ok || err != nil || o.Delete == r.skip(`,"value":"`) {
 		return o, false
 	}
@@ -55,11 +56,18 @@ func (r *plainReader) operation() (o Operation, ok bool) {
 			return o, false
 		}
 	}
-	o.Blank = !o.Delete && r.skip(`,"blank":true`)
+	o.SetBlank(!o.Delete && r.skip(`,"blank":true`))
 	if !o.Delete && r.skip(`,"spelling":"`) {
 		if name, ok := r.text(); !ok || o.Spelling.UnmarshalText(name) != nil {
 			return o, false
 		}
+	}
+	if !o.Delete && r.skip(`,"place":"`) {
+		var place form.Place
+		if name, ok := r.text(); !ok || place.UnmarshalText(name) != nil {
+			return o, false
+		}
+		o.SetPlace(place)
 	}
 	return o, r.skip("}")
 }

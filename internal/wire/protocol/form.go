@@ -17,21 +17,23 @@ const (
 	HeaderSetType     = "Kv-Type"        // in a put
 	HeaderSetSpelling = "Kv-Spelling"    // in a put
 	HeaderSetBlank    = "Kv-Blank"       // in a put, with the value "true"
+	HeaderSetPlace    = "Kv-Place"       // in a put
 	HeaderType        = "Watch-Type"     // in an event, and in the reply to a get over NATS and HTTP
 	HeaderSpelling    = "Watch-Spelling" // like HeaderType
 	HeaderBlank       = "Watch-Blank"    // like HeaderType, with the value "true"
+	HeaderPlace       = "Watch-Place"    // like HeaderType
 )
 
-// ProbeBlanks is like [ProbeForms], for whether the cluster can store blanks.
-const ProbeBlanks = "blanks"
+// ProbeLayouts is like [ProbeForms], for whether the cluster can store blanks and places.
+const ProbeLayouts = "layouts"
 
 // FormHeaders names the headers of a form in one kind of message.
-type FormHeaders struct{ typ, spelling, blank string }
+type FormHeaders struct{ typ, spelling, blank, place string }
 
 // The headers of a put, and those of an event or the reply to a get.
 var (
-	PutForm  = FormHeaders{HeaderSetType, HeaderSetSpelling, HeaderSetBlank}
-	ReadForm = FormHeaders{HeaderType, HeaderSpelling, HeaderBlank}
+	PutForm  = FormHeaders{HeaderSetType, HeaderSetSpelling, HeaderSetBlank, HeaderSetPlace}
+	ReadForm = FormHeaders{HeaderType, HeaderSpelling, HeaderBlank, HeaderPlace}
 )
 
 // Set sets the headers for the fields of f that are not zero.
@@ -42,25 +44,33 @@ func (names FormHeaders) Set(h map[string][]string, f form.Form) {
 	if f.Spelling != 0 {
 		h[names.spelling] = []string{f.Spelling.String()}
 	}
-	if f.Blank {
+	if f.IsBlank() {
 		h[names.blank] = []string{"true"}
+	}
+	if f.Place() != 0 {
+		h[names.place] = []string{f.Place().String()}
 	}
 }
 
 // FormOf returns the form in the headers of an event, or of the reply to a get.
 func FormOf(m *nats.Msg) (form.Form, error) {
 	f, err := form.Parse(m.Header.Get(HeaderType), m.Header.Get(HeaderSpelling))
+	var place form.Place
+	if text := m.Header.Get(HeaderPlace); text != "" && err == nil {
+		err = place.UnmarshalText([]byte(text))
+	}
 	if err != nil {
 		return f, fmt.Errorf("nats: malformed message on %q: %w", m.Subject, err)
 	}
-	f.Blank = m.Header.Get(HeaderBlank) == "true"
+	f.SetBlank(m.Header.Get(HeaderBlank) == "true")
+	f.SetPlace(place)
 	return f, nil
 }
 
 // CheckForm returns an [*Error] if an operation has a form although it is not a put.
 func (o Operation) CheckForm() error {
 	if o.Form != (form.Form{}) && !o.HasValue() {
-		return &Error{CodeBadRequest, "only a put can have a type or a spelling; omit them"}
+		return &Error{CodeBadRequest, "only a put can have a type, a spelling or a place; omit them"}
 	}
 	return nil
 }

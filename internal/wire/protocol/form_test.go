@@ -10,7 +10,7 @@ import (
 
 // TestBlankIsInItsOwnHeader: clients of 0.21 reject any new bit in Watch-Forms.
 func TestBlankIsInItsOwnHeader(t *testing.T) {
-	all := []form.Form{{}, {Type: form.JSON, Blank: true}, {Type: form.String}, {}}
+	all := []form.Form{{}, form.Fields{Type: form.JSON, Blank: true}.Form(), {Type: form.String}, {}}
 	var forms Forms
 	for _, f := range all {
 		forms.Add(f)

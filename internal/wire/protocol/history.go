@@ -67,7 +67,7 @@ type wireVersion struct {
 	Size     int             `json:"size"`
 	Value    *string         `json:"value,omitempty"`
 	Base64   []byte          `json:"base64,omitempty"` // the value, if it is not valid UTF-8
-	form.Form
+	form.Fields
 }
 
 // EncodeHistory returns the JSON reply to a history request, over NATS and HTTP. It includes values
@@ -77,7 +77,7 @@ func EncodeHistory(key string, versions []keyhistory.Version, inline int) ([]byt
 	wire := wireHistory{Key: fanout.SubjectForm(key), Versions: make([]wireVersion, len(versions))}
 	for i, v := range versions {
 		w := wireVersion{Op: v.Kind, Revision: v.Revision, Time: v.Time, Author: v.Author.Name, Verified: v.Author.Verified,
-			Message: v.Author.Message, Size: len(v.Value), Form: v.Form}
+			Message: v.Author.Message, Size: len(v.Value), Fields: v.Fields()}
 		if v.Kind == keyhistory.Put && w.Size <= inline {
 			inline -= w.Size
 			if utf8.Valid(v.Value) {
@@ -105,7 +105,7 @@ func DecodeHistory(data []byte) ([]keyhistory.Version, error) {
 	versions := make([]keyhistory.Version, len(wire.Versions))
 	for i, w := range wire.Versions {
 		author := keyhistory.Author{Name: w.Author, Verified: w.Verified, Message: w.Message}
-		versions[i] = keyhistory.Version{Kind: w.Op, Value: w.Base64, Revision: w.Revision, Time: w.Time, Author: author, Form: w.Form}
+		versions[i] = keyhistory.Version{Kind: w.Op, Value: w.Base64, Revision: w.Revision, Time: w.Time, Author: author, Form: w.Form()}
 		if w.Value != nil {
 			versions[i].Value = append([]byte{}, *w.Value...)
 		}

@@ -40,7 +40,7 @@ type Operation struct {
 	Kind       OperationKind // the zero value is a put or a delete
 	KeepTTL    bool          // a put keeps the key's deadline, if it has one; excludes TTL
 	Purge      bool          // a delete also drops the key's history
-	form.Form                // of a put; a zero Type or Spelling keeps the key's own
+	form.Form                // of a put; a zero type, spelling or place keeps the key's own
 	// Author is set by the node that receives the request, and is the same for all operations of a
 	// batch. Clients send [HeaderAuthor] instead.
 	Author keyhistory.Author
@@ -48,7 +48,7 @@ type Operation struct {
 
 // shapes lists all operations, and so defines what requests and batches accept.
 var shapes = []shape{
-	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL, HeaderKeepTTL, HeaderSetBlank, HeaderSetType, HeaderSetSpelling, HeaderMessage}, must, may, may, "a put takes one value; set either value or base64"},
+	{"put", Operation{}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL, HeaderKeepTTL, HeaderSetBlank, HeaderSetType, HeaderSetSpelling, HeaderSetPlace, HeaderMessage}, must, may, may, "a put takes one value; set either value or base64"},
 	{"delete", Operation{Delete: true}, []string{HeaderIfRev, HeaderRequestID, HeaderPurge, HeaderMessage}, never, never, may, "a delete takes no value or ttl; omit them"},
 	{"renew", Operation{Kind: OpRenew}, []string{HeaderIfRev, HeaderRequestID, HeaderTTL, HeaderMessage}, never, must, may, "a renew takes a ttl and no value"},
 	{"check", Operation{Kind: OpCheck}, nil, never, never, must, "a check takes if_rev, and no value or ttl; use revision 0 for a key that must not exist"},

@@ -120,7 +120,7 @@ type TimelineChange struct {
 	Op      keyhistory.Kind `json:"op"`
 	Size    int             `json:"size"`              // of the value, in bytes
 	Preview string          `json:"preview,omitempty"` // see [Preview]
-	form.Form
+	form.Fields
 }
 
 // Preview returns up to [PreviewBytes] from the start of a value, or "" if that is not text.

@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
-var blank = form.Form{Type: form.JSON, Blank: true}
+var blank = form.Fields{Type: form.JSON, Blank: true}.Form()
 
 // TestFormsReachEveryReader: the keys fill several chunks and bundles, and only some have a form.
 func TestFormsReachEveryReader(t *testing.T) {
@@ -30,14 +30,14 @@ func TestFormsReachEveryReader(t *testing.T) {
 	}
 	defer live.Close()
 
-	forms := []form.Form{{Type: form.String, Spelling: form.InnerDot(form.MaxDot)}, {}, {}, {Type: form.JSON}, {Spelling: form.Variable}, blank}
+	forms := []form.Form{{Type: form.String, Spelling: form.InnerDot(form.MaxDot)}, {}, {}, {Type: form.JSON}, form.Fields{Spelling: form.Variable, Place: form.MaxRank}.Form(), blank}
 	want := map[string]form.Form{}
 	var puts []nats.Operation
 	for i := range 1000 {
 		key := fmt.Sprintf("app.%03d", i)
 		want[key] = forms[i%len(forms)]
 		put := nats.Operation{Key: key, Form: want[key]}
-		if !put.Blank {
+		if !put.IsBlank() {
 			put.Value = make([]byte, 250)
 		}
 		puts = append(puts, put)
@@ -164,8 +164,9 @@ func TestTypeAndMessageThroughEveryInterface(t *testing.T) {
 	}
 }
 
-// TestBlankThroughEveryInterface: each can write and read a blank, and a put over it has no type.
-func TestBlankThroughEveryInterface(t *testing.T) {
+// TestLayoutThroughEveryInterface: each can write and read a blank and a place, and a put over a blank
+// has no type.
+func TestLayoutThroughEveryInterface(t *testing.T) {
 	t.Parallel()
 	_, others := clustertest.Split(t, clustertest.StartCluster(t, 3, clustertest.WithHTTP))
 	url, ctx := others[0].HTTPURL(), wait.Bounded(t)
@@ -191,10 +192,11 @@ func TestBlankThroughEveryInterface(t *testing.T) {
 		if err := errors.Join(err, getErr, historyErr); err != nil || e.Form != f || versions[0].Form != f {
 			t.Fatalf("the key is %+v with the history %+v, %v; want the form %+v", e, versions, err, f)
 		}
-		if r := clustertest.Do(t, "GET", url+"/v1/kv/tag", ""); (r.Head.Get("Watch-Blank") == "true") != f.Blank {
+		if r := clustertest.Do(t, "GET", url+"/v1/kv/tag", ""); (r.Head.Get("Watch-Blank") == "true") != f.IsBlank() || r.Head.Get("Watch-Place") != f.Place().String() {
 			t.Errorf("a get returns %+v, want the form %+v", r, f)
 		}
-		if r := clustertest.Do(t, "GET", url+"/v1/kv?match=tag", ""); strings.Contains(r.Body, `"blank":true`) != f.Blank {
+		if r := clustertest.Do(t, "GET", url+"/v1/kv?match=tag", ""); strings.Contains(r.Body, `"blank":true`) != f.IsBlank() ||
+			strings.Contains(r.Body, `"place":"`+f.Place().String()+`"`) != (f.Place() != 0) {
 			t.Errorf("a list returns %+v, want the form %+v", r, f)
 		}
 	}
@@ -205,6 +207,14 @@ func TestBlankThroughEveryInterface(t *testing.T) {
 	want(overHTTP("POST", "/v1/batch", `[{"op":"put","key":"tag","blank":true,"value":"","type":"json"}]`), blank)
 	want(overNATS("1.20", nil), form.Form{})
 
+	at := func(p form.Place) form.Form { return form.Fields{Place: p}.Form() }
+	want(overNATS("1", natsgo.Header{"Kv-Place": {"7"}}), at(7))
+	want(overHTTP("PUT", "/v1/kv/tag", "2"), at(7))
+	want(overHTTP("PUT", "/v1/kv/tag?place=file", "2"), at(form.WholeFile))
+	want(overHTTP("POST", "/v1/batch", `[{"op":"put","key":"tag","value":"2","place":"9"}]`), at(9))
+	want(overHTTP("POST", "/v1/batch", `[{"place":"none","op":"put","key":"tag","value":"2"}]`), form.Form{})
+
+	clustertest.WantCode(t, "the rank 0", overNATS("", natsgo.Header{"Kv-Place": {"0"}}), nats.CodeBadRequest)
 	clustertest.WantCode(t, "a blank with a value", overHTTP("PUT", "/v1/kv/tag?type=json&blank", "1"), nats.CodeBadRequest)
 	clustertest.WantCode(t, "a blank without a type", overNATS("", natsgo.Header{"Kv-Blank": {"true"}}), nats.CodeBadRequest)
 }

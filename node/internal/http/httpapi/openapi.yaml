@@ -43,6 +43,7 @@ paths:
             Watch-Type: {schema: {$ref: "#/components/schemas/Type"}}
             Watch-Spelling: {schema: {$ref: "#/components/schemas/Spelling"}}
             Watch-Blank: {schema: {$ref: "#/components/schemas/Blank"}}
+            Watch-Place: {schema: {$ref: "#/components/schemas/Place"}}
             Watch-Clock: {$ref: "#/components/headers/clock"}
           content: {application/octet-stream: {}}
         "304": {description: The key has not changed}
@@ -55,6 +56,7 @@ paths:
         - {name: type, in: query, schema: {$ref: "#/components/schemas/Type"}}
         - {name: spelling, in: query, schema: {$ref: "#/components/schemas/Spelling"}}
         - {name: blank, in: query, allowEmptyValue: true, schema: {$ref: "#/components/schemas/Blank"}}
+        - {name: place, in: query, schema: {$ref: "#/components/schemas/Place"}}
         - {$ref: "#/components/parameters/message"}
         - {$ref: "#/components/parameters/window"}
         - {$ref: "#/components/parameters/ifMatch"}
@@ -198,6 +200,7 @@ paths:
                   type: {$ref: "#/components/schemas/Type"}
                   spelling: {$ref: "#/components/schemas/Spelling"}
                   blank: {$ref: "#/components/schemas/Blank"}
+                  place: {$ref: "#/components/schemas/Place"}
                   match: {type: string, example: "app.>", description: "In an unchanged: a prefix followed by >, or > for all keys"}
                   since: {type: integer, description: "In an unchanged: only if no matching key without a TTL has changed after this revision"}
       responses:
@@ -497,6 +500,7 @@ components:
     Type: {enum: [string, json, bare, none], description: "The type of a value. A put without it keeps the key's, and none clears it. Responses omit it if the key has none"}
     Spelling: {type: string, example: "1,3", description: "The dots that are inside a name, counted from the key's end, and variable for a name from a .env file; or plain. A put without it keeps the key's, and none clears it"}
     Blank: {type: boolean, description: "The value is a null that its file left blank, so it overrides nothing in layers. It needs the type json and an empty value, and no put keeps it"}
+    Place: {type: string, description: "Where the key stood in its file: a rank, which sorts as a number, or file for a whole file. A put without it keeps the key's own, and none clears it."}
     Key:
       type: object
       required: [key, revision]
@@ -510,6 +514,7 @@ components:
         type: {$ref: "#/components/schemas/Type"}
         spelling: {$ref: "#/components/schemas/Spelling"}
         blank: {$ref: "#/components/schemas/Blank"}
+        place: {$ref: "#/components/schemas/Place"}
     Version:
       type: object
       required: [op, revision, size]
@@ -523,6 +528,7 @@ components:
         type: {$ref: "#/components/schemas/Type"}
         spelling: {$ref: "#/components/schemas/Spelling"}
         blank: {$ref: "#/components/schemas/Blank"}
+        place: {$ref: "#/components/schemas/Place"}
         size: {type: integer, description: Size of the value in bytes}
         value: {type: string, description: "Omitted once the values exceed 64 KiB in total; read those with ?rev="}
         base64: {type: string, description: "The value, if it is not valid UTF-8"}
@@ -550,6 +556,7 @@ components:
               type: {$ref: "#/components/schemas/Type"}
               spelling: {$ref: "#/components/schemas/Spelling"}
               blank: {$ref: "#/components/schemas/Blank"}
+              place: {$ref: "#/components/schemas/Place"}
               preview: {type: string, description: "Up to 160 bytes from the start of the value, if it is text"}
     Retention:
       type: object

@@ -41,7 +41,7 @@ func (s *Server) withCORS(next http.Handler) http.Handler {
 			h := w.Header()
 			h.Set("Access-Control-Allow-Origin", origin)
 			h.Set("Access-Control-Allow-Credentials", "true")
-			h.Set("Access-Control-Expose-Headers", "ETag, Kv-Ttl, Watch-Blank, Watch-Clock, Watch-Forgotten, Watch-Revision, Watch-Silence, Watch-Spelling, Watch-Type")
+			h.Set("Access-Control-Expose-Headers", "ETag, Kv-Ttl, Watch-Blank, Watch-Clock, Watch-Forgotten, Watch-Place, Watch-Revision, Watch-Silence, Watch-Spelling, Watch-Type")
 			// A CORS preflight request carries no token.
 			if method := r.Header.Get("Access-Control-Request-Method"); r.Method == http.MethodOptions && method != "" {
 				h.Set("Access-Control-Allow-Methods", method)

@@ -45,7 +45,7 @@ func (h *Handler) senderOf(r *http.Request) string {
 // relayedHeaders are the headers that a follower copies from the leader's response.
 var relayedHeaders = []string{
 	"Accept-Ranges", "Content-Length", "Content-Range", "Content-Type", "Etag",
-	ttlHeader, RevisionHeader, protocol.HeaderClock, protocol.HeaderForgotten, protocol.HeaderType, protocol.HeaderSpelling, protocol.HeaderBlank,
+	ttlHeader, RevisionHeader, protocol.HeaderClock, protocol.HeaderForgotten, protocol.HeaderType, protocol.HeaderSpelling, protocol.HeaderBlank, protocol.HeaderPlace,
 }
 
 // The outcomes of a write that the leader may have applied. With [errors.Is], each matches any

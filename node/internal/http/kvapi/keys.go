@@ -119,7 +119,7 @@ func (h *Handler) get(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) put(w http.ResponseWriter, r *http.Request) {
-	q, err := parseQuery(r, "ttl", "keep_ttl", "type", "spelling", "blank", "message")
+	q, err := parseQuery(r, "ttl", "keep_ttl", "type", "spelling", "blank", "place", "message")
 	o := protocol.Operation{Key: r.PathValue("key")}
 	if err == nil && q.Has("ttl") {
 		var ok bool
@@ -139,19 +139,23 @@ func (h *Handler) put(w http.ResponseWriter, r *http.Request) {
 	h.write(w, r, o, err)
 }
 
-// formOf reads the parameters type, spelling and blank.
-func formOf(q url.Values) (f form.Form, err error) {
+// formOf reads the parameters type, spelling, blank and place.
+func formOf(q url.Values) (_ form.Form, err error) {
+	var f form.Fields
 	if q.Has("type") {
 		err = f.Type.UnmarshalText([]byte(q.Get("type")))
 	}
 	if err == nil && q.Has("spelling") {
 		err = f.Spelling.UnmarshalText([]byte(q.Get("spelling")))
 	}
+	if err == nil && q.Has("place") {
+		err = f.Place.UnmarshalText([]byte(q.Get("place")))
+	}
 	if err != nil {
-		return f, badRequestf("%v", err)
+		return form.Form{}, badRequestf("%v", err)
 	}
 	f.Blank, err = flagOf(q, "blank")
-	return f, err
+	return f.Form(), err
 }
 
 func (h *Handler) delete(w http.ResponseWriter, r *http.Request) {
@@ -223,6 +227,7 @@ var misplacedHeaders = []struct{ name, field, alternative string }{
 	{protocol.HeaderSetType, "type", "?type=string"},
 	{protocol.HeaderSetSpelling, "spelling", "?spelling=plain"},
 	{protocol.HeaderSetBlank, "blank", "?blank"},
+	{protocol.HeaderSetPlace, "place", "?place=file"},
 }
 
 // checkNATSHeaders rejects headers that have an effect only over NATS. If they were ignored, a key

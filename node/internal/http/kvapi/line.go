@@ -142,11 +142,14 @@ func (l *line) appendDetails(b []byte) []byte {
 	if l.form.Type != 0 {
 		b = appendString(append(b, `,"type":`...), []byte(l.form.Type.String()))
 	}
-	if l.form.Blank {
+	if l.form.IsBlank() {
 		b = append(b, `,"blank":true`...)
 	}
 	if l.form.Spelling != 0 {
 		b = appendString(append(b, `,"spelling":`...), []byte(l.form.Spelling.String()))
+	}
+	if l.form.Place() != 0 {
+		b = appendString(append(b, `,"place":`...), []byte(l.form.Place().String()))
 	}
 	if l.prevPurged {
 		b = append(b, `,"prev_purged":true`...)

@@ -88,7 +88,7 @@ export async function versionAt(key, revision) {
   try {
     const answer = await ask(path(key) + "?rev=" + revision);
     const header = name => answer.headers.get("Watch-" + name);
-    const form = formOf({ type: header("Type"), spelling: header("Spelling"), blank: header("Blank") });
+    const form = formOf({ type: header("Type"), spelling: header("Spelling"), place: header("Place"), blank: header("Blank") });
     return { bytes: new Uint8Array(await answer.arrayBuffer()), ...form };
   } catch (e) {
     if (e.status === 404) return absent;

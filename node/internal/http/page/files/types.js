@@ -1,9 +1,10 @@
-// The form of a version: the type of its value, and the spelling of its name. Each is "" if the version has none.
-// blank marks a null that its file did not spell out.
+// The form of a version: the type of its value, the spelling of its name, and its place in its file. Each is "" if the
+// version has none. blank marks a null that its file did not spell out.
 
-export const formOf = ({ type, spelling, blank }) => ({ type: type ?? "", spelling: spelling ?? "", blank: Boolean(blank) });
+export const formOf = ({ type, spelling, place, blank }) =>
+  ({ type: type ?? "", spelling: spelling ?? "", place: place ?? "", blank: Boolean(blank) });
 
-export const sameForm = (a, b) => a.type === b.type && a.spelling === b.spelling && a.blank === b.blank;
+export const sameForm = (a, b) => a.type === b.type && a.spelling === b.spelling && a.place === b.place && a.blank === b.blank;
 
 // isNull reports whether a version is a null of type json, which passes its type on to no other value.
 export const isNull = ({ type, bytes }) =>
@@ -13,13 +14,13 @@ export const isNull = ({ type, bytes }) =>
 // own. Keys without forms need none, which a cluster in an older format would reject.
 export function replacing(wanted, now) {
   const field = name => wanted[name] || (now[name] ? "none" : undefined);
-  return { type: field("type"), spelling: field("spelling"), blank: wanted.blank || undefined };
+  return { type: field("type"), spelling: field("spelling"), place: field("place"), blank: wanted.blank || undefined };
 }
 
 // formChanges returns the lines of a diff that show how two forms differ.
 export function formChanges(before, after) {
   const shown = (form, name) => name === "type" && form.blank ? "blank" : form[name] || "none";
-  return ["type", "spelling"]
+  return ["type", "spelling", ...before.place ? ["place"] : []] // a key's first place is no news
     .filter(name => shown(before, name) !== shown(after, name))
     .map(name => ["", `${name}: ${shown(before, name)} → ${shown(after, name)}`]);
 }
