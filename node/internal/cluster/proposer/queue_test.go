@@ -13,6 +13,7 @@ import (
 
 	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
 // model is a queue in front of a list that stands for Raft. Each write's request ID is its number.
@@ -82,6 +83,19 @@ func (m *model) wantInFlight(what string, want int) {
 	}
 }
 
+// wantOrder compares the keys of the writes that were proposed after the first one.
+func (m *model) wantOrder(want string) {
+	m.t.Helper()
+	synctest.Wait()
+	var order string
+	for _, c := range m.proposed[1:] {
+		order += c.Key
+	}
+	if order != want {
+		m.t.Errorf("the writes were proposed in the order %q, want %q", order, want)
+	}
+}
+
 func TestFloodShrinksWhileOthersWrite(t *testing.T) {
 	for size, want := range map[int]struct{ alone, beside int }{0: {4087, 128}, 1 << 20: {8, 1}} {
 		withModel(t, 1<<40, func(m *model) {
@@ -133,12 +147,56 @@ func TestSendersTakeTurnsWhenRaftIsFull(t *testing.T) {
 		m.flood("c", 1, 0)
 		m.wantInFlight("with Raft full", 1)
 		m.commit(1)
-		var order string
-		for _, c := range m.proposed[1:] {
-			order += c.Key
+		m.wantOrder("abcaba")
+	})
+}
+
+// TestNewSenderDoesNotPassWaitingOnes: Raft has room again, but the queue is still proposing the
+// first of the writes that waited for it.
+func TestNewSenderDoesNotPassWaitingOnes(t *testing.T) {
+	withModel(t, 1<<40, func(m *model) {
+		m.flood("huge", 1, maxInFlight)
+		resume := make(chan struct{})
+		if _, err := m.add("a", putOf("a", 0), false, func(pending) { <-resume }); err != nil {
+			m.t.Fatal(err)
 		}
-		if order != "abcaba" {
-			m.t.Errorf("the senders wrote in the order %s, want abcaba", order)
+		m.flood("b", 1, 0)
+		m.commit(1)
+		m.flood("c", 1, 0)
+		close(resume)
+		m.wantOrder("abc")
+	})
+}
+
+func TestClosedQueueRejectsWrites(t *testing.T) {
+	withModel(t, 1<<40, func(m *model) {
+		m.flood("huge", 1, maxInFlight)
+		var waited error
+		if _, err := m.add("a", putOf("a", 0), false, func(p pending) { waited = p.err }); err != nil {
+			m.t.Fatal(err)
+		}
+		m.close()
+		_, late := m.send("b", putOf("b", 0))
+		m.wantOrder("")
+		if !errors.Is(waited, errs.ErrNotLeader) || !errors.Is(late, errs.ErrNotLeader) {
+			m.t.Errorf("a waiting write got %v, and a later one %v; want ErrNotLeader for both", waited, late)
+		}
+	})
+}
+
+// TestQueueForgetsProposedRequests: a queue that is never empty would otherwise keep every ID.
+func TestQueueForgetsProposedRequests(t *testing.T) {
+	withModel(t, 1<<40, func(m *model) {
+		for _, id := range []string{"in flight", "proposed next", "waiting"} {
+			c := putOf(id, maxInFlight)
+			c.RequestID = id
+			if _, err := m.send("a", c); err != nil {
+				m.t.Fatal(err)
+			}
+		}
+		m.commit(1)
+		if got := slices.Sorted(maps.Keys(m.requests)); !slices.Equal(got, []string{"waiting"}) {
+			m.t.Errorf("the queue holds the request IDs %q, want only that of the waiting write", got)
 		}
 	})
 }
