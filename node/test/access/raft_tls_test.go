@@ -55,11 +55,10 @@ func askVote(t *testing.T, files *node.RaftTLS, addr string) error {
 	t.Helper()
 	var secure *transport.TLS
 	if files != nil {
-		ca := x509.NewCertPool()
-		pem, _ := os.ReadFile(files.CA)
-		ca.AppendCertsFromPEM(pem)
-		cert, _ := tls.LoadX509KeyPair(files.Cert, files.Key)
-		secure = transport.FixedTLS(cert, ca, wait.Logger(t))
+		var err error
+		if secure, err = transport.NewTLS(transport.TLSFiles(*files), "", wait.Logger(t)); err != nil {
+			t.Fatal(err)
+		}
 	}
 	transport := secureTransport(t, secure)
 	var reply raft.RequestVoteResponse
@@ -71,66 +70,67 @@ func askVote(t *testing.T, files *node.RaftTLS, addr string) error {
 func TestRaftTLSRefusesInvalidCertificates(t *testing.T) {
 	t.Parallel()
 	ours, theirs := clustertest.NewAuthority(t), clustertest.NewAuthority(t)
-	mixed := func(a *clustertest.Authority, changes ...func(*x509.Certificate)) *node.RaftTLS { // trusts our CA
-		f := a.Issue(changes...)
-		if err := os.WriteFile(f.CA, ours.PEM, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return &f
-	}
 	good := ours.Issue()
+	vote := func(files *node.RaftTLS) func(*testing.T, string) error {
+		return func(t *testing.T, addr string) error { return askVote(t, files, addr) }
+	}
+	// A node would not start with these files, so a plain TLS client presents them.
+	present := func(files *node.RaftTLS, maxVersion uint16) func(*testing.T, string) error {
+		config := &tls.Config{InsecureSkipVerify: true, MaxVersion: maxVersion}
+		if files != nil {
+			pair, err := tls.LoadX509KeyPair(files.Cert, files.Key)
+			if err != nil {
+				t.Fatal(err)
+			}
+			config.Certificates = []tls.Certificate{pair}
+		}
+		return func(t *testing.T, addr string) error {
+			conn, err := tls.Dial("tcp", addr, config)
+			if err == nil {
+				defer conn.Close()
+				_, err = io.ReadAll(conn)
+			}
+			if err == nil || !strings.Contains(err.Error(), "remote error: tls: ") {
+				t.Errorf("the connection ended with %v, want a TLS alert", err)
+			}
+			return err
+		}
+	}
+	expired := ours.Issue(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })
+	forServers := ours.Issue(func(c *x509.Certificate) { c.ExtKeyUsage = c.ExtKeyUsage[:1] })
+	const refused = "refused a connection to the Raft address"
 	for _, c := range []struct {
-		name  string
-		files *node.RaftTLS
-		log   string // empty: the connection is accepted
+		name    string
+		connect func(t *testing.T, addr string) error
+		log     string // empty: the connection is accepted
 	}{
-		{"a node", &good, ""},
-		{"not encrypted", nil, "does not speak TLS"},
-		{"of another CA", mixed(theirs), "same CA"},
-		{"expired", mixed(ours, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), "same CA"},
-		{"for servers alone", mixed(ours, func(c *x509.Certificate) { c.ExtKeyUsage = c.ExtKeyUsage[:1] }), "same CA"},
+		{"a node", vote(&good), ""},
+		{"not encrypted", vote(nil), "does not speak TLS"},
+		{"of another CA", present(new(theirs.Issue()), tls.VersionTLS13), "same CA"},
+		{"expired", present(&expired, tls.VersionTLS13), "same CA"},
+		{"for servers alone", present(&forServers, tls.VersionTLS13), "same CA"},
+		{"without a certificate", present(nil, tls.VersionTLS13), refused},
+		{"with TLS 1.2", present(&good, tls.VersionTLS12), refused},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var log clustertest.Log
 			n := raftNode(t, good, &log)
 			for range 5 {
-				err := wait.Within(t, "the vote request", func() error { return askVote(t, c.files, clustertest.ConfigOf(n).Raft) })
+				err := wait.Within(t, "the response", func() error { return c.connect(t, clustertest.ConfigOf(n).Raft) })
 				if (err == nil) != (c.log == "") {
-					t.Fatalf("vote request error = %v, want one only for an invalid certificate", err)
+					t.Fatalf("error = %v, want one only for an invalid certificate", err)
 				}
 			}
-			switch lines := log.Lines("refused a connection to the Raft address"); {
+			if c.log != "" { // the node sends its alert before it logs
+				wait.Eventually(t, "the node logs the reason", func() bool { return len(log.Lines(refused)) > 0 })
+			}
+			switch lines := log.Lines(refused); {
 			case c.log == "" && len(lines) > 0, c.log != "" && (len(lines) != 1 || !strings.Contains(lines[0], c.log)):
 				t.Errorf("logged %q; want one line with %q", lines, c.log)
 			}
 			clustertest.Put(t, n, "k", "the node goes on")
 		})
 	}
-	t.Run("with TLS 1.2, or without a certificate", func(t *testing.T) {
-		n := raftNode(t, good, new(clustertest.Log))
-		pair, err := tls.LoadX509KeyPair(good.Cert, good.Key)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, config := range []*tls.Config{
-			{MaxVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}},
-			{},
-		} {
-			config.InsecureSkipVerify = true
-			err := wait.Within(t, "the response", func() error {
-				conn, err := tls.Dial("tcp", clustertest.ConfigOf(n).Raft, config)
-				if err != nil {
-					return err
-				}
-				defer conn.Close()
-				_, err = io.ReadAll(conn)
-				return err
-			})
-			if err == nil || !strings.Contains(err.Error(), "remote error: tls: ") {
-				t.Errorf("%+v: %v; want the connection refused", config.MaxVersion, err)
-			}
-		}
-	})
 }
 
 // TestRaftTLSChecksDialledNode: a node is not accepted if its certificate is not for the address

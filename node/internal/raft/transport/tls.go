@@ -65,12 +65,6 @@ func newTLS(files *reload.Value[*credentials], log *slog.Logger) *TLS {
 	return t
 }
 
-// FixedTLS uses a certificate without checking it. Tests use it for peers that must be refused.
-func FixedTLS(cert tls.Certificate, ca *x509.CertPool, log *slog.Logger) *TLS {
-	c := &credentials{cert: cert, ca: ca}
-	return newTLS(reload.New("", c, func() (*credentials, error) { return c, nil }, log), log)
-}
-
 // Reload rereads the files. Each connection also does that, but it can be slow after a secret
 // changes.
 func (t *TLS) Reload() { t.files.Read() }
