@@ -296,17 +296,12 @@ func (s *service) clusterOf(state *fanout.State) string {
 	return state.ClusterID()
 }
 
-// keepSealed lets a state with a sealed value reach apply, which ignores it like any other value that
-// is not an address. This module can use only released API, so it cannot use nats.KeepSealed yet.
-type keepSealed struct{}
-
-func (keepSealed) Open(_ string, value []byte) ([]byte, error) { return value, nil }
-
 // open retries until the mirror is open, and reports each failure to the channel. It returns nil if
 // ctx ends first.
 func (s *service) open(ctx context.Context) *nats.ReportingMirror {
 	attempt := func(ctx context.Context) (*nats.ReportingMirror, error) {
-		return nats.OpenMirror(ctx, s.source, s.name+".>", s.apply, nats.MirrorOptions{Cache: s.cache, Logger: s.Logger, Identity: keepSealed{}})
+		// apply ignores a sealed value like any other that is not an address.
+		return nats.OpenMirror(ctx, s.source, s.name+".>", s.apply, nats.MirrorOptions{Cache: s.cache, Logger: s.Logger, Identity: nats.KeepSealed})
 	}
 	if _, err := os.Stat(s.cache); err == nil { // without a file, this attempt would only interrupt a distant store
 		s.wantCache = !s.AllowEmpty
