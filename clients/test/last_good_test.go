@@ -52,7 +52,7 @@ var lastGoodRules = map[string]func(*testing.T, service){
 	"a deleted file is written again":            deletedFile,
 	"the file stays with its user":               fileOwner,
 	"a stranger's file is not trusted":           untrustedFile,
-	"forms that 0.20 has dropped come back":      droppedForms,
+	"a file without forms gains them":            formlessFile,
 	"a failed write is retried":                  unwritableFile,
 	"a symbolic link stays":                      symbolicLink,
 	"recovers after a mistake in the users":      usersMistake,
@@ -553,21 +553,20 @@ func untrustedFile(t *testing.T, s service) {
 	}
 }
 
-// droppedForms: a worker of 0.20 shares the file, and writes the same keys without their forms.
-func droppedForms(t *testing.T, s service) {
+// formlessFile: 0.20 saved the same keys, at the same revision, without their forms.
+func formlessFile(t *testing.T, s service) {
 	const form = `,"type":"string","spelling":"variable,1"`
 	at := s.newSite(nil)
 	putForm(t, at.Node, "app.a.b", "1", "type=string&spelling=variable,1")
-	s.open(at.url, conditions{})
+	a := s.open(at.url, conditions{})
 	s.awaitSaved(values{"app.a.b": "1"})
+	a.stop()
 	file := readFile(t, s.path)
 	if !strings.Contains(file, form) {
 		t.Fatalf("the file lacks the form: %s", file)
 	}
-	writeFile(t, s.path+".new", strings.NewReplacer(form, "", `"forms":true,`, "").Replace(file))
-	if err := os.Rename(s.path+".new", s.path); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, s.path, strings.NewReplacer(form, "", `"forms":true,`, "").Replace(file))
+	s.open(at.url, conditions{})
 	wait.Eventually(t, "the file holds the form again", func() bool { return strings.Contains(readFile(t, s.path), form) })
 }
 

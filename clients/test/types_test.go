@@ -283,28 +283,23 @@ func TestTypeOption(t *testing.T) {
 // would read differently without one.
 func TestTypedWritesDuringUpgrade(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
-		for status, rejection := range map[int]string{
-			http.StatusBadRequest:     `{"code":"bad_request","error":"unknown parameter \"type\"; this endpoint accepts ttl, keep_ttl"}`,
-			http.StatusNotImplemented: `{"code":"old_member","error":"a member is too old"}`,
-		} {
-			d := startTyped(t, l, intercept(t, nodetest.Start(t), func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-				body, _ := io.ReadAll(r.Body)
-				if r.URL.Query().Has("type") || strings.Contains(string(body), `"type"`) {
-					http.Error(w, rejection, status)
-					return
-				}
-				r.Body = io.NopCloser(strings.NewReader(string(body)))
-				node.ServeHTTP(w, r)
-			}))
-			d.do("put", "port", 8080)
-			d.do("batch", options{"host": "db1", "debug": true})
-			for _, write := range [][]any{{"put", "zip", "10115"}, {"batch", options{"port": 1, "zip": "10115"}}} {
-				d.send(write...)
-				if r := d.receive(); !strings.Contains(r.Message, "zip needs its type") {
-					t.Errorf("%v returned %+v, want an error that names zip", write, r)
-				}
+		d := startTyped(t, l, intercept(t, nodetest.Start(t), func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			body, _ := io.ReadAll(r.Body)
+			if r.URL.Query().Has("type") || strings.Contains(string(body), `"type"`) {
+				http.Error(w, `{"code":"old_member","error":"a member is too old"}`, http.StatusNotImplemented)
+				return
 			}
-			d.wantReadings("list", result[readings](d, "listed", ">"), readings{"port": {8080.0, ""}, "host": {"db1", ""}, "debug": {true, ""}})
+			r.Body = io.NopCloser(strings.NewReader(string(body)))
+			node.ServeHTTP(w, r)
+		}))
+		d.do("put", "port", 8080)
+		d.do("batch", options{"host": "db1", "debug": true})
+		for _, write := range [][]any{{"put", "zip", "10115"}, {"batch", options{"port": 1, "zip": "10115"}}} {
+			d.send(write...)
+			if r := d.receive(); !strings.Contains(r.Message, "zip needs its type") {
+				t.Errorf("%v returned %+v, want an error that names zip", write, r)
+			}
 		}
+		d.wantReadings("list", result[readings](d, "listed", ">"), readings{"port": {8080.0, ""}, "host": {"db1", ""}, "debug": {true, ""}})
 	})
 }

@@ -19,7 +19,6 @@ import { types } from "./values.js";
  * @property {number} [confirmed] when a node with a quorum sent the complete state that this one descends from
  * @property {number} [saved]
  * @property {string[]} [servers] the addresses that the file lists
- * @property {boolean} [isFormless] the state came from a file of 0.20, which drops the forms of keys
  */
 
 const format = 1;
@@ -133,7 +132,7 @@ export class Cache {
  * Loads the file, and saves the newest state in the background. Several processes may share the path.
  *
  * The file is written again if it is deleted or a link to it moves, unless it is disputed: deleting it is how an operator
- * adopts another cluster. It is also written again if a process of 0.20 has dropped the forms.
+ * adopts another cluster.
  */
 class CacheFile {
   disputed = false; // a node belongs to another cluster, which lacks most of the keys
@@ -161,7 +160,6 @@ class CacheFile {
   #trusted = [];
   #origin = ""; // the file's place at the start, to which any link may lead
   #resolved = ""; // what the path referred to at the start or the last write
-  #inspected = ""; // the file's inode and time at the last check for lost forms
   #written = 0; // the revision that this process last saved
 
   /**
@@ -231,7 +229,6 @@ class CacheFile {
   async #store(state) {
     const resolved = await this.#resolve(this.path);
     const inPlace = resolved === this.#resolved && await this.#fs.stat(resolved).catch(() => false);
-    if (state === this.#stored && await this.#hasLostForms(state).catch(() => false)) this.#stored = undefined;
     if (state === this.#stored && (this.disputed || inPlace)) return;
     try {
       await this.#write(state);
@@ -240,13 +237,6 @@ class CacheFile {
     } catch (/** @type {any} */ error) {
       this.#log.fail(error.message, "failed");
     }
-  }
-
-  /** @param {Snapshot} state */
-  async #hasLostForms(state) {
-    const { ino, mtimeMs } = await this.#fs.stat(this.path), earlier = this.#inspected;
-    this.#inspected = `${ino} ${mtimeMs}`;
-    return this.#inspected !== earlier && hasForms(state) && lacksForms(await this.#read(), state);
   }
 
   /**
@@ -286,7 +276,7 @@ class CacheFile {
     }
     if (!Number.isInteger(fields?.format)) throw new Error("it is corrupt: it has no format");
     if (fields.format !== format) throw new Error(`it has format ${fields.format}, and this version reads format ${format}`);
-    const { pattern, cluster = "", revision, saved, forms, keys } = fields;
+    const { pattern, cluster = "", revision, saved, keys } = fields;
     if (typeof pattern !== "string" || typeof cluster !== "string" || !isRevision(revision)) {
       throw new Error("it is corrupt: its pattern, cluster or revision is invalid");
     }
@@ -298,7 +288,7 @@ class CacheFile {
       throw new Error("it is corrupt: its servers are not a list of addresses");
     }
     this.#listed = { cluster: cluster.slice(0, clusterLength), servers };
-    return { ...this.#listed, revision, saved, forms, keys, modified: info.mtimeMs };
+    return { ...this.#listed, revision, saved, keys, modified: info.mtimeMs };
   }
 
   /**
@@ -379,7 +369,6 @@ class CacheFile {
     const file = await this.#read().catch(() => undefined);
     if (!file) return false;
     if (file.cluster !== cluster) return !confirmed;
-    if (lacksForms(file, state) && hasForms(state)) return false;
     const superseded = confirmed && !(confirmed <= file.modified && file.modified <= Date.now() + 1);
     const isSame = file.revision === revision && this.servers.every(server => file.servers.includes(server));
     return (isSame || file.revision > revision) && !superseded;
@@ -423,48 +412,34 @@ function age({ saved = 0 }) {
   return unit ? `${Math.floor(seconds / unit[1])} ${unit[0]}` : "a moment";
 }
 
-/** @param {Snapshot} state */
-function hasForms({ values }) {
-  return [...values.values()].some(({ type, spelling }) => type || spelling);
-}
-
-/**
- * Reports whether a file is from a process of 0.20, and no later than a state.
- * @param {{forms: unknown, cluster: string, revision: number}} file
- * @param {Snapshot} state
- */
-function lacksForms({ forms, cluster, revision }, state) {
-  return !forms && cluster === state.cluster && revision <= state.revision;
-}
-
 /**
  * @param {string} pattern
  * @param {string[]} servers
  * @param {Snapshot} state
  */
-function encode(pattern, servers, { values, cluster, revision, isFormless, saved = Date.now() }) {
+function encode(pattern, servers, { values, cluster, revision, saved = Date.now() }) {
   const keys = [...values].sort(([a], [b]) => (a < b ? -1 : 1)).map(([key, { stored, revision, type, blank, spelling }]) => {
     const value = typeof stored === "string" ? { value: stored } : { base64: toBase64(stored) };
     return { key: subjectForm(key), ...value, revision, type, blank, spelling };
   });
   const time = new Date(saved).toISOString().slice(0, 19) + "Z";
-  const forms = isFormless ? undefined : true;
+  const forms = true; // or a process of 0.21 would rewrite the file
   return JSON.stringify({ format, pattern, cluster, servers, revision, saved: time, forms, keys }) + "\n";
 }
 
 /**
- * @param {{cluster: string, servers: string[], revision: number, saved: any, forms: unknown, keys: any}} fields
+ * @param {{cluster: string, servers: string[], revision: number, saved: any, keys: any}} fields
  * @param {Layers} layers
  * @returns {Snapshot}
  */
-function snapshotOf({ cluster, servers, revision, saved, forms, keys }, layers) {
+function snapshotOf({ cluster, servers, revision, saved, keys }, layers) {
   try {
     /** @type {Map<string, Value>} */
     const values = new Map();
     for (const line of keys) values.set(keyOf(line), valueOf(line, layers.layerOf(line.key)));
     const time = typeof saved === "string" ? Date.parse(saved) : NaN;
     const isValid = Array.isArray(keys) && values.size === keys.length && !Number.isNaN(time);
-    if (isValid) return { values, cluster, servers, revision, saved: time, isFormless: !forms };
+    if (isValid) return { values, cluster, servers, revision, saved: time };
   } catch { /* as below */ }
   throw new Error("it is corrupt: its keys or its time are invalid");
 }

@@ -25,7 +25,6 @@ export type Snapshot = {
     confirmed?: number | undefined;
     saved?: number | undefined;
     servers?: string[] | undefined;
-    isFormless?: boolean | undefined;
 };
 declare class CacheFile {
     constructor(path: string, layers: Layers, servers: string[]);

@@ -8,7 +8,7 @@ import (
 // OutputFlags choose how keys are written to a file.
 type OutputFlags struct {
 	Strings  bool `help:"Write every value as a string in a JSON, YAML or TOML file, even false or 8080. --typed overrides the variable."`
-	Typed    bool `env:"-" help:"Read keys without a type as 0.20's import --typed stored them: any valid JSON is that JSON, and %2E is a dot."`
+	Typed    bool `env:"-" help:"In keys without a type, read any valid JSON as that JSON, and %2E as a dot."`
 	KeepCase bool `name:"keep-case" env:"-" help:"Do not convert the names in a .env file to upper case."`
 	QuotingFlag
 }

@@ -20,7 +20,7 @@ import (
 
 // retypeFlag is for the commands that write the keys of a file.
 type retypeFlag struct {
-	Retype bool `env:"-" help:"Convert keys that 0.20's import --typed stored, and allow a .env file to change the case of existing variables."`
+	Retype bool `env:"-" help:"Convert keys that hold quoted strings or %2E for a dot to plain text with a type, and allow a .env file to change the case of existing variables."`
 }
 
 // legacyKey returns the key under which 0.20's import --typed stored an entry.
@@ -161,8 +161,8 @@ func misreadWithoutForms(keys []string) error {
 		"this store cannot keep types, and typed consumers would misread %s, so nothing was written", someKeys(keys))}
 }
 
-// mayLackForms reports whether err may mean that the cluster cannot store forms, because a member
-// runs 0.20, or the store is an application's own.
+// mayLackForms reports whether err may mean that the cluster cannot store forms, because its log
+// format is too old, or the store is an application's own.
 func mayLackForms(err error) bool {
 	return rejected(err, &nats.Error{Code: nats.CodeOldMember}) || rejected(err, &nats.Error{Code: nats.CodeBadRequest})
 }

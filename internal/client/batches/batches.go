@@ -126,9 +126,7 @@ func UnlessWhole(
 	}
 }
 
-// LongPart is the length of the batches in which [Unordered] sends most of a large write. It has no
-// other length above [protocol.MaxOperations], because the history command of 0.20 recognizes the
-// parts of a write by these two lengths.
+// LongPart is the length of the batches in which [Unordered] sends most of a large write.
 const LongPart = 9 * protocol.MaxOperations
 
 // maxInFlight is how many batches [Unordered] sends at a time. They share disk syncs and round
@@ -152,9 +150,7 @@ func Unordered(operations iter.Seq2[protocol.Operation, error], send Sender) (wr
 	}
 	start := func(batch []protocol.Operation) {
 		limit := window
-		if len(batch) < protocol.MaxOperations { // 0.20 takes a short batch for the end of a write
-			limit = 1
-		} else if len(batch) < LongPart { // only a long one stretches a watcher's small buffer
+		if len(batch) < LongPart { // only a long one stretches a watcher's small buffer
 			limit = min(window, 2)
 		}
 		for inFlight >= limit {

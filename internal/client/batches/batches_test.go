@@ -129,30 +129,6 @@ func TestUnordered(t *testing.T) {
 	})
 }
 
-// TestShortBatchOvertakesNoOther: the history command of 0.20 would otherwise split the write there,
-// and suggest undoing only a part.
-func TestShortBatchOvertakesNoOther(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var mu sync.Mutex
-		var last int
-		_, err := Unordered(func(yield func(protocol.Operation, error) bool) {
-			for i := 0; i <= 10*protocol.MaxOperations && yield(protocol.Operation{Key: strconv.Itoa(i)}, nil); {
-				i++
-			}
-		}, func(batch []protocol.Operation) (Retry, error) {
-			time.Sleep(time.Duration(len(batch)) * time.Millisecond) // of the test's own clock
-			mu.Lock()
-			defer mu.Unlock()
-			last = len(batch)
-			return Never, nil
-		})
-		if err != nil || last != 1 {
-			t.Errorf("the last batch had %d operations, with error %v; want 1", last, err)
-		}
-	})
-}
-
-// TestRejectedLongPartIsSentInFullBatches: 0.20 would not recognize its halves as one write.
 func TestRejectedLongPartIsSentInFullBatches(t *testing.T) {
 	var lengths []int
 	written, err := Unordered(func(yield func(protocol.Operation, error) bool) {

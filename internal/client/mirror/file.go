@@ -52,14 +52,13 @@ type File struct {
 	done    chan struct{}
 
 	// Used only by run.
-	known     fs.FileInfo // the file as this process last read or wrote it; nil if it has not
-	inspected fs.FileInfo // the file as lostForms last read it
-	revision  uint64      // of the state that this process last loaded or saved
-	swept     bool
-	trusted   atomicfile.Trusted
-	target    string   // what path referred to at the start or the last write
-	listed    []string // the addresses in the file when it was last read
-	cluster   string   // to which those belong
+	known    fs.FileInfo // the file as this process last read or wrote it; nil if it has not
+	revision uint64      // of the state that this process last loaded or saved
+	swept    bool
+	trusted  atomicfile.Trusted
+	target   string   // what path referred to at the start or the last write
+	listed   []string // the addresses in the file when it was last read
+	cluster  string   // to which those belong
 }
 
 // OpenFile returns the file at path, and the state that it holds for scope. The state is nil if the
@@ -181,7 +180,7 @@ func (f *File) Close() {
 }
 
 // run writes the pending state until closing is closed, and the last one again if the file is
-// deleted or loses its forms. It warns once per series of failures.
+// deleted. It warns once per series of failures.
 func (f *File) run(closing <-chan struct{}, last *Snapshot) {
 	defer close(f.done)
 	changed, pause, failing := f.changed, repairPause, false
@@ -195,7 +194,7 @@ func (f *File) run(closing <-chan struct{}, last *Snapshot) {
 		changed, pause = f.changed, repairPause
 		if s := f.pending.Swap(nil); s != nil {
 			last = s
-		} else if last == nil || !failing && !f.missing() && !f.lostForms(last) {
+		} else if last == nil || !failing && !f.missing() {
 			continue
 		}
 		err := f.write(last)
@@ -214,18 +213,6 @@ func (f *File) missing() bool {
 	_, err := os.Stat(f.path)
 	target, _ := atomicfile.Resolve(f.path, f.trusted)
 	return (errors.Is(err, fs.ErrNotExist) || target != f.target) && !f.disputed.Load()
-}
-
-// lostForms reports whether a process of 0.20, which knows no forms, has replaced the file with one
-// that lacks those of s.
-func (f *File) lostForms(s *Snapshot) bool {
-	now, err := os.Stat(f.path)
-	if err != nil || isSameVersion(f.inspected, now) || !s.hasForms() { // known may be that of a file that replaced ours immediately
-		return false
-	}
-	f.inspected = now
-	other, _, err := f.read()
-	return err == nil && other.formless && other.Newest() <= s.Newest() && clusterid.Same(other.Cluster, s.Cluster)
 }
 
 // isSameVersion reports whether a file is unchanged since before, which may be nil.

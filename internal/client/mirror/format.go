@@ -26,7 +26,7 @@ type document struct {
 	Servers  []string   `json:"servers,omitempty"` // see addresses
 	Revision *uint64    `json:"revision"`
 	Saved    *time.Time `json:"saved"`
-	Forms    bool       `json:"forms,omitempty"` // the keys have their forms; 0.20 drops both when it writes
+	Forms    bool       `json:"forms,omitempty"` // always written, or a process of 0.21 would rewrite the file
 	Keys     []entry    `json:"keys"`            // sorted within each layer
 }
 
@@ -43,7 +43,7 @@ func encode(scope Scope, s *Snapshot, servers []string, now time.Time) ([]byte, 
 	pattern, stored := fanout.PlainBlanks(scope.String()), Stored(s.State)
 	d := document{
 		Format: format, Pattern: pattern, Cluster: clusterid.At(0, s.Cluster).Cluster, Servers: servers, Revision: new(stored.Revision()),
-		Saved: new(now.UTC().Truncate(time.Second)), Forms: !s.formless, Keys: make([]entry, 0, stored.Len()),
+		Saved: new(now.UTC().Truncate(time.Second)), Forms: true, Keys: make([]entry, 0, stored.Len()),
 	}
 	for e := range stored.All() {
 		key := entry{Key: fanout.SubjectForm(e.Key), Revision: e.Revision, Fields: e.Fields()}
@@ -103,5 +103,5 @@ func decode(scope Scope, data []byte) (*Snapshot, error) {
 	if Stored(s).Len() != len(puts) {
 		return nil, errors.New("it is corrupt: it lists a key twice")
 	}
-	return &Snapshot{State: s, Cluster: d.Cluster, Saved: *d.Saved, servers: d.Servers, formless: !d.Forms}, nil
+	return &Snapshot{State: s, Cluster: d.Cluster, Saved: *d.Saved, servers: d.Servers}, nil
 }

@@ -6,7 +6,6 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kv/clusterid"
-	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // Snapshot is a state of the keys, and where it came from.
@@ -19,9 +18,8 @@ type Snapshot struct {
 	WithLocks *fanout.State
 
 	// Set only if it was loaded from a file.
-	Saved    time.Time
-	servers  []string
-	formless bool // its writer knew no forms, so the keys may have some
+	Saved   time.Time
+	servers []string
 }
 
 // Newest returns the revision of the keys, or for layers, that of the one that is furthest ahead.
@@ -31,15 +29,6 @@ func (s *Snapshot) Newest() uint64 { return Stored(s.State).Revision() }
 // keys that no leader has confirmed replace s.
 func (s *Snapshot) Precedes(next *Snapshot) bool {
 	return clusterid.Same(s.Cluster, next.Cluster) && s.Newest() < next.Newest()
-}
-
-func (s *Snapshot) hasForms() bool {
-	for e := range Stored(s.State).All() {
-		if e.Form != (form.Form{}) {
-			return true
-		}
-	}
-	return false
 }
 
 // String describes a loaded snapshot for a log: "the keys of revision 812, saved 3 hours ago".

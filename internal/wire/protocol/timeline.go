@@ -109,9 +109,6 @@ type TimelineRevision struct {
 	// NoUndo means that the matching keys cannot be reverted to the revision before this one,
 	// because a version is gone.
 	NoUndo bool `json:"no_undo,omitempty"`
-	// Continued is set only by nodes of 0.20. It is their guess whether this revision and the next
-	// newer one are parts of one write: "yes", "no" or "maybe". The log does not record that.
-	Continued string `json:"continued,omitempty"`
 }
 
 // TimelineChange is one version of a key, with only the start of its value.

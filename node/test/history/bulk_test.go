@@ -41,8 +41,7 @@ func TestRevertReadsOldValuesInOneStream(t *testing.T) {
 	wantKeys(t, n, want)
 }
 
-// TestLargeDeleteHasTwoBatchLengths: the history command of 0.20 recognizes those. It reads no values.
-func TestLargeDeleteHasTwoBatchLengths(t *testing.T) {
+func TestLargeDeleteSendsLongBatchesAndReadsNoValues(t *testing.T) {
 	t.Parallel()
 	const keys, size = 4*batches.LongPart + nats.MaxOperations + 5, 500
 	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
@@ -65,7 +64,7 @@ func TestLargeDeleteHasTwoBatchLengths(t *testing.T) {
 			}
 		}
 	}
-	slices.Sort(got) // full batches may overtake each other
+	slices.Sort(got) // batches may overtake each other
 	if want := []int{5, 128, 1152, 1152, 1152, 1152}; !slices.Equal(got, want) {
 		t.Errorf("the revisions have these lengths: %v; want %v", got, want)
 	}

@@ -543,7 +543,6 @@ components:
         verified: {type: boolean, description: A node authenticated the author}
         message: {type: string}
         no_undo: {type: boolean, description: "The keys cannot be reverted to just before this revision, because a version is gone"}
-        continued: {type: string, enum: ["yes", "no", maybe], deprecated: true, description: "Sent only by nodes of 0.20: their guess whether this revision and the next newer one are parts of one write"}
         changes:
           type: array
           items:
