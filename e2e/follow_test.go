@@ -67,7 +67,7 @@ func TestFollowLoops(t *testing.T) {
 		t.Helper()
 		want := len(w.log())
 		for name, file := range outputs {
-			eventually(t, "the loop in "+name+" is current", func() bool {
+			eventually(t, "the loop in "+name+" has caught up", func() bool {
 				printed, _ := os.ReadFile(file) // it may not exist yet
 				return countStates(t, name, string(printed), w.log()) >= want
 			})
@@ -127,22 +127,22 @@ func buildFollowLoops(t *testing.T) map[string][]string {
 }
 
 // countStates checks a loop's output so far, and returns the number of states up to its last line
-// "current". That line may only follow a whole state.
-func countStates(t *testing.T, name, printed string, states []string) (current int) {
+// "consistent". That line may only follow a whole state.
+func countStates(t *testing.T, name, printed string, states []string) (count int) {
 	t.Helper()
 	for i, want := range states {
 		rest, ok := strings.CutPrefix(printed, want)
-		if !ok && (strings.HasPrefix(want, printed) || strings.HasPrefix("current\n", printed)) {
+		if !ok && (strings.HasPrefix(want, printed) || strings.HasPrefix("consistent\n", printed)) {
 			break // the loop is still printing
 		}
 		if !ok {
 			t.Fatalf("after %d states, the loop in %s printed %.300q; want %.300q", i, name, printed, want)
 		}
-		for printed = rest; strings.HasPrefix(printed, "current\n"); printed = printed[len("current\n"):] {
-			current = i + 1
+		for printed = rest; strings.HasPrefix(printed, "consistent\n"); printed = printed[len("consistent\n"):] {
+			count = i + 1
 		}
 	}
-	return current
+	return count
 }
 
 func followLine(op string, revision uint64, key string, value []byte) string {

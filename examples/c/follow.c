@@ -70,7 +70,7 @@ int main(int argc, const char **argv) {
             puts("reset"); /* forget your keys; the current values follow */
         print_entries(reply);
         if (*header(reply, "Kv-Last"))
-            puts("current"); /* your keys are a state that the store has had */
+            puts("consistent"); /* the store has had this state, but may have moved on */
         fflush(stdout);
         natsMsg_Destroy(previous);
         previous = reply;

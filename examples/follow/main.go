@@ -44,7 +44,7 @@ func main() {
 			data = rest[length+1:]
 		}
 		if reply.Header.Get("Kv-Last") == "true" {
-			fmt.Println("current") // your keys are a state that the store has had
+			fmt.Println("consistent") // the store has had this state, but may have moved on
 		}
 		request.Header.Set("Kv-Position", reply.Header.Get("Watch-Position"))
 	}

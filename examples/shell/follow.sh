@@ -27,6 +27,6 @@ while :; do
     printf '%s %s %s ' "$op" "$revision" "$key"
     dd bs=$((length + 1)) count=1 2>/dev/null # the value, which may contain any byte, and a newline
   done <"$reply/body"
-  [ -z "$(header Kv-Last)" ] || echo current # your keys are a state that the store has had
+  [ -z "$(header Kv-Last)" ] || echo consistent # the store has had this state, but may have moved on
   position=$(header Watch-Position)
 done
