@@ -186,7 +186,7 @@ func TestRunSavesOnlyProvenKeys(t *testing.T) {
 	t.Parallel()
 	h := newCachingHost(t, 1)
 	h.put("green")
-	p := h.run(colorServer, "--probation", "1h")
+	p := h.run(`echo "$COLOR"; exec sleep 1000`, "--probation", "1h", "--check", "true")
 	h.awaitReport(protocol.ReportOK, "")
 	h.terminate(p, "green\n") // which completes any write
 	if got, _ := h.cached().Get("app.color"); string(got) != "blue" {
@@ -195,6 +195,44 @@ func TestRunSavesOnlyProvenKeys(t *testing.T) {
 	os.Remove(h.cache)
 	h.run(colorServer, "--probation", "1h")
 	h.awaitCached("green")
+}
+
+// TestDeployWaitsForTheProbation: the program fails only after it has outlived its first second.
+// The saved keys need no probation, so the rollback is confirmed.
+func TestDeployWaitsForTheProbation(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 1)
+	crash := filepath.Join(t.TempDir(), "crash")
+	h.run(`test "$COLOR" = blue && exec sleep 1000; until test -e `+crash+`; do sleep 0.05; done; exit 3`, "--probation", "1h")
+	h.awaitReport(protocol.ReportOK, "")
+	tree := clitest.TempFile(t, "app.yaml", "color: bad")
+	deploy := clitest.StartProcess(t, nil, "deploy", "--server", h.NATS[0], tree, "--prefix", "app", "--rollout", "status", "--wait", wait.Timeout.String())
+	h.awaitReport(protocol.ReportPending, "on probation for at most 59m")
+	rollout := clitest.StartProcess(t, nil, "rollout", "--server", h.NATS[0], "status", "--wait", "1ms")
+	rollout.AwaitStderr(`waiting up to \S+ longer`)
+	clitest.WriteFile(t, crash, "")
+	if code := deploy.Wait(); code != cli.Failing {
+		t.Errorf("exit code %d, want %d:\n%s%s", code, cli.Failing, deploy.Stdout, deploy.Stderr)
+	}
+}
+
+// TestRunIsCurrentAfterTheProbation: nothing but its end causes that report.
+func TestRunIsCurrentAfterTheProbation(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 1)
+	h.put("green")
+	h.run(colorServer, "--probation", "2s")
+	h.awaitCached("green")
+	h.awaitReport(protocol.ReportOK, "")
+}
+
+// TestRunWithSignalReportsNoProbation: it was started with other keys than the saved ones.
+func TestRunWithSignalReportsNoProbation(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 1)
+	h.put("green")
+	h.run(colorServer, "--probation", "1h", "--signal", "WINCH")
+	h.awaitReport(protocol.ReportOK, "")
 }
 
 // TestRunSavesCheckedKeysAtACleanStop: run is stopped during the probation.
@@ -207,7 +245,7 @@ func TestRunSavesCheckedKeysAtACleanStop(t *testing.T) {
 			name: "draining", check: `test ! -e stop || { printf x >> stop; false; }`,
 			onStop: `: > stop; until grep -q xxxxx stop; do sleep 0.05; done; exit 0`, want: "green",
 		},
-		{name: "no check", onStop: "exit 0", want: "blue"},
+		{name: "no check", onStop: "exit 0", failure: "on probation", want: "blue"},
 		{name: "failed check", check: "false", onStop: "exit 0", failure: "the check failed", want: "blue"},
 		{name: "failed exit", check: "true", onStop: "exit 1", want: "blue"},
 	} {

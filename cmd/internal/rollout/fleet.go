@@ -173,6 +173,9 @@ func (f *fleet) record(ctx context.Context, prefix string, e *fanout.Event) {
 	c.Report, c.invalid = protocol.ParseReport(prefix, e.Value)
 	c.group, c.id = place(fanout.SubjectForm(e.Key), c.Name, f.prefix)
 	c.start = f.startOf(e.Key, c)
+	if old := f.consumers[e.Key]; old != nil && c.ProbationMillis > 0 { // a countdown must not shorten the wait
+		c.ProbationMillis = max(c.ProbationMillis, old.ProbationMillis)
+	}
 	f.consumers[e.Key] = c
 	c.patterns = slices.Sorted(maps.Keys(c.Digests))
 	for _, pattern := range c.patterns {
@@ -415,6 +418,8 @@ type summary struct {
 	failing    bool
 	rejected   bool   // a consumer is failing because of its keys, not its health
 	denial     string // why a consumer stays unknown: the user may not read its keys
+
+	probation time.Duration // the longest that a consumer on probation has announced; it extends the wait
 }
 
 // summarize judges all consumers, of which at least expect must have a report.
@@ -449,6 +454,9 @@ func (f *fleet) summarize(expect int) (summary, error) {
 		s.unsettled = s.unsettled || v.Detail == stillLoading || v.Detail == unconfirmed || v.consumer.expired && !v.consumer.examined
 		if v.Status == unknown {
 			s.denial = cmp.Or(s.denial, f.denialOf(v.consumer))
+		}
+		if v.consumer.isAlive() {
+			s.probation = max(s.probation, time.Duration(v.consumer.ProbationMillis)*time.Millisecond)
 		}
 		s.failing = s.failing || v.Status == failing
 		s.rejected = s.rejected || v.Status == failing && len(v.consumer.Digests) > 0

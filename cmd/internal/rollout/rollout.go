@@ -27,7 +27,7 @@ const rolloutText = `Shows how many consumers have applied the current keys, and
     watchcast rollout status.web                        # the current state, without waiting
     watchcast rollout status.web --wait 1m --expect 40  # until all 40 are current, or one has rejected the change
 
-Consumers report under the prefix if you pass --report to sync, run, watch or hold, or use a reporting mirror. A consumer is current once it has applied every change to its keys that was made before this command started.
+Consumers report under the prefix if you pass --report to sync, run, watch or hold, or use a reporting mirror. A consumer is current once it has applied every change to its keys that was made before this command started. While run --cache has new keys on probation, it is behind, and --wait is extended by the rest of that probation.
 
 A consumer is a process, which is current once all its reports are. The report of one that has died expires after 30 s, and it is then listed as gone until another one replaces it. With --expect, that number decides instead, unless the consumer was lost during the wait or just before the latest change.
 
@@ -128,6 +128,7 @@ func (f *rolloutFlags) await(ctx context.Context, all *fleet, began time.Time) (
 		progress = func(line string) { fmt.Fprintf(file, "\x1b[K%s\r", line) } // a warning overwrites it
 		defer progress("")
 	}
+	extended := false
 	for recalled := all.scope != nil; ; { // a deploy ignores earlier losses
 		s, err := all.summarize(f.Expect)
 		if err == nil && s.loaded && !recalled {
@@ -147,6 +148,10 @@ func (f *rolloutFlags) await(ctx context.Context, all *fleet, began time.Time) (
 				s.Expired = append(s.Expired, all.earlierLosses(s.Total-s.processes)...)
 				return s, nil
 			}
+		}
+		if err == nil && !extended && s.probation > 0 && f.Wait > 0 && time.Since(began) >= f.Wait {
+			extended = true
+			all.reporter.Printf("waiting up to %v longer, because a consumer is on probation", s.probation.Round(time.Second))
 		}
 		switch {
 		case err != nil:
@@ -174,6 +179,8 @@ func (f *rolloutFlags) isFinal(s summary, elapsed time.Duration) bool {
 	switch {
 	case s.allCurrent(), s.rejected && f.Wait > 0:
 		return true
+	case f.Wait > 0 && elapsed-s.probation < f.Wait:
+		return false
 	case s.unsettled:
 		return elapsed >= max(f.Wait, f.Timeout)
 	}

@@ -99,6 +99,39 @@ func TestVerdicts(t *testing.T) {
 	}
 }
 
+// TestProbationExtendsTheWait: by the longest time that the consumer has announced, and only while it
+// is on probation.
+func TestProbationExtendsTheWait(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	announce := func(left time.Duration) {
+		r := protocol.Report{State: protocol.ReportPending, Reason: "on probation for " + left.String(), ProbationMillis: left.Milliseconds()}
+		reportcases.Put(t, n, prefix+".a", string(r.Encode()))
+	}
+	announce(time.Hour)
+	wantRollout(t, n, "", cli.Behind, "is starting: on probation")
+	c := clitest.Start(t, Rollout, n.NATSURL(), "--wait", "1ms", prefix)
+	c.Await("the wait is extended", func() bool { return strings.Contains(c.Stderr.String(), "waiting up to 1h0m0s longer") })
+	reportcases.Report(t, n, "a", "cfg.>")
+	if code := c.Wait(); code != cli.OK {
+		t.Errorf("exit code %d, want 0:\n%s", code, c.Stdout)
+	}
+
+	announce(time.Hour)
+	o := observe(t, n)
+	o.await(0, "behind")
+	announce(time.Millisecond)
+	wait.Eventually(t, "the countdown has arrived", func() bool { return strings.HasSuffix(o.await(0, "behind").Consumers[0].Detail, "1ms") })
+	if s := o.await(0, "behind"); s.probation != time.Hour {
+		t.Errorf("the wait is extended by %v, want 1h", s.probation)
+	}
+	wantRollout(t, n, "--wait 1ms", cli.Behind)
+	reportcases.Expire(t, n, "a")
+	if s := o.await(0, "gone"); s.probation != 0 {
+		t.Errorf("a lost consumer extends the wait by %v", s.probation)
+	}
+}
+
 func TestNoReportsIsNoSuccess(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)

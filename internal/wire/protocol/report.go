@@ -29,7 +29,7 @@ type ReportState string
 
 // The states of a report.
 const (
-	ReportPending ReportState = "pending" // nothing has been applied yet
+	ReportPending ReportState = "pending" // nothing has been applied yet, or the keys are on probation
 	ReportOK      ReportState = "ok"      // the keys have taken effect
 	ReportFailing ReportState = "failing" // the keys were rejected, or a health check fails
 )
@@ -48,6 +48,9 @@ type Report struct {
 	// is unknown. Readers subtract it from the time of the put, so the consumer's clock does not
 	// matter.
 	UptimeMillis int64 `json:"uptime_ms,omitempty"`
+	// ProbationMillis, in a pending report, is how much longer the consumer may try its new keys
+	// before it has a result. Readers extend their wait by that time.
+	ProbationMillis int64 `json:"probation_ms,omitempty"`
 	// Process is the same in all reports of a process, and differs between processes. Reports that
 	// share it, their prefix and their name count as one consumer. A reporter sets it.
 	Process string `json:"process,omitempty"`
@@ -68,8 +71,16 @@ func (r Report) Encode() []byte {
 	return []byte(strings.TrimSuffix(b.String(), "\n"))
 }
 
-// maxUptimeMillis is over 30 years, and fits in a [time.Duration].
-const maxUptimeMillis = 1e12
+// maxMillis is over 30 years, and fits in a [time.Duration].
+const maxMillis = 1e12
+
+// parseMillis returns 0 for anything but a plausible duration.
+func parseMillis(raw json.RawMessage) (millis int64) {
+	if json.Unmarshal(raw, &millis) != nil || millis < 0 || millis > maxMillis {
+		return 0
+	}
+	return millis
+}
 
 var digestSyntax = regexp.MustCompile(`^(0|[1-9][0-9]*)-[0-9a-f]{8}$`)
 
@@ -93,8 +104,9 @@ func ParseReport(prefix string, value []byte) (Report, error) {
 		}
 	}
 	// These are optional hints, so a value of another type is no error.
-	if json.Unmarshal(fields["uptime_ms"], &r.UptimeMillis) != nil || r.UptimeMillis < 0 || r.UptimeMillis > maxUptimeMillis {
-		r.UptimeMillis = 0
+	r.UptimeMillis = parseMillis(fields["uptime_ms"])
+	if r.State == ReportPending {
+		r.ProbationMillis = parseMillis(fields["probation_ms"])
 	}
 	_ = json.Unmarshal(fields["process"], &r.Process)
 	r.Exited = string(fields["exited"]) == "true"
