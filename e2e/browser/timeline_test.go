@@ -118,6 +118,27 @@ func TestUndoOneRevision(t *testing.T) {
 	}
 }
 
+// TestUndoCoversTheWholeRevision: the view shows only one folder of it. What cannot be undone is named.
+func TestUndoCoversTheWholeRevision(t *testing.T) {
+	n, ctx := open(t)
+	var bad []nats.Operation
+	for _, key := range []string{"shop.web.port", "shop.db.port", "shop.db.fixed"} {
+		putBy(t, n, key, "good", "ann")
+		bad = append(bad, nats.Operation{Key: key, Value: []byte("bad")})
+	}
+	importInParts(t, n, bad)
+	putBy(t, n, "shop.db.fixed", "hotfix", "cem")
+	visit(t, ctx, "#history/shop.web.>")
+	awaitText(t, ctx, "#timeline article:first-child", "+bad")
+	do(t, ctx, click("#timeline article:first-child .undo"))
+	awaitText(t, ctx, "#plan-note", "That includes shop.db.port, outside shop.web.>. The undo leaves shop.db.fixed,")
+	do(t, ctx, click("#plan-apply"))
+	awaitText(t, ctx, "#timeline-note", "for 2 keys. The undo leaves shop.db.fixed,")
+	for key, want := range map[string]string{"shop.web.port": "good", "shop.db.port": "good", "shop.db.fixed": "hotfix"} {
+		wantStored(t, n, key, want)
+	}
+}
+
 func TestPrefixRevertSkipsKeysWithATTL(t *testing.T) {
 	n, ctx := open(t)
 	putBy(t, n, "shop.a", "good", "ann")

@@ -8,6 +8,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -97,4 +98,23 @@ func TestPageOfTeamUser(t *testing.T) {
 	})
 	visit(t, ctx, "#rollout/status.search")
 	awaitText(t, ctx, "#rollout-note", "you may read only under")
+}
+
+// TestUndoOfATeamUser: it covers the keys that the user may write, and says what it may leave.
+func TestUndoOfATeamUser(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "users.conf")
+	if err := os.WriteFile(file, []byte(`authorization { users = [
+		{user: web, password: secret, keys: {write: ["shop.web", "shop.cdn"], read: "shop"}} ] }`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n := nodetest.Start(t, func(c *node.Config) { c.HTTP, c.NATSConfig, c.HTTPUsersOnly = "127.0.0.1:0", file, true })
+	importInParts(t, n, []nats.Operation{{Key: "shop.web.k"}, {Key: "shop.cdn.k"}, {Key: "shop.db.k"}, {Key: "search.k"}})
+	ctx := browse(t, "http://web:secret@"+n.HTTPURL()[len("http://"):])
+	visit(t, ctx, "#history/shop.web.>")
+	awaitText(t, ctx, "#timeline article", "shop.web.k")
+	do(t, ctx, click("#timeline .undo"))
+	awaitText(t, ctx, "#plan-note", "If this revision changed keys outside shop.>, they stay")
+	do(t, ctx, click("#plan-apply"))
+	awaitText(t, ctx, "#timeline-note", "for 2 keys. The undo leaves shop.db.k,")
 }

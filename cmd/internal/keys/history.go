@@ -28,7 +28,7 @@ const historyText = `Prints the last versions of a key, or the recent changes un
     watchcast history 'app.>'            # all keys under app., grouped by revision
     watchcast history --purge app.token  # drop the older versions, and keep the key
 
-For a pattern, it shows up to 20 keys of each revision, with the first changed lines of each large value, and the flag with which revert undoes it: --only for that revision alone, or --to if later ones must be undone with it. A write with --in-parts has a revision for each part. It marks where changes are missing from the history. --json lists every key.
+For a pattern, it shows up to 20 keys of each revision, with the first changed lines of each large value, and the flag with which revert undoes it. That is --only, unless one of its keys has changed again; --to also undoes all later changes under the pattern. A write with --in-parts has a revision for each part. It marks where changes are missing from the history. --json lists every key.
 
 The author is the client's claim, unless it is marked as verified. Keys with a TTL have no history.
 

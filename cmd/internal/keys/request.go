@@ -52,7 +52,6 @@ func (r *request) send(ctx context.Context, name string, stderr io.Writer, do fu
 		case !ok:
 			return connect.ExitCode(name, err, stderr)
 		}
-		explainMessageRejection(rejection)
 		fmt.Fprintf(stderr, "%s: %s\n", name, rejection.Description)
 		return ExitCode(rejection)
 	})

@@ -5,6 +5,7 @@ import { $, ask, count, json, make, size } from "./ask.js";
 import { fromJSON, same, textOf, toJSON, unseals } from "./bytes.js";
 import { diff, diffLine } from "./diff.js";
 import { path, plain } from "./names.js";
+import { rightsFor } from "./rights.js";
 import { formChanges, formOf, replacing, sameForm } from "./types.js";
 import { write } from "./write.js";
 
@@ -26,9 +27,9 @@ const absent = { bytes: null, ...formOf({}) };
 const isSame = (a, b) => a.bytes && b.bytes ? !a.ttl && !b.ttl && same(a.bytes, b.bytes) && sameForm(a, b) : a.bytes === b.bytes;
 
 // revertTo offers to return the keys that match a pattern to a revision. With through, which is the next revision, it undoes
-// only that one, and keeps later ones. It returns the outcome as { text, state }, or null if the user cancels.
+// only that one, including its keys outside the pattern, and keeps later ones. It returns the outcome as { text, state }, or null if the user cancels.
 export function revertTo(pattern, revision, through) {
-  $("plan-title").textContent = through ? `Undo revision ${through} under ${pattern}` : `Revert ${pattern} to revision ${revision}`;
+  $("plan-title").textContent = through ? `Undo revision ${through}` : `Revert ${pattern} to revision ${revision}`;
   $("plan-note").textContent = "Comparing…";
   $("plan-diff").replaceChildren();
   $("plan-apply").disabled = true;
@@ -40,14 +41,21 @@ export function revertTo(pattern, revision, through) {
 
 async function prepare(mine) {
   try {
-    const { steps, purged, withTTL, permanent } = await plan(mine);
+    const { steps, purged, withTTL, permanent, outside, left, scope } = await plan(mine);
     if (mine !== session) return;
     mine.steps = steps;
     mine.failure = permanent.length ? `Cannot revert ${some(permanent)}, because values with a TTL are not in the history.` : "";
+    mine.left = [
+      left.length ? `The undo leaves ${some(left)}, which changed again, lost a version, or may not be written by you.` : "",
+      scope ? `If this revision changed keys outside ${scope}, they stay, because their history cannot be read.` : "",
+    ].join(" ").trim();
+    const included = steps.map(({ key }) => key).filter(key => outside.has(key));
     const lines = diffOf(steps), unsealed = steps.filter(({ now, target }) => unseals(now.bytes, target.bytes)).map(({ key }) => key);
     $("plan-diff").append(...lines.slice(0, maxLines));
     $("plan-note").textContent = [
       steps.length ? `This changes ${keys(steps.length)}.` : mine.failure ? "" : "There is nothing to change.",
+      included.length ? `That includes ${some(included)}, outside ${mine.pattern}.` : "",
+      mine.left,
       ...unsealed.length ? [`It replaces the sealed value of ${some(unsealed)} with clear text.`] : [],
       lines.length > maxLines ? `Only the first ${count(maxLines)} lines are shown.` : "",
       purged.length ? `Purged since, and not restored: ${some(purged)}.` : "",
@@ -74,6 +82,17 @@ async function changedKeys({ pattern, revision, through }) {
     }
     if (changed.size > maxKeys || !page.more) return changed;
   }
+}
+
+// wholeRevision returns the keys that a revision has changed, as changedKeys does, under the widest pattern whose history
+// can be read. If that is not >, it is returned as scope.
+async function wholeRevision(undo) {
+  for (const pattern of [">", undo.pattern.split(".")[0] + ".>"]) {
+    const changed = await changedKeys({ ...undo, pattern }).catch(() => null);
+    if (changed) return { changed, scope: pattern === ">" ? "" : pattern };
+    if (undo.pattern === ">") break;
+  }
+  return { changed: new Map(), scope: undo.pattern };
 }
 
 async function currentOf(key) {
@@ -121,28 +140,34 @@ async function hasChanged(key, now, revision) {
 
 // plan returns the steps in key order, and the keys that they skip because of a purge or a TTL. Keys that had a TTL and
 // are now permanent are listed separately. It fails if any other needed version is gone, or if it would undo a later change
-// that is to be kept.
+// that is to be kept. A key outside the pattern that cannot be undone is listed as left instead.
 async function plan(mine) {
-  const changed = await changedKeys(mine), pending = changed.keys();
+  const selected = await changedKeys(mine), whole = mine.through ? await wholeRevision(mine) : { changed: [] };
+  const changed = new Map([...selected, ...whole.changed]), pending = changed.keys();
+  const outside = new Set([...changed.keys()].filter(key => !selected.has(key)));
   if (changed.size > maxKeys) throw useCommand(`More than ${keys(maxKeys)} have changed since.`, inParts);
-  const steps = [], purged = [], withTTL = [], permanent = [], missing = [], overwritten = [];
+  const steps = [], purged = [], withTTL = [], permanent = [], missing = [], overwritten = [], left = [];
   const isPattern = mine.pattern.split(".").some(token => token === "*" || token === ">");
   let bytes = 0, compared = 0, failure = null;
   const compare = async key => {
-    const now = await currentOf(key);
+    const now = await currentOf(key), isOutside = outside.has(key), skipsTTL = isPattern || isOutside;
     if (mine.through && !changed.get(key) && await hasChanged(key, now, mine.through)) {
-      overwritten.push(key);
+      (isOutside ? left : overwritten).push(key);
       return;
     }
     const target = await versionAt(key, mine.revision).catch(async e => {
       if (e.status !== 410) throw e;
       const why = await whyGone(key, mine.revision);
-      if (why === "ttl" && isPattern) (now.bytes && !now.ttl ? permanent : withTTL).push(key);
-      else (why === "purged" ? purged : missing).push(key);
+      if (why === "ttl" && skipsTTL) (now.bytes && !now.ttl ? permanent : withTTL).push(key);
+      else (why === "purged" ? purged : isOutside ? left : missing).push(key);
     });
     if (!target || isSame(now, target)) return;
-    if (now.ttl && isPattern) {
+    if (now.ttl && skipsTTL) {
       withTTL.push(key);
+      return;
+    }
+    if (isOutside && !(await rightsFor(key))[target.bytes ? "put" : "delete"]) {
+      left.push(key);
       return;
     }
     steps.push({ key, now, target });
@@ -153,13 +178,17 @@ async function plan(mine) {
     for (const key of pending) { // all workers share one iterator
       if (failure || mine !== session) return;
       $("plan-note").textContent = `Comparing ${count(++compared)} of ${keys(changed.size)}…`;
-      await compare(key).catch(e => { failure = e; });
+      await compare(key).catch(e => {
+        if (outside.has(key) && e.status === 403) left.push(key);
+        else failure = e;
+      });
     }
   }));
   if (failure) throw failure;
   if (overwritten.length) throw new Error(`Cannot undo revision ${mine.through}, because of a later change to ${some(overwritten.sort())}.`);
   if (missing.length) throw new Error(`The history no longer holds that state of ${some(missing.sort())}. Choose a later revision or a narrower pattern.`);
-  return { steps: steps.sort((a, b) => a.key < b.key ? -1 : 1), purged: purged.sort(), withTTL: withTTL.sort(), permanent: permanent.sort() };
+  steps.sort((a, b) => a.key < b.key ? -1 : 1);
+  return { steps, purged: purged.sort(), withTTL: withTTL.sort(), permanent: permanent.sort(), outside, left: left.sort(), scope: whole.scope };
 }
 
 // diffOf returns an element for each line. It stops soon after maxLines.
@@ -177,7 +206,7 @@ function diffOf(steps) {
 }
 
 // apply writes the steps in one revision, each on condition that its key is still as the diff shows it.
-async function apply({ steps, pattern, revision, through, failure }) {
+async function apply({ steps, pattern, revision, through, failure, left }) {
   try {
     await write(steps.map(({ key, now, target }) => ({
       key, if_rev: now.revision, ...target.bytes ? { op: "put", ...toJSON(target.bytes), ...replacing(target, now) } : { op: "delete" },
@@ -189,7 +218,7 @@ async function apply({ steps, pattern, revision, through, failure }) {
     return { text: `Nothing was reverted: ${reason}.`, state: "bad" };
   }
   const done = through ? `Undid revision ${through} for ${keys(steps.length)}` : `Reverted ${keys(steps.length)} under ${pattern} to revision ${revision}`;
-  return { text: `${done}. ${failure}`.trim(), state: failure ? "bad" : "good" };
+  return { text: `${done}. ${left} ${failure}`.trim(), state: failure ? "bad" : "good" };
 }
 
 function end(result) {

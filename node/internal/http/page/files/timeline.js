@@ -93,7 +93,7 @@ function actions(timeline, r) {
   };
   return [
     button("Undo", { class: "undo", title: "Undo only this revision, and keep later changes" }, r.revision),
-    button("Revert to before this", { class: "revert", ...r.no_undo && { disabled: "", title: "A needed version is gone" } }),
+    button("Revert to before this", { class: "revert", title: "Also undo all later changes to these keys", ...r.no_undo && { disabled: "", title: "A needed version is gone" } }),
   ];
 }
 
