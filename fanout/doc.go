@@ -78,6 +78,4 @@
 //
 // The standard library adds a short-lived goroutine when a context is canceled, and to finalize a
 // watcher that was abandoned without Stop.
-//
-// Package fanouttest checks these guarantees in your own tests.
 package fanout

@@ -14,7 +14,7 @@ import (
 // catches up, each batch with a change is published as a [fanout.Reset] at the next higher
 // revision, and watchers reread the state. A restart also ends this.
 //
-// A node avoids that case by staging the backup until it is committed; see [internal.Stage].
+// A node avoids that case by staging the backup until it is committed; see [FSM.Stage].
 type rollback struct {
 	at     uint64 // last revision in the ring since the rollback; 0 if there is none, or if the log has caught up
 	logged bool
