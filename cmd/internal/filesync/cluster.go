@@ -42,7 +42,7 @@ func (d *syncedDir) checkCluster(keys *follow.Keys) error {
 	if err != nil || !clusterid.Differ(former, keys.Cluster) {
 		return err
 	}
-	own, err := d.list(f)
+	own, _, err := d.list(f)
 	if err != nil {
 		return err
 	}

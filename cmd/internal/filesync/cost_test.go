@@ -66,7 +66,7 @@ func TestChangeCostIsIndependentOfDirectorySize(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	own, err := d.list(locked)
+	own, _, err := d.list(locked)
 	locked.Close()
 	if err != nil || len(own) != keys || !own["k4000 é"] || own["k0008"] {
 		t.Errorf("the list contains %d files, %v; want %d", len(own), err, keys)

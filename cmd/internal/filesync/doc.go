@@ -36,8 +36,8 @@
 //     until something changes.
 //   - Keys that no leader has confirmed never replace the files of an earlier run, and nothing is
 //     repaired while the keys are stale.
-//   - In a directory, only listed files are replaced or deleted. A single file that may be
-//     hand-written is saved first (originals.go).
+//   - In a directory, only listed files and folders are replaced or deleted (folders.go). A single
+//     file that may be hand-written is saved first (originals.go).
 //   - Of two running processes with one target, only one repairs it, and a single file takes no
 //     other content from the second (claim.go).
 //

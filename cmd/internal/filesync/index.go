@@ -29,35 +29,37 @@ const smallDirectory, driftSample = 200, 16
 // keyFile is a key and its file.
 type keyFile struct {
 	event    *fanout.Event
-	name     string
-	written  stamp // after the last write, when it may still change unnoticed; see timestampStep
-	verified stamp // with which the file last held the value of event
+	name     string // see [keyfile.FilePath]
+	written  stamp  // after the last write, when it may still change unnoticed; see timestampStep
+	verified stamp  // with which the file last held the value of event
 }
 
 // dirIndex remembers the state that a directory was last synced to, so that a change touches only
 // its own files. Only adding or deleting a key takes longer in a larger directory, because that
 // rewrites the list.
 type dirIndex struct {
-	state   *fanout.State     // nil before the first advance
-	files   []keyFile         // in key order
-	due     map[string]bool   // keys whose files have drifted since the last advance
-	byFold  map[string]string // a key for each file name in lower case
-	list    fs.FileInfo       // the list as this process left it
-	cursor  int               // position of the file that was inspected last
-	skipped int               // number of files that the last poll has left out
-	buffer  []byte            // is reused, to keep the garbage collector idle
+	state   *fanout.State   // nil before the first advance
+	files   []keyFile       // in key order
+	due     map[string]bool // keys whose files have drifted since the last advance
+	byFold  map[string]int  // how many files have each name in lower case
+	folders map[string]bool // those that hold the files
+	created []string        // the folders that sync has created, sorted; it removes no others
+	list    fs.FileInfo     // the list as this process left it
+	cursor  int             // position of the file that was inspected last
+	skipped int             // number of files that the last poll has left out
+	buffer  []byte          // is reused, to keep the garbage collector idle
 }
 
 func newDirIndex(keys int) *dirIndex {
-	return &dirIndex{due: make(map[string]bool), byFold: make(map[string]string, keys)}
+	return &dirIndex{due: make(map[string]bool), byFold: make(map[string]int, keys)}
 }
 
 // delta is what may differ between a directory and a new state.
 type delta struct {
 	added    []keyFile
-	existing []keyFile       // changed or drifted
-	gone     []string        // names of the files of deleted keys
-	folded   map[string]bool // keys whose file names differ only in case
+	existing []keyFile // changed or drifted
+	gone     []string  // names of the files of deleted keys
+	collides bool      // an added name may be that of another file or folder
 }
 
 // current reports whether the list is as this process left it. If not, someone else has changed the
@@ -124,18 +126,45 @@ func (x *dirIndex) poll(in *inspector, owner *atomicfile.Owner, elapsed time.Dur
 
 // advance moves the index to s and returns the difference.
 func (x *dirIndex) advance(scope mirror.Scope, s *fanout.State) (d delta) {
+	var added []keyFile
+	vacated := make(map[string]bool)
 	for old, e := range hooks.Diff(x.state, s) {
-		switch {
-		case old == nil:
-			d.added = append(d.added, keyFile{event: e, name: keyfile.FileName(follow.Short(scope, e.Key))})
-		case e == nil:
+		name := ""
+		if e != nil {
+			name = fileOf(scope, e)
+		}
+		if old != nil {
 			f := &x.files[x.position(old.Key)]
-			d.gone = append(d.gone, f.name)
-			delete(x.byFold, strings.ToLower(f.name))
+			if f.name == name {
+				f.event, x.due[e.Key] = e, true
+				continue
+			}
+			vacated[f.name] = true
+			fold := strings.ToLower(f.name)
+			x.byFold[fold]--
+			if x.byFold[fold] == 0 {
+				delete(x.byFold, fold)
+			}
 			delete(x.due, old.Key)
 			f.name = ""
-		default:
-			x.files[x.position(e.Key)].event, x.due[e.Key] = e, true
+		}
+		if e != nil {
+			added = append(added, keyFile{event: e, name: name})
+		}
+	}
+	if len(vacated) > 0 {
+		x.files = slices.DeleteFunc(x.files, func(f keyFile) bool { return f.name == "" })
+	}
+	x.insert(added)
+	for _, f := range added {
+		fold := strings.ToLower(f.name)
+		x.byFold[fold]++
+		d.collides = d.collides || x.byFold[fold] > 1
+		if vacated[f.name] { // the file passes from one key to another
+			delete(vacated, f.name)
+			x.due[f.event.Key] = true
+		} else {
+			d.added = append(d.added, f)
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(x.due)) {
@@ -143,20 +172,33 @@ func (x *dirIndex) advance(scope mirror.Scope, s *fanout.State) (d delta) {
 		f.verified = stamp{}
 		d.existing = append(d.existing, *f)
 	}
-	x.state, x.due = s, make(map[string]bool)
-	if len(d.gone) > 0 {
-		x.files = slices.DeleteFunc(x.files, func(f keyFile) bool { return f.name == "" })
-	}
-	x.insert(d.added)
-	d.folded = make(map[string]bool)
-	for _, f := range d.added {
-		fold := strings.ToLower(f.name)
-		if other, taken := x.byFold[fold]; taken {
-			d.folded[other], d.folded[f.event.Key] = true, true
+	x.state, x.due, d.gone = s, make(map[string]bool), slices.Sorted(maps.Keys(vacated))
+	if len(d.added)+len(d.gone) > 0 {
+		x.folders = make(map[string]bool)
+		for _, f := range x.files {
+			for folder := range keyfile.Folders(f.name) {
+				x.folders[folder] = true
+			}
 		}
-		x.byFold[fold] = f.event.Key
+		for folder := range x.folders {
+			d.collides = d.collides || x.byFold[strings.ToLower(folder)] > 0
+		}
 	}
 	return d
+}
+
+// fileOf returns the name of a key's file.
+func fileOf(scope mirror.Scope, e *fanout.Event) string {
+	return keyfile.FilePath(follow.Short(scope, e.Key), e.Form)
+}
+
+// paths yields the key and the name of each file.
+func (x *dirIndex) paths(yield func(key, name string) bool) {
+	for _, f := range x.files {
+		if !yield(x.state.StoredKey(f.event.Key), f.name) {
+			return
+		}
+	}
 }
 
 // position returns the index of a key in files.
@@ -196,6 +238,11 @@ func (x *dirIndex) encodeList(pattern string, extra []string) []byte {
 		data = append(append(data, separator...), quoted...)
 		separator = ",\n  "
 	}
-	x.buffer = append(data, "\n ]\n}\n"...)
+	data = append(data, "\n ]"...)
+	if len(x.created) > 0 {
+		quoted, _ = json.Marshal(x.created)
+		data = append(append(data, ",\n \"folders\": "...), quoted...)
+	}
+	x.buffer = append(data, "\n}\n"...)
 	return x.buffer
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 
@@ -19,7 +20,7 @@ import (
 // directory recursively would also find plain copies.
 type undoRecord struct {
 	Restore []atomicfile.File `json:"restore"`
-	Remove  []string          `json:"remove"`
+	Remove  []string          `json:"remove"` // also the folders that the update creates
 }
 
 // blockSize is the unit in which most file systems allocate space, in bytes.
@@ -27,12 +28,16 @@ const blockSize = 4096
 
 // saveUndo writes the record, and returns the number of blocks that its files need.
 func saveUndo(dir *atomicfile.Dir, u update) (blocks int, _ error) {
-	var r undoRecord
-	names := slices.Clone(u.gone)
+	r := undoRecord{Remove: missingFolders(dir, u.write)}
+	names, removed := slices.Clone(u.gone), u.removed()
 	for _, f := range u.write {
 		names = append(names, f.Name)
 	}
 	for _, name := range names {
+		if !dir.IsFolder(path.Dir(name)) || vanishes(dir, name, removed) {
+			r.Remove = append(r.Remove, name)
+			continue
+		}
 		f, err := dir.Save(name)
 		if errors.Is(err, fs.ErrNotExist) {
 			r.Remove = append(r.Remove, name)
@@ -99,7 +104,7 @@ func undo(dir *atomicfile.Dir, file string) error {
 // valid reports whether the record only affects plain files of its own target.
 func (r undoRecord) valid(file string) bool {
 	outside := func(name string) bool {
-		return name != filepath.Base(name) || !filepath.IsLocal(name) || file != "" && name != file
+		return file == "" && !isKeyPath(name) || file != "" && name != file
 	}
 	return !slices.ContainsFunc(r.Remove, outside) &&
 		!slices.ContainsFunc(r.Restore, func(f atomicfile.File) bool { return outside(f.Name) || f.Mode != f.Mode.Perm() })

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/internal/base/atomicfile"
 	"github.com/watchcast/watchcast/internal/base/jsonerr"
 	"github.com/watchcast/watchcast/internal/base/textfile"
+	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
@@ -26,52 +28,60 @@ const MaxBytes = 256 << 20
 // TTLs.
 const metadataFile = ".keys.json"
 
-// fileMetadata describes one file in a directory. Key is set, in subject form, if the key is too
-// long for a file name.
+// fileMetadata describes one file or folder in a directory. Key is the part of the key that it stands
+// for, in subject form, if its name does not show that, as when it is too long.
 type fileMetadata struct {
 	Key string `json:"key,omitempty"`
 	TTL string `json:"ttl,omitempty"`
 }
 
-// WriteDir writes the value of each entry to its own file in dir, named by [FileName], and creates
-// dir if necessary. It leaves hidden files alone. If any other file would remain, it fails without
+// WriteDir writes the value of each entry to its own file in dir, at its [FilePath], and creates dir
+// if necessary. It leaves hidden files alone. If any other file would remain, it fails without
 // writing, because [ReadDir] would mistake that file for a key.
 func WriteDir(dir string, entries []Entry) error {
-	files, metadata := make(names, len(entries)), make(map[string]fileMetadata)
-	for _, e := range entries {
-		name := FileName(e.Key)
-		if err := files.add(name, e.Key); err != nil {
-			return err
+	all, metadata := make([]atomicfile.File, len(entries)), make(map[string]fileMetadata)
+	isFolder := make(map[string]bool, len(entries)) // for each path that is written
+	for i, e := range entries {
+		file, names := FilePath(e.Key, e.Form), keyParts(e.Key, e.Form)
+		all[i], isFolder[file] = atomicfile.File{Name: file, Data: e.Value, Mode: 0o600}, false
+		for folder := range Folders(file) {
+			isFolder[folder] = true
+			if path.Base(folder) != names[0] {
+				metadata[folder] = fileMetadata{Key: fanout.SubjectForm(names[0])}
+			}
+			names = names[1:]
 		}
 		var m fileMetadata
-		if _, err := KeyOfFile(name); err != nil {
-			m.Key = fanout.SubjectForm(e.Key)
+		if _, err := KeyOfFile(path.Base(file)); err != nil {
+			m.Key = fanout.SubjectForm(names[0])
 		}
 		if e.TTL != 0 {
 			m.TTL = e.TTL.String()
 		}
 		if m != (fileMetadata{}) {
-			metadata[name] = m
+			metadata[file] = m
 		}
 	}
 	if err := os.MkdirAll(dir, 0o777); err != nil {
 		return err
 	}
-	present, err := os.ReadDir(dir)
+	err := CheckPaths(dir, func(yield func(key, path string) bool) {
+		for i, e := range entries {
+			if !yield(e.Key, all[i].Name) {
+				return
+			}
+		}
+	})
 	if err != nil {
 		return err
 	}
-	for _, file := range present {
-		if name := file.Name(); !hidden(name) && files[name] == "" {
-			return fmt.Errorf("%s would remain among the exported keys; delete it, or pass another directory", filepath.Join(dir, name))
-		}
-	}
-	if err := files.checkCaseCollisions(dir); err != nil {
+	locked, err := atomicfile.Lock(dir)
+	if err != nil {
 		return err
 	}
-	all := make([]atomicfile.File, 0, len(entries)+1)
-	for _, e := range entries {
-		all = append(all, atomicfile.File{Name: FileName(e.Key), Data: e.Value, Mode: 0o600})
+	defer locked.Close()
+	if err := checkNothingRemains(locked, isFolder); err != nil {
+		return err
 	}
 	obsolete := []string{metadataFile}
 	if len(metadata) > 0 {
@@ -81,18 +91,22 @@ func WriteDir(dir string, entries []Entry) error {
 		}
 		all, obsolete = append(all, atomicfile.File{Name: metadataFile, Data: append(data, '\n'), Mode: 0o600}), nil
 	}
-	return atomicfile.Replace(context.Background(), dir, all, obsolete, atomicfile.RandomTemp)
+	return locked.Replace(context.Background(), all, obsolete...)
 }
 
-// CheckFileNames returns a [*SameNameError] if two keys would share a file in dir.
-func CheckFileNames(dir string, keys []string) error {
-	files := make(names, len(keys))
-	for _, key := range keys {
-		if err := files.add(FileName(key), key); err != nil {
+// checkNothingRemains returns an error if dir has a visible entry that an export would not replace.
+func checkNothingRemains(dir *atomicfile.Dir, isFolder map[string]bool) error {
+	return fs.WalkDir(dir.FS(), ".", func(name string, present fs.DirEntry, err error) error {
+		switch folder, written := isFolder[name]; {
+		case err != nil, name == ".":
 			return err
+		case hidden(present.Name()) && present.IsDir():
+			return fs.SkipDir
+		case !hidden(present.Name()) && (!written || folder != present.IsDir()):
+			return fmt.Errorf("%s would remain among the exported keys; delete it, or pass another directory", dir.Path(name))
 		}
-	}
-	return files.checkCaseCollisions(dir)
+		return nil
+	})
 }
 
 func hidden(name string) bool { return strings.HasPrefix(name, ".") }
@@ -127,61 +141,110 @@ var ignoresCase = func(dir string) (bool, error) {
 	return missing == nil, errors.Join(probe.Close(), os.Remove(probe.Name()))
 }
 
-// ReadDir returns an entry for each file in dir, ordered by file name. The value is the whole file.
-// Hidden files are skipped, and their names are returned.
+// ReadDir returns an entry for each file in dir. The value is the file's content,
+// and one in a subfolder is marked as a whole file. Hidden files are skipped, and their paths are
+// returned. It follows symbolic links.
 func ReadDir(dir string) (entries []Entry, skipped []string, err error) {
-	metadata, err := readMetadata(filepath.Join(dir, metadataFile))
-	if err != nil {
+	r := &dirReader{root: dir, files: make(map[string]string), remaining: MaxBytes}
+	if r.metadata, err = readMetadata(filepath.Join(dir, metadataFile)); err != nil {
 		return nil, nil, err
 	}
-	files, err := os.ReadDir(dir)
-	if err != nil {
-		return nil, nil, err
+	info, err := os.Stat(dir)
+	if err == nil {
+		err = r.addFolder("", nil, []fs.FileInfo{info})
 	}
-	keys, remaining := make(map[string]string, len(files)), int64(MaxBytes)
-	for _, file := range files {
-		name := file.Name()
-		if hidden(name) {
-			if name != metadataFile {
-				skipped = append(skipped, name)
+	return r.entries, r.skipped, err
+}
+
+type dirReader struct {
+	root      string
+	metadata  map[string]fileMetadata
+	entries   []Entry
+	skipped   []string
+	files     map[string]string // the file that gives each key
+	remaining int64             // how many bytes the unread files may have
+}
+
+// addFolder adds the files in a folder, whose path is relative to the root. names are the names in
+// keys of the folders that lead to it, and parents are those folders and the root.
+func (r *dirReader) addFolder(folder string, names []string, parents []fs.FileInfo) error {
+	children, err := os.ReadDir(filepath.Join(r.root, folder))
+	if err != nil {
+		return err
+	}
+	var subfolders []string
+	infos := make(map[string]fs.FileInfo)
+	for _, child := range children {
+		relative := path.Join(folder, child.Name())
+		if hidden(child.Name()) {
+			if relative != metadataFile {
+				r.skipped = append(r.skipped, relative)
 			}
 			continue
 		}
-		path := filepath.Join(dir, name)
-		info, err := os.Stat(path) // follows symbolic links
+		file := filepath.Join(r.root, relative)
+		info, err := os.Stat(file)
 		switch {
 		case err != nil:
-			return nil, nil, err
+			return err
+		case slices.ContainsFunc(parents, func(parent fs.FileInfo) bool { return os.SameFile(parent, info) }):
+			return fmt.Errorf("%s links to a directory that contains it; remove the link", file)
+		case info.IsDir():
+			subfolders, infos[child.Name()] = append(subfolders, child.Name()), info
+			continue
 		case !info.Mode().IsRegular():
-			return nil, nil, fmt.Errorf("%s is not a regular file; each key must be a file directly in the directory", path)
-		case info.Size() > remaining:
-			return nil, nil, fmt.Errorf("the files in %s total more than %d MiB; is it the right directory?", dir, MaxBytes>>20)
+			return fmt.Errorf("%s is not a regular file or a directory; remove it", file)
+		case info.Size() > r.remaining:
+			return fmt.Errorf("the files in %s total more than %d MiB; is it the right directory?", r.root, MaxBytes>>20)
 		}
-		remaining -= info.Size()
-		e, err := metadata[name].entry(name)
-		if err != nil {
-			return nil, nil, fmt.Errorf("%s: %w", path, err)
+		r.remaining -= info.Size()
+		if err := r.addFile(relative, names); err != nil {
+			return err
 		}
-		if other, twice := keys[e.Key]; twice {
-			return nil, nil, fmt.Errorf("%s and %s are the same key; delete one of them", filepath.Join(dir, other), path)
-		}
-		keys[e.Key] = name
-		if e.Value, err = os.ReadFile(path); err != nil {
-			return nil, nil, err
-		}
-		entries = append(entries, e)
 	}
-	return entries, skipped, nil
+	inKeys := KeyNames(nil, subfolders)
+	for _, name := range subfolders {
+		relative, inKey := path.Join(folder, name), inKeys[name]
+		if recorded := r.metadata[relative].Key; recorded != "" {
+			if inKey, err = fanout.ParseSubjectForm(recorded); err != nil {
+				return fmt.Errorf("%s: %w", filepath.Join(r.root, relative), err)
+			}
+		}
+		if err := r.addFolder(relative, append(slices.Clip(names), inKey), append(slices.Clip(parents), infos[name])); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
-func readMetadata(path string) (metadata map[string]fileMetadata, err error) {
-	data, err := textfile.Read(path)
+func (r *dirReader) addFile(relative string, folders []string) error {
+	file := filepath.Join(r.root, relative)
+	e, err := r.metadata[relative].entry(path.Base(relative))
+	if err == nil && len(folders) > 0 {
+		names := append(slices.Clip(folders), e.Key)
+		e.Key, e.Type = strings.Join(names, "."), form.String
+		e.SetPlace(form.WholeFile)
+		e.Spelling, err = SpellingOf(names)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", file, err)
+	}
+	if other, twice := r.files[e.Key]; twice {
+		return fmt.Errorf("%s and %s are the same key; delete one of them", other, file)
+	}
+	e.Value, err = os.ReadFile(file)
+	r.entries, r.files[e.Key] = append(r.entries, e), file
+	return err
+}
+
+func readMetadata(file string) (metadata map[string]fileMetadata, err error) {
+	data, err := textfile.Read(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err == nil {
 		if err = json.Unmarshal(data, &metadata); err != nil {
-			err = fmt.Errorf("%s: %w", path, jsonerr.Plain(err))
+			err = fmt.Errorf("%s: %w", file, jsonerr.Plain(err))
 		}
 	}
 	return metadata, err

@@ -2,6 +2,7 @@ package keyfile
 
 import (
 	"errors"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -57,8 +58,8 @@ func TestCaseInsensitiveFileSystem(t *testing.T) {
 	if files, err := os.ReadDir(dir); err != nil || len(files) > 0 {
 		t.Errorf("the failed export left %v, %v; want no files", files, err)
 	}
-	if err := CheckFileNames(dir, []string{"host", "Host"}); err == nil {
-		t.Error("CheckFileNames accepted names that differ only in case")
+	if err := CheckPaths(dir, maps.All(map[string]string{"host": "host", "Host": "Host"})); err == nil {
+		t.Error("CheckPaths accepted names that differ only in case")
 	}
 }
 
@@ -79,10 +80,10 @@ func TestReadDirSkipsOrRejectsNonKeys(t *testing.T) {
 	if _, _, err := ReadDir(dir); err == nil || !strings.Contains(err.Error(), "are the same key") {
 		t.Errorf("ReadDir with two files for one key = %v, want an error that they are the same key", err)
 	}
-	if err := errors.Join(os.Remove(filepath.Join(dir, "100%25")), os.Mkdir(filepath.Join(dir, "sub"), 0o700)); err != nil {
+	if err := errors.Join(os.Remove(filepath.Join(dir, "100%25")), os.Symlink(".", filepath.Join(dir, "sub"))); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := ReadDir(dir); err == nil || !strings.Contains(err.Error(), "is not a regular file") {
-		t.Errorf("ReadDir with a subdirectory = %v, want an error that it is not a regular file", err)
+	if _, _, err := ReadDir(dir); err == nil || !strings.Contains(err.Error(), "links to a directory that contains it") {
+		t.Errorf("ReadDir with a link to itself = %v, want an error that says so", err)
 	}
 }

@@ -105,8 +105,10 @@ func (p *Pending) finish(err error) error {
 	return pathError("write", p.path, err)
 }
 
-func (p *Pending) rename() error {
-	err := os.Rename(p.Name(), p.path)
+func (p *Pending) rename() error { return p.finishRename(os.Rename(p.Name(), p.path)) }
+
+// finishRename records and explains the outcome of renaming the temporary file.
+func (p *Pending) finishRename(err error) error {
 	if errors.Is(err, syscall.EBUSY) {
 		err = errors.New("the file is a mount point; mount its directory instead")
 	}

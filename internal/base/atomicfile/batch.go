@@ -3,7 +3,6 @@ package atomicfile
 import (
 	"cmp"
 	"context"
-	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -35,15 +34,23 @@ func (o *Owner) matches(info fs.FileInfo) bool {
 // parallelWrites is the number of files written concurrently, because each waits for its own fsync.
 const parallelWrites = 16
 
-// Replace replaces files in dir, and removes the files named in gone. Nothing changes until all new
-// content is on disk, so a full disk leaves every file as it was. temp returns the temporary path
-// for a destination, as [RandomTemp] does.
-func Replace(ctx context.Context, dir string, files []File, gone []string, temp func(path string) string) error {
-	return replace(ctx, dir, files, gone, temp, nil)
+// Replace replaces files in dir. Nothing changes until all new content is on disk, so a full disk
+// leaves every file as it was. temp returns the temporary path for a destination, as [RandomTemp]
+// does.
+func Replace(ctx context.Context, dir string, files []File, temp func(path string) string) error {
+	return replace(ctx, dir, files, temp, nil, func(pending []*Pending) error {
+		for _, p := range pending {
+			if err := p.rename(); err != nil {
+				return err
+			}
+		}
+		return syncDir(dir)
+	})
 }
 
-// replace runs first, which may be nil, while it writes the new content.
-func replace(ctx context.Context, dir string, files []File, gone []string, temp func(path string) string, first func() error) error {
+// replace writes the new content, and runs first, which may be nil, at the same time. If both
+// succeed, it calls commit with the temporary file of each of files.
+func replace(ctx context.Context, dir string, files []File, temp func(path string) string, first func() error, commit func([]*Pending) error) error {
 	pending := make([]*Pending, len(files))
 	defer func() {
 		for _, p := range pending {
@@ -60,17 +67,7 @@ func replace(ctx context.Context, dir string, files []File, gone []string, temp 
 	if err = cmp.Or(firstErr, err); err != nil {
 		return err
 	}
-	for _, name := range gone {
-		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return pathError("cannot delete", filepath.Join(dir, name), err)
-		}
-	}
-	for _, p := range pending {
-		if err := p.rename(); err != nil {
-			return err
-		}
-	}
-	return syncDir(dir)
+	return commit(pending)
 }
 
 // stageAll fills pending with the temporary files, and returns once they are on disk.

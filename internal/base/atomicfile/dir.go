@@ -9,7 +9,9 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -115,7 +117,10 @@ func (d *Dir) Access(name string) (f File, err error) {
 	return f, err
 }
 
-// Replace is like the function [Replace], with temporary files that [Dir.Sweep] recognizes.
+// Replace is like the function [Replace], with temporary files that [Dir.Sweep] recognizes. Names may
+// be paths with slashes, whose missing folders it creates like [Dir.MakeSubdir].
+//
+// It first removes the files in gone, and the folders in it that are then empty.
 func (d *Dir) Replace(ctx context.Context, files []File, gone ...string) error {
 	return d.ReplaceAfter(ctx, nil, files, gone...)
 }
@@ -123,7 +128,61 @@ func (d *Dir) Replace(ctx context.Context, files []File, gone ...string) error {
 // ReplaceAfter is like [Dir.Replace], but changes nothing until first has succeeded. It calls first
 // concurrently with writing the new content, so that both wait for the disk at the same time.
 func (d *Dir) ReplaceAfter(ctx context.Context, first func() error, files []File, gone ...string) error {
-	return replace(ctx, d.Name(), files, gone, func(string) string { return d.Path(tempName()) }, first)
+	return replace(ctx, d.Name(), files, func(string) string { return d.Path(tempName()) }, first, func(pending []*Pending) error {
+		changed := map[string]bool{".": true}                                      // the folders to sync
+		for _, name := range slices.Backward(slices.Sorted(slices.Values(gone))) { // a folder after its contents
+			if !d.IsFolder(path.Dir(name)) {
+				continue
+			}
+			if err := d.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) && !d.IsFolder(name) {
+				return pathError("cannot delete", d.Path(name), err)
+			}
+			changed[path.Dir(name)] = true
+		}
+		for i, p := range pending {
+			if err := d.makeFolders(path.Dir(files[i].Name), changed); err != nil {
+				return err
+			}
+			if err := p.finishRename(d.Rename(filepath.Base(p.Name()), files[i].Name)); err != nil {
+				return err
+			}
+			changed[path.Dir(files[i].Name)] = true
+		}
+		for folder := range changed {
+			if !d.IsFolder(folder) {
+				continue
+			}
+			if err := syncDir(d.Path(folder)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// IsFolder reports whether a path with slashes leads to a directory without following a link.
+func (d *Dir) IsFolder(name string) bool {
+	if name == "." {
+		return true
+	}
+	info, err := d.Lstat(name)
+	return err == nil && info.IsDir() && d.IsFolder(path.Dir(name))
+}
+
+// makeFolders creates a folder and those above it, and adds their parents to changed.
+func (d *Dir) makeFolders(name string, changed map[string]bool) error {
+	if d.IsFolder(name) {
+		return nil
+	}
+	if err := d.makeFolders(path.Dir(name), changed); err != nil {
+		return err
+	}
+	changed[path.Dir(name)] = true
+	created, err := d.makeSubdir(name)
+	if err == nil && !created && !d.IsFolder(name) {
+		return pathError("write in", d.Path(name), errors.New("it is not a directory; move it away"))
+	}
+	return err
 }
 
 // ReplaceNested replaces a file in a subdirectory, which it creates if necessary.

@@ -52,7 +52,7 @@ func TestManyFilesAreSyncedBeforeAnyRename(t *testing.T) {
 			together = true
 			return errors.Join(err, c.failure)
 		}
-		err = Replace(t.Context(), dir, files, nil, RandomTemp)
+		err = Replace(t.Context(), dir, files, RandomTemp)
 		left, _ := os.ReadDir(dir)
 		switch {
 		case !errors.Is(err, c.failure), err != nil && len(left) > 0:
@@ -73,7 +73,7 @@ func TestOnlyOwnWriteErrorsCount(t *testing.T) {
 		files = append(files, File{Name: fmt.Sprint(i, ".conf"), Data: []byte("new"), Mode: 0o600})
 	}
 	dir := t.TempDir()
-	must(t, Replace(t.Context(), dir, files, nil, RandomTemp))
+	must(t, Replace(t.Context(), dir, files, RandomTemp))
 	if left, _ := os.ReadDir(dir); len(left) != minShared || content(filepath.Join(dir, "0.conf")) != "new" {
 		t.Errorf("the directory has %d files, want %d", len(left), minShared)
 	}

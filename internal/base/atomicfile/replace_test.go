@@ -28,7 +28,7 @@ func content(path string) string {
 var writers = map[string]func(t *testing.T, path, text string) error{
 	"WriteFile": func(_ *testing.T, path, text string) error { return WriteFile(path, []byte(text), 0o600) },
 	"Replace": func(t *testing.T, path, text string) error {
-		return Replace(t.Context(), filepath.Dir(path), []File{{Name: filepath.Base(path), Data: []byte(text), Mode: 0o600}}, nil, RandomTemp)
+		return Replace(t.Context(), filepath.Dir(path), []File{{Name: filepath.Base(path), Data: []byte(text), Mode: 0o600}}, RandomTemp)
 	},
 }
 
@@ -123,7 +123,7 @@ func TestFailedBatchChangesNothing(t *testing.T) {
 	dir := t.TempDir()
 	a, b := filepath.Join(dir, "a"), filepath.Join(dir, "b")
 	must(t, os.WriteFile(a, []byte("old"), 0o600), os.WriteFile(b, []byte("old"), 0o600))
-	err := Replace(t.Context(), dir, []File{{Name: "a", Data: []byte("new"), Mode: 0o600}, {Name: "missing/c", Mode: 0o600}}, []string{"b"}, RandomTemp)
+	err := Replace(t.Context(), dir, []File{{Name: "a", Data: []byte("new"), Mode: 0o600}, {Name: "missing/c", Mode: 0o600}}, RandomTemp)
 	if files, _ := os.ReadDir(dir); err == nil || len(files) != 2 || content(a) != "old" || content(b) != "old" {
 		t.Errorf("got %v; the directory contains %v, with %q and %q", err, files, content(a), content(b))
 	}

@@ -133,7 +133,7 @@ func certPEM(name string, der []byte) atomicfile.File {
 // replace writes all files before it renames the first, because an old certificate does not match a
 // new key.
 func replace(dir string, files ...atomicfile.File) error {
-	return atomicfile.Replace(context.Background(), dir, files, nil, func(path string) string { return path + ".new" })
+	return atomicfile.Replace(context.Background(), dir, files, func(path string) string { return path + ".new" })
 }
 
 // ReadNode returns the certificate and key in the directory of a node.
