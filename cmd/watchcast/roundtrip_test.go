@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -26,7 +27,8 @@ import (
 
 // sample is a random document, whose keys are under prefix.
 type sample struct {
-	documenttest.Library
+	Format string
+	Equal  func(a, b []byte) bool // also in their order
 	prefix string
 	data   []byte
 }
@@ -41,15 +43,17 @@ func samples(t *testing.T, perFormat int) (all []sample) {
 				t.Fatalf("seed %d: %v in\n%s", seed, err, data)
 			}
 			if ok && len(file.Entries) >= 5 {
-				all = append(all, sample{library, fmt.Sprintf("docs.%s%d", library.Format, seed), data})
+				all = append(all, sample{library.Format, library.EqualInOrder, fmt.Sprintf("docs.%s%d", library.Format, seed), data})
 			}
 		}
 	}
-	return all
+	return append(all,
+		sample{"env", bytes.Equal, "docs.env", []byte("PORT=80\nHOST=a\nZONE=b\nDEBUG=1\n")},
+		sample{"properties", bytes.Equal, "docs.properties", []byte("web.port=80\ndb.host=a\nweb.host=b\napp=1\n")})
 }
 
-// TestImportedDocumentsComeBack: a random document is equal to what every reader writes, wherever
-// its keys have been in between.
+// TestImportedDocumentsComeBack: a random document is equal to what every reader writes, in the same
+// order, wherever its keys have been in between.
 func TestImportedDocumentsComeBack(t *testing.T) {
 	dir, all := t.TempDir(), samples(t, 8)
 	start := func() *node.Node {

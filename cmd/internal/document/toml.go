@@ -22,7 +22,7 @@ import (
 // can be counted.
 const MaxTOMLBytes = 4 << 20
 
-// ParseTOML parses TOML. Unlike the other parsers it sorts names and normalizes numbers.
+// ParseTOML parses TOML. Unlike the other parsers it normalizes numbers.
 //
 // WORKAROUND(go-toml): use toml.Unmarshal once it finds repeated names in linear time. Until then
 // the library parses the expressions and scalars, and [tomlReader] puts them into tables.
@@ -197,7 +197,6 @@ func (r *tomlReader) node(item *tomlItem) (n Node, err error) {
 		n.Kind, n.Children = List, make([]Node, len(item.children))
 	case unstable.Table, unstable.InlineTable, impliedTable, dottedTable:
 		n.Kind, n.Children = Map, make([]Node, len(item.children))
-		slices.SortFunc(item.children, func(a, b *tomlItem) int { return cmp.Compare(a.name, b.name) })
 	default:
 		r.at = item.at
 		n.Kind, n.Text, err = tomlNumberOrTime(item.text)

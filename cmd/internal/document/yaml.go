@@ -178,17 +178,21 @@ func slashCommentError(y *yaml.Node) error {
 	return Errorf(y.Line, "// and /* do not start a comment in YAML; use #, or put the text in quotes")
 }
 
-// members returns the members of a mapping. Those merged by << come last, unless the mapping
-// overrides them.
+// members returns the members of a mapping. Those merged by << stand where it does, and a member
+// that overrides one takes its place.
 func (r *yamlReader) members(y *yaml.Node, flow bool) ([]Node, error) {
 	list := memberList{members: make([]Node, 0, len(y.Content)/2)}
 	var merged []Node
+	mergeAt := 0 // how many members precede the <<
 	for pair := range slices.Chunk(y.Content, 2) {
 		value, err := r.node(pair[1], flow)
 		if err != nil {
 			return nil, err
 		}
 		if pair[0].ShortTag() == "!!merge" {
+			if merged == nil {
+				mergeAt = len(list.members)
+			}
 			sources := []Node{value}
 			if value.Kind == List {
 				sources = value.Children
@@ -208,10 +212,19 @@ func (r *yamlReader) members(y *yaml.Node, flow bool) ([]Node, error) {
 			return nil, err
 		}
 	}
-	for _, m := range merged {
-		_ = list.add(m, m.Line) // the error means that it is overridden
+	if merged == nil {
+		return list.members, nil
 	}
-	return list.members, nil
+	var all memberList
+	for _, m := range slices.Concat(list.members[:mergeAt], merged, list.members[mergeAt:]) {
+		if own, overrides := list.first[m.Name]; overrides {
+			m = list.members[own.index]
+		}
+		if _, placed := all.first[m.Name]; !placed {
+			_ = all.add(m, m.Line) // fails only for a repeated name
+		}
+	}
+	return all.members, nil
 }
 
 func (r *yamlReader) name(y *yaml.Node, flow bool) (name string, bare bool, err error) {

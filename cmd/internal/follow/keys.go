@@ -51,7 +51,9 @@ func Short(scope mirror.Scope, key string) string {
 func Entries(scope mirror.Scope, s *fanout.State) []keyfile.Entry {
 	all := make([]keyfile.Entry, 0, s.Len())
 	for e := range s.All() {
-		all = append(all, keyfile.Entry{Key: Short(scope, e.Key), Value: e.Value, Form: e.Form, Layer: hooks.Layer(e), Stored: s.StoredKey(e.Key)})
+		all = append(all, keyfile.Entry{
+			Key: Short(scope, e.Key), Value: e.Value, Form: e.Form, Layer: hooks.Layer(e), FirstLayer: hooks.FirstLayer(e), Stored: s.StoredKey(e.Key),
+		})
 	}
 	return all
 }

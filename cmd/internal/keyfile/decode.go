@@ -14,6 +14,8 @@ import (
 // File is a decoded file.
 type File struct {
 	Entries []Entry
+	// Ordered is set if the order of Entries is the author's, and so should be kept.
+	Ordered bool
 	// Foreign is set for an export of Consul or etcd, whose keys are complete. It is also set if
 	// such an export is rejected.
 	Foreign bool
@@ -51,6 +53,7 @@ func (c Codec) Decode(data []byte) (File, error) {
 	if err != nil {
 		return File{Foreign: d.Foreign}, err
 	}
+	d.Ordered = !d.Foreign
 	return d.File, nil
 }
 

@@ -23,9 +23,11 @@ type Entry struct {
 	// In a decoded entry, the form is that of a write: what the file does not specify is zero.
 	form.Form
 
-	Line   int32  // where a decoded entry is in its file
-	Layer  int    // of an entry to encode; a higher one overrides a lower one
-	Stored string // the whole key of an entry to encode, for messages; Key if empty
+	Line  int32 // where a decoded entry is in its file
+	Layer int   // of an entry to encode; a higher one overrides a lower one
+	// FirstLayer is the layer to which the rank of an entry to encode refers.
+	FirstLayer int
+	Stored     string // the whole key of an entry to encode, for messages; Key if empty
 }
 
 func (e Entry) storedKey() string { return cmp.Or(e.Stored, e.Key) }
@@ -123,9 +125,11 @@ func (c Codec) Rule() typed.Rule {
 	return typed.Plain
 }
 
-// Encode returns a file that contains the entries, whose keys must differ, in their order. If two
-// keys of one layer have the same name in the file, the error is a [*SameNameError].
+// Encode returns a file that contains the entries, whose keys must differ. Those with a rank come
+// first, and the others follow in their order. If two keys of one layer have the same name in the
+// file, the error is a [*SameNameError].
 func (c Codec) Encode(entries []Entry) ([]byte, error) {
+	entries = inFileOrder(entries)
 	if c.Format == Env || c.Format == Properties {
 		return c.encodeLines(entries)
 	}

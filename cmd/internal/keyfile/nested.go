@@ -41,6 +41,7 @@ func (c Codec) nested(entries []Entry) (document.Node, error) {
 // escaped, so [keyOf] will not unescape theirs either.
 func (n nester) members(members []typed.Member, literal bool) ([]document.Node, error) {
 	nodes := make([]document.Node, 0, len(members))
+	ordered := 0 // the nodes up to the last that has a rank and is not a table
 	for _, m := range members {
 		name, literalBelow := m.Name, literal
 		if !utf8.ValidString(name) || strings.Contains(name, "%") && !literal && !n.Typed && !n.hasSpelling(m) {
@@ -55,6 +56,9 @@ func (n nester) members(members []typed.Member, literal bool) ([]document.Node, 
 			}
 			if node.Name = name; ok {
 				nodes = append(nodes, node)
+				if n.entries[m.Index].Place().IsRank() && !isTOMLTable(node) {
+					ordered = len(nodes)
+				}
 			}
 			continue
 		}
@@ -67,6 +71,9 @@ func (n nester) members(members []typed.Member, literal bool) ([]document.Node, 
 			return nil, err
 		}
 		nodes = append(nodes, branch...)
+	}
+	if n.Format == TOML {
+		moveTablesLast(nodes[ordered:])
 	}
 	return nodes, nil
 }

@@ -1,9 +1,12 @@
 package keyfile
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -13,42 +16,117 @@ import (
 )
 
 func encodeTOML(root document.Node) ([]byte, error) {
-	value, err := tomlValue(root)
-	if err != nil {
-		return nil, err
-	}
-	data, err := toml.Marshal(value)
-	if err == nil && len(data) > document.MaxTOMLBytes {
+	var w tomlWriter
+	w.table("", root)
+	if w.err == nil && len(w.data) > document.MaxTOMLBytes {
 		return nil, fmt.Errorf("a TOML file is limited to %d MiB; use .json or .yaml", document.MaxTOMLBytes>>20)
 	}
-	return data, err
+	return w.data, w.err
 }
 
 // checkTOML returns an error that names the key of e if TOML cannot express its node.
 func checkTOML(e Entry, n document.Node) error {
-	if _, err := tomlValue(n); err != nil {
+	for _, child := range n.Children {
+		if err := checkTOML(e, child); err != nil {
+			return err
+		}
+	}
+	if _, err := tomlScalar(n); err != nil {
 		return fmt.Errorf("%s: %w", e.describe(), err)
 	}
 	return nil
 }
 
-// tomlValue converts n for the library.
-func tomlValue(n document.Node) (value any, err error) {
-	switch n.Kind {
-	case document.Map:
-		table := make(map[string]any, len(n.Children))
-		for _, m := range n.Children {
-			if table[m.Name], err = tomlValue(m); err != nil {
-				return nil, err
+// isTOMLTable reports whether n can be written under headers: it is a map, or a list of maps.
+func isTOMLTable(n document.Node) bool {
+	isOther := func(item document.Node) bool { return item.Kind != document.Map }
+	return n.Kind == document.Map || n.Kind == document.List && len(n.Children) > 0 && !slices.ContainsFunc(n.Children, isOther)
+}
+
+// tomlWriter writes maps in their order, which the library would sort. It leaves only the spelling
+// of names and scalars to the library.
+type tomlWriter struct {
+	data        []byte
+	afterHeader bool
+	err         error // the first
+}
+
+// table writes the members of a map. path is its name in headers, with a final dot. Everything after
+// a header belongs to it, so a map that precedes another kind of value gets dotted names instead.
+func (w *tomlWriter) table(path string, n document.Node) {
+	assigned := len(n.Children)
+	for assigned > 0 && isTOMLTable(n.Children[assigned-1]) {
+		assigned--
+	}
+	w.assign("", n.Children[:assigned])
+	for _, m := range n.Children[assigned:] {
+		name := path + w.name(m.Name)
+		header, tables := "["+name+"]\n", []document.Node{m}
+		if m.Kind == document.List {
+			header, tables = "[["+name+"]]\n", m.Children
+		}
+		for _, table := range tables {
+			if len(w.data) > 0 && !w.afterHeader {
+				w.data = append(w.data, '\n')
 			}
+			w.data, w.afterHeader = append(w.data, header...), true
+			w.table(name+".", table)
 		}
-		return table, nil
-	case document.List:
-		list := make([]any, len(n.Children))
-		for i := 0; i < len(list) && err == nil; i++ {
-			list[i], err = tomlValue(n.Children[i])
+	}
+}
+
+func (w *tomlWriter) assign(prefix string, members []document.Node) {
+	for _, m := range members {
+		name := prefix + w.name(m.Name)
+		if isBranch(m) {
+			w.assign(name+".", m.Children)
+			continue
 		}
-		return list, err
+		w.data = append(w.data, name+" = "...)
+		w.value(m)
+		w.data, w.afterHeader = append(w.data, '\n'), false
+	}
+}
+
+// value writes n on one line.
+func (w *tomlWriter) value(n document.Node) {
+	if n.Kind < document.Map {
+		scalar, err := tomlScalar(n)
+		w.err = cmp.Or(w.err, err)
+		w.data = append(w.data, w.spell(scalar)...)
+		return
+	}
+	w.data = append(w.data, bracketsOf(n)[0])
+	for i, child := range n.Children {
+		if i > 0 {
+			w.data = append(w.data, ", "...)
+		}
+		if n.Kind == document.Map {
+			w.data = append(w.data, w.name(child.Name)+" = "...)
+		}
+		w.value(child)
+	}
+	w.data = append(w.data, bracketsOf(n)[1])
+}
+
+var bareTOMLName = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
+
+func (w *tomlWriter) name(name string) string {
+	if bareTOMLName.MatchString(name) {
+		return name
+	}
+	return w.spell(name)
+}
+
+func (w *tomlWriter) spell(scalar any) string {
+	line, err := toml.Marshal(struct{ V any }{scalar})
+	w.err = cmp.Or(w.err, err)
+	return strings.TrimSuffix(strings.TrimPrefix(string(line), "V = "), "\n")
+}
+
+// tomlScalar converts a scalar for the library.
+func tomlScalar(n document.Node) (value any, err error) {
+	switch n.Kind {
 	case document.Null:
 		return nil, errors.New("the value is or contains null, which TOML does not have; change it, or use .json or .yaml")
 	case document.Bool:

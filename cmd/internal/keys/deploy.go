@@ -121,7 +121,7 @@ func (d *deployment) read(ctx context.Context) (err error) {
 	if err != nil {
 		return connect.UsageErrorf("%w", err)
 	}
-	d.wanted = d.tree.entries
+	d.wanted, d.parsed = d.tree.entries, d.tree.keysInOrder()
 	for _, glob := range d.tree.unmatched {
 		d.reporter.Printf("--raw %s matches no file; pass a base name, or a path inside %s", cli.ShellQuote(glob), f.From)
 	}
@@ -136,7 +136,7 @@ func (d *deployment) dryRun(ctx context.Context) (code int, _ error) {
 	}
 	err = connect.PrintError(d.printPlan(plan, d.stdout))
 	err = cmp.Or(err, d.checkLargestValue(plan), d.checkDryRun(ctx, plan), d.checkRollbackFits(plan))
-	if err == nil && d.flags.ExitCode && len(plan.Changes) > 0 {
+	if err == nil && d.flags.ExitCode && plan.differs() {
 		code = cli.Differs
 	}
 	return code, err

@@ -120,3 +120,14 @@ func TestDeployRejectsABadTreeWhole(t *testing.T) {
 	}
 	wantValues(t, n, "app.k=v ")
 }
+
+func TestTreeNamesEveryBadFileAndSkippedEnvFiles(t *testing.T) {
+	t.Parallel()
+	_, err := readTree(t.Context(), writeTree(t, "a.json", "{", "ok.yaml", "a: 1", "ok.b.yaml", "a: 1", "ok-b.yaml", "b: 1", "sub/z.toml", "="), "app", nil)
+	terminal{T: t}.want(fmt.Sprint(err), `^.*a.json: .*\n.*ok-b.yaml and .*ok.b.yaml would both hold the keys under app.ok-b;.*\n.*z.toml: .*$`)
+	dir := writeTree(t, "a.yaml", "a: 1", "b.json", "", "web/.env", "A=1", ".env.local", "A=1", ".envrc", "")
+	files, err := readTree(t.Context(), dir, "app", nil)
+	if want := []string{filepath.Join(dir, ".env.local"), filepath.Join(dir, "web", ".env")}; err != nil || !slices.Equal(files.skippedEnv, want) {
+		t.Fatalf("got %+v, %v; want it to skip %q", files, err, want)
+	}
+}

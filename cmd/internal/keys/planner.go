@@ -19,6 +19,7 @@ type planner struct {
 	*request
 	root   string // the prefix of all entries; may be empty unless deletes is set
 	wanted map[string]keyfile.Entry
+	parsed [][]string // the wanted keys of each file whose order is kept, in that order
 
 	deletes bool    // the other keys under root
 	missing bool    // only create keys
@@ -85,6 +86,9 @@ func (p *planner) planReporting(ctx context.Context, reporter *connect.Reporter)
 		if err := p.review(ctx, d); err != nil {
 			return nil, err
 		}
+	}
+	if err := p.addPlaces(ctx, d, reporter); err != nil {
+		return nil, err
 	}
 	d.ReportSkipped(reporter.Printf)
 	if p.ifRev != nil {

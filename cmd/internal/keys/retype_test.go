@@ -126,5 +126,5 @@ func TestImportIntoAStoreWithoutForms(t *testing.T) {
 	}
 	clitest.Delete(t, n, "app.code")
 	importJSON(t, n, cli.OK, `{"zip": "8080"}`)
-	term.want(term.run(cli.OK, "export", "app.>", "--format=yaml"), `^port: 80\nzip: "8080"\n$`)
+	term.want(term.run(cli.OK, "export", "app.>", "--format=yaml"), `^zip: "8080"\nport: 80\n$`)
 }

@@ -18,10 +18,15 @@ type Library struct {
 	Format    string
 	marshal   func(any) ([]byte, error)
 	unmarshal func([]byte, any) error
+	names     func([]byte) []string // in their order
 }
 
 // Libraries has one library for each nested format.
-var Libraries = []Library{{"json", json.Marshal, json.Unmarshal}, {"yaml", yaml.Marshal, yaml.Unmarshal}, {"toml", toml.Marshal, toml.Unmarshal}}
+var Libraries = []Library{
+	{"json", json.Marshal, json.Unmarshal, jsonNames},
+	{"yaml", yaml.Marshal, yaml.Unmarshal, yamlNames},
+	{"toml", toml.Marshal, toml.Unmarshal, tomlNames},
+}
 
 // Random returns the document for a seed, or false if the library cannot read what it has written.
 func (l Library) Random(seed uint64) ([]byte, bool) {
@@ -63,8 +68,8 @@ func (g generator) text() (s string) {
 	return s
 }
 
-func (g generator) object(depth int) map[string]any {
-	m := map[string]any{}
+func (g generator) object(depth int) unsorted {
+	m := unsorted{}
 	for range g.IntN(5) {
 		m[g.text()] = g.value(depth - 1)
 	}

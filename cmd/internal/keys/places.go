@@ -1,0 +1,161 @@
+package keys
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"sort"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/kv/authorname"
+	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/nats"
+)
+
+// placement gives the keys of one file their places. It applies whole or not at all.
+type placement struct {
+	places map[string]form.Place // only those that change
+	first  string                // of these keys
+	size   int                   // bytes in the keys and values that are written only for their places
+}
+
+// addPlaces adds ranks and the marks of whole files to a finished plan, and rewrites stored keys that
+// differ only in those. It takes only the room that the revision and its rollback have left, so
+// places never cause a rejection. A cluster that cannot store them gets none.
+func (p *planner) addPlaces(ctx context.Context, d *Differences, reporter *connect.Reporter) error {
+	puts := make(map[string]int, len(d.Changes))
+	for i, c := range d.Changes {
+		if !c.Delete {
+			puts[c.Key] = i
+		}
+	}
+	marks, optional := p.placements(d, puts)
+	if len(marks)+len(optional) == 0 || p.withoutForms {
+		return nil
+	}
+	if stores, err := nats.Internal(private.Key{}).StoresLayouts(ctx, p.session.Client, d.pattern); err != nil || !stores {
+		return err
+	}
+	for _, key := range marks {
+		d.Changes[puts[key]].SetPlace(form.WholeFile)
+	}
+	slices.SortFunc(optional, func(a, b placement) int { return cmp.Or(cmp.Compare(a.size, b.size), cmp.Compare(a.first, b.first)) })
+	changes := p.withPlaces(d, puts, optional)
+	if !p.inParts && !p.hasRoom(d.Changes, changes) {
+		n := sort.Search(len(optional), func(i int) bool { return !p.hasRoom(d.Changes, p.withPlaces(d, puts, optional[:i+1])) })
+		changes = p.withPlaces(d, puts, optional[:n])
+		reporter.Printf("the revision has no room for the order or folder of %s, such as that of %s; "+
+			"the next run stores more, unless a single file needs import --in-parts", count(len(optional)-n, "file"), someKeys([]string{optional[n].first}))
+	}
+	rewritten := make(map[string]bool)
+	for _, c := range changes[len(d.Changes):] {
+		rewritten[c.Key] = true
+	}
+	d.checks = slices.DeleteFunc(d.checks, func(check nats.Operation) bool { return rewritten[check.Key] })
+	d.Changes, d.Unchanged = changes, d.Unchanged-len(rewritten)
+	d.sort()
+	return nil
+}
+
+// placements returns the whole files that are written anyway but lack their mark, and the placement
+// of each other file that needs one. puts maps keys to their positions in d.Changes.
+func (p *planner) placements(d *Differences, puts map[string]int) (marks []string, optional []placement) {
+	add := func(keys []string, places []form.Place) {
+		next := placement{places: make(map[string]form.Place)}
+		for i, key := range keys {
+			if d.stored[key].Place() == places[i] {
+				continue
+			}
+			next.places[key], next.first = places[i], cmp.Or(next.first, key)
+			if _, written := puts[key]; !written {
+				next.size += len(key) + len(p.wanted[key].Value)
+			}
+		}
+		if len(next.places) > 0 && (!p.missing || next.size == 0) {
+			optional = append(optional, next)
+		}
+	}
+	isAbsent := func(key string) bool { // as the key of a lock is, or one that --missing omits
+		_, written := puts[key]
+		return !written && d.stored[key].Revision == 0
+	}
+	for key, e := range p.wanted {
+		_, written := puts[key]
+		switch {
+		case e.Place() != form.WholeFile, isAbsent(key), d.stored[key].Place() == form.WholeFile:
+		case written:
+			marks = append(marks, key)
+		default:
+			add([]string{key}, []form.Place{form.WholeFile})
+		}
+	}
+	// The ranks of all files form one sequence, because several files can continue one map.
+	files := make([][]string, len(p.parsed))
+	var stored []storedRank
+	for i, keys := range p.parsed {
+		files[i] = slices.DeleteFunc(slices.Clone(keys), isAbsent)
+		for _, key := range files[i] {
+			stored = append(stored, storedRank{d.stored[key].Place(), d.stored[key].Revision})
+		}
+	}
+	if len(stored) <= maxRanked {
+		ranks := assignRanks(stored)
+		for _, keys := range files {
+			add(keys, ranks)
+			ranks = ranks[len(keys):]
+		}
+	}
+	return marks, optional
+}
+
+// withPlaces returns a copy of d.Changes with the placements, followed by the changes that they add.
+func (p *planner) withPlaces(d *Differences, puts map[string]int, placements []placement) []Difference {
+	with := Differences{Changes: slices.Clone(d.Changes)}
+	for _, file := range placements {
+		for key, place := range file.places {
+			i, written := puts[key]
+			if !written {
+				i = len(with.Changes)
+				with.Change(d.stored[key], putOf(p.wanted[key], d.stored[key]))
+			}
+			with.Changes[i].SetPlace(place)
+		}
+	}
+	return with.Changes
+}
+
+// hasRoom reports whether the changes with places fit in one revision, also with --if-rev, and
+// whether their rollback does if that of the changes without them does.
+func (p *planner) hasRoom(without, with []Difference) bool {
+	const reserve = 1200 // for the guard, and a message
+	valueBytes := func(changes []Difference) (n int) {
+		for _, c := range changes {
+			n += len(c.Value)
+		}
+		return n
+	}
+	if len(with) > nats.MaxLargeOperations || valueBytes(with) > max(valueBytes(without), usualValueLimit) {
+		return false
+	}
+	operations := make([]nats.Operation, len(with))
+	for i, c := range with {
+		operations[i] = c.Operation
+		operations[i].IfRevision = new(c.oldRevision)
+	}
+	rollbackFits := func(changes []Difference) bool {
+		return payloadSize(rollbackOperations(undoSteps(changes, math.MaxInt64))) <= p.maxPayload()-authorname.MaxMessageBytes
+	}
+	return payloadSize(operations) <= p.maxPayload()-reserve && (rollbackFits(with) || !rollbackFits(without))
+}
+
+// differs reports whether the stored keys differ from the file in more than lacking ranks.
+func (d *Differences) differs() bool {
+	return slices.ContainsFunc(d.Changes, func(c Difference) bool {
+		unranked := c.newForm()
+		unranked.SetPlace(0)
+		return !c.Exists || !c.Place().IsRank() || c.OldForm != unranked || c.TTL != 0 || c.OldTTL != 0 || !bytes.Equal(c.Old, c.Value)
+	})
+}

@@ -1,0 +1,125 @@
+package keys
+
+import (
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+)
+
+func (t terminal) wantExport(format, want string) {
+	t.Helper()
+	t.want(t.run(cli.OK, "export", "app.>", "--format", format), "^"+regexp.QuoteMeta(want)+"$")
+}
+
+func TestInsertingOrMovingAnEntryWritesOneKey(t *testing.T) {
+	t.Parallel()
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	var lines []string
+	for i := range 4000 {
+		lines = append(lines, fmt.Sprintf("k%d: v\n", 4000-i))
+	}
+	write := func(want string) {
+		t.Helper()
+		term.want(importApp(term, "a.yaml", strings.Join(lines, "")), want)
+		if term.run(cli.OK, "export", "app.>", "--format=yaml") != strings.Join(lines, "") {
+			t.Fatal("the export differs from the file")
+		}
+	}
+	write("4000 keys written")
+	lines = slices.Insert(lines, 2000, "new: v\n")
+	write("1 key written, 0 deleted, 4000 unchanged")
+	lines = append(lines[1:], lines[0])
+	write("1 key written, 0 deleted, 4000 unchanged")
+}
+
+func TestOrderSurvivesEditsAndIsUndone(t *testing.T) {
+	t.Parallel()
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	importApp(term, "a.yaml", "routes: {users: 1, orders: 2, any: 3}\ndebug: true\n")
+	term.run(cli.OK, "put", "app.routes.users", "4")
+	term.run(cli.OK, "put", "app.routes.b", "5")
+	term.run(cli.OK, "put", "app.routes.a", "6")
+	const edited = "routes:\n  users: 4\n  orders: 2\n  any: 3\n  a: 6\n  b: 5\ndebug: true\n"
+	term.wantExport("yaml", edited)
+	term.wantExport("toml", "routes.users = 4\nroutes.orders = 2\nroutes.any = 3\nroutes.a = 6\nroutes.b = 5\ndebug = true\n")
+
+	moved := clitest.TempFile(t, "a.yaml", "routes: {orders: 2, users: 4, any: 3}\ndebug: true\n")
+	term.want(term.run(cli.Differs, "import", moved, "--prefix=app", "--dry-run", "--exit-code"), `\(new place in its file\)`)
+	imported := term.run(cli.OK, "import", moved, "--prefix=app")
+	term.wantExport("yaml", "routes:\n  orders: 2\n  users: 4\n  any: 3\n  a: 6\n  b: 5\ndebug: true\n")
+	term.undo(imported)
+	term.wantExport("yaml", edited)
+}
+
+func TestFilesOfOneMapAreInTheOrderOfTheirNames(t *testing.T) {
+	t.Parallel()
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	term.run(cli.OK, "deploy", writeTree(t, "routes/a.yaml", "z: 1", "routes/z.yaml", "z: 1"), "--prefix=app")
+	term.want(term.run(cli.OK, "deploy", writeTree(t, "routes.yaml", "top: 1", "routes/a.yaml", "z: 1", "routes/z.yaml", "{x: 1, z: 1}"), "--prefix=app"), "2 keys written")
+	term.wantExport("properties", "routes.top=1\nroutes.a.z=1\nroutes.z.x=1\nroutes.z.z=1\n")
+}
+
+// The keys of 0.21 have no ranks, and a leader of 0.21 rejects them.
+func TestStoredKeysGetRanksAfterAnUpgrade(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term, tree := terminal{t, []string{"-s", n.NATSURL()}}, writeTree(t, "a.yaml", "{z: 1, b: 2}")
+	beforeFormat8(t, n).run(cli.OK, "deploy", tree, "--prefix=app")
+	term.wantExport("properties", "a.b=2\na.z=1\n")
+	term.run(cli.OK, "deploy", tree, "--prefix=app", "--dry-run", "--exit-code")
+	term.want(term.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "{z: 1, c: 3, b: 2}"), "--prefix=app.a", "--missing"), "1 key written")
+	term.wantExport("properties", "a.b=2\na.c=3\na.z=1\n")
+	term.want(term.run(cli.OK, "import", filepath.Join(tree, "a.yaml"), "--prefix=app.a"), "2 keys written, 0 deleted, 0 unchanged")
+	term.wantExport("properties", "a.z=1\na.b=2\na.c=3\n")
+}
+
+func TestPlacesTakeOnlyTheRoomThatIsLeft(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term, large := terminal{t, []string{"-s", n.NATSURL()}}, strings.Repeat("v", 300<<10)
+	files := []string{"a.yaml", "{z: " + large + ", b: " + large + "}", "b.yaml", "{z: 1" + large + ", b: " + large + "}"}
+	beforeFormat8(t, n).run(cli.OK, "deploy", writeTree(t, files[:2]...), "--prefix=app")
+	tree := writeTree(t, files...)
+	beforeFormat8(t, n).run(cli.OK, "deploy", tree, "--prefix=app")
+	term.want(term.run(cli.OK, "deploy", tree, "--prefix=app"), `(?s)no room for the order or folder of 1 file, such as that of app.b.z.*2 keys written`)
+	term.want(term.run(cli.OK, "deploy", tree, "--prefix=app"), "2 keys written")
+	term.want(term.run(cli.OK, "deploy", tree, "--prefix=app"), "0 keys written")
+
+	// Without ranks, these new keys only just fit.
+	var full strings.Builder
+	for i := range 4000 {
+		fmt.Fprintf(&full, "k%04d: %s\n", i, strings.Repeat("v", 180))
+	}
+	term.want(term.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", full.String()), "--prefix=full"), `(?s)no room.*4000 keys written`)
+}
+
+func TestExportAndImportKeepFolders(t *testing.T) {
+	t.Parallel()
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	files := []string{"nginx/a.conf", "1", "nginx.staging/off/b.conf", "2", "conf.d/100%25/c", "3", "nginx.conf", "4"}
+	term.run(cli.OK, "deploy", writeTree(t, files...), "--prefix=app")
+	term.run(cli.OK, "put", "app.nginx.a.conf", "5")
+	files[1] = "5"
+	for _, prefix := range []string{"app", "copy"} {
+		dir := t.TempDir() + "/"
+		term.run(cli.OK, "export", prefix+".>", dir)
+		term.run(cli.OK, "export", prefix+".>", dir, "--force")
+		for file := range slices.Chunk(files, 2) {
+			if got := clitest.ReadFile(dir + file[0]); got != file[1] {
+				t.Errorf("in the export of %s, %s contains %q, want %q", prefix, file[0], got, file[1])
+			}
+		}
+		term.want(term.run(cli.OK, "import", dir, "--prefix=app", "--delete"), "0 keys written, 0 deleted")
+		term.run(cli.OK, "import", dir, "--prefix=copy")
+		clitest.WriteFile(t, dir+"nginx/other.conf", "")
+		term.want(term.run(cli.Usage, "export", prefix+".>", dir, "--force"), "other.conf would remain")
+	}
+	term.run(cli.OK, "put", "app.nginx", "a file")
+	term.want(term.run(cli.Usage, "export", "app.>", t.TempDir()+"/"), "have the same name, nginx")
+}
