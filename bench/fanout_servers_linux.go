@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -36,8 +37,15 @@ http {
 }`
 )
 
+const confirmedPublish = "PUB watch.%[1]s %[4]d\r\n%[2]s\r\nPING"
+
 var (
-	confirmedNATS = pipelined(bareNATS.name, bareNATS.servers, "PUB watch.%[1]s %[4]d\r\n%[2]s\r\nPING", "PONG")
+	confirmedNATS = pipelined(bareNATS.name, bareNATS.servers, confirmedPublish, "PONG")
+
+	floor = pipelined("floor", func(string, int) ([]*member, error) {
+		address, err := findAddress(0)
+		return []*member{serverMember(memberID(0), "tcp://"+address, "", "floor", func() []string { return []string{address} })}, err
+	}, confirmedPublish, "PONG")
 
 	redis = pipelined("Redis", installed(func(dir, address string) ([]string, error) {
 		host, port, err := net.SplitHostPort(address)
@@ -66,21 +74,32 @@ func installed(command func(dir, address string) ([]string, error)) layout {
 	}
 }
 
-// usage returns the CPU time and the memory in bytes of a server and its children. Unlike
-// [totalsOf], it counts nanoseconds instead of ticks, and shared pages once.
-func (m *member) usage() (cpu time.Duration, memory float64, err error) {
+// serverUsage is what servers and their children have used. Unlike [totals], it counts nanoseconds
+// instead of ticks.
+type serverUsage struct {
+	cpu    time.Duration
+	memory float64 // in bytes, with shared pages counted once
+	peak   float64 // the sum of each process's highest resident memory, in bytes
+}
+
+func usageOf(members []*member) (u serverUsage, err error) {
 	all, err := procfs.AllProcs()
 	for _, p := range all {
-		if stat, err := p.Stat(); err == nil && (p.PID == m.running.Process.Pid || stat.PPID == m.running.Process.Pid) {
-			var t unix.Timespec
-			pages, err := p.ProcSMapsRollup()
-			if err := cmp.Or(err, unix.ClockGettime(int32(^p.PID<<3|2), &t)); err != nil { // the ID of clock_getcpuclockid(3)
-				return 0, 0, err
-			}
-			cpu, memory = cpu+time.Duration(t.Nano()), memory+float64(pages.Pss)
+		stat, err := p.Stat()
+		if err != nil || !slices.ContainsFunc(members, func(m *member) bool { return m.running.Process.Pid == p.PID || m.running.Process.Pid == stat.PPID }) {
+			continue
 		}
+		var t unix.Timespec
+		pages, pagesErr := p.ProcSMapsRollup()
+		status, err := p.NewStatus()
+		if err := cmp.Or(pagesErr, err, unix.ClockGettime(int32(^p.PID<<3|2), &t)); err != nil { // the ID of clock_getcpuclockid(3)
+			return u, err
+		}
+		u.cpu += time.Duration(t.Nano())
+		u.memory += float64(pages.Pss)
+		u.peak += float64(status.VmHWM)
 	}
-	return cpu, memory, err
+	return u, err
 }
 
 // pipelined returns a store whose clients only put, without waiting for the replies to earlier

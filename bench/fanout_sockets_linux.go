@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -22,33 +23,34 @@ import (
 // sockets are subscribers outside Go's poller, which one thread reads. Client libraries would take
 // most of the CPU time.
 type sockets struct {
-	all        []*socket
+	all, stuck []*socket // all that are read, and the others
 	deliveries atomic.Int64
 	mu         sync.Mutex
 	latencies  []float64 // a sample, in milliseconds
 }
 
-// subscribe adds a socket to the epoll instance, once the server has confirmed its subscription.
-func (s *sockets) subscribe(poll int, to netip.AddrPort, system fanoutSystem) error {
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+// subscribe adds a socket to the epoll instance, once the server's reply has contained confirmation.
+func (s *sockets) subscribe(poll int, to netip.AddrPort, secure bool, request, confirmation string) error {
+	sub, err := newSocket()
 	if err != nil {
 		return err
 	}
-	sub := &socket{file: os.NewFile(uintptr(fd), "subscriber")}
 	s.all = append(s.all, sub)
-	err = cmp.Or(unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 60}),
-		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1), // otherwise each TLS login can wait for a delayed ACK
-		unix.Connect(fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())}))
-	if err == nil && system.store == fanoutTLS {
-		err = sub.startTLS(to)
+	return cmp.Or(sub.open(to, secure, request, confirmation),
+		unix.EpollCtl(poll, unix.EPOLL_CTL_ADD, sub.fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(len(s.all) - 1)}))
+}
+
+// stick adds a subscriber that never reads. With loopback's large segments, the kernel would buffer
+// megabytes for it, and the server nothing.
+func (s *sockets) stick(to netip.AddrPort, request, confirmation string) error {
+	sub, err := newSocket()
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		_, err = io.WriteString(sub.stream(), system.subscribe)
-	}
-	if err == nil {
-		err = skipUntil(sub.stream(), system.subscribed)
-	}
-	return cmp.Or(err, unix.EpollCtl(poll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(len(s.all) - 1)}))
+	s.stuck = append(s.stuck, sub)
+	return cmp.Or(unix.SetsockoptInt(sub.fd, unix.IPPROTO_TCP, unix.TCP_MAXSEG, 1400),
+		unix.SetsockoptInt(sub.fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10),
+		sub.open(to, false, request, confirmation))
 }
 
 // receive reads the sockets until ctx ends.
@@ -83,7 +85,9 @@ func (s *sockets) scan(text []byte) {
 	for i := bytes.Index(text, []byte(stampMark)); i >= 0 && i+stampBytes <= len(text); i = bytes.Index(text, []byte(stampMark)) {
 		if s.deliveries.Add(1)%13 == 1 || len(s.latencies) == 0 {
 			sent, _ := strconv.ParseInt(string(text[i+len(stampMark):i+stampBytes]), 10, 64)
-			s.latencies = append(s.latencies, float64(int64(time.Since(stampOrigin))-sent)/1e6)
+			if sent != 0 {
+				s.latencies = append(s.latencies, float64(int64(time.Since(stampOrigin))-sent)/1e6)
+			}
 		}
 		text = text[i+stampBytes:]
 	}
@@ -97,7 +101,7 @@ func (s *sockets) takeLatencies() (ms []float64) {
 }
 
 func (s *sockets) close() {
-	for _, sub := range s.all {
+	for _, sub := range slices.Concat(s.all, s.stuck) {
 		sub.file.Close()
 	}
 }
@@ -106,10 +110,33 @@ func (s *sockets) close() {
 // connection calls.
 type socket struct {
 	net.Conn
+	fd     int
 	file   *os.File
 	secure *tls.Conn // nil without TLS
 	polled bool      // Read no longer blocks, and returns only what is unread
 	unread []byte
+}
+
+func newSocket() (*socket, error) {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	return &socket{fd: fd, file: os.NewFile(uintptr(fd), "subscriber")}, err
+}
+
+// open connects, sends the request, and reads until the confirmation.
+func (s *socket) open(to netip.AddrPort, secure bool, request, confirmation string) error {
+	err := cmp.Or(unix.SetsockoptTimeval(s.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 60}),
+		unix.SetsockoptInt(s.fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1), // otherwise each TLS login can wait for a delayed ACK
+		unix.Connect(s.fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())}))
+	if err == nil && secure {
+		err = s.startTLS(to)
+	}
+	if err == nil {
+		_, err = io.WriteString(s.stream(), request)
+	}
+	if err == nil {
+		err = skipUntil(s.stream(), confirmation)
+	}
+	return err
 }
 
 func (s *socket) stream() io.ReadWriter {

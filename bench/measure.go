@@ -148,6 +148,8 @@ type env struct {
 	figures []string // the wanted figures of the measure
 	stores  []string // the names of the stores to compare Watchcast with; empty for all
 	stderr  io.Writer
+
+	bin, baseline string // directories with the watchcast binaries that the fan-out compares; may be empty
 }
 
 func (e env) includes(s *store) bool {

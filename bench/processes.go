@@ -29,6 +29,7 @@ type member struct {
 	url     string // for clients
 	health  string // URL that answers with 200 when the server is ready; empty if it has none
 	forks   bool   // it must stop its workers, so it gets SIGTERM instead of SIGKILL
+	binary  string // of a Watchcast node; empty for that of this tree
 	command func() *exec.Cmd
 	needs   *member       // runs on the same host, and starts first; may be nil
 	running *exec.Cmd     // nil before the start and after wait
@@ -97,7 +98,14 @@ func startAll(ctx context.Context, members []*member, started *[]*member) error 
 
 // serverMember returns a member that runs one of [programs].
 func serverMember(id, url, health, program string, args func() []string) *member {
-	return &member{id: id, url: url, health: health, command: func() *exec.Cmd { return serverCommand(program, args()...) }}
+	m := &member{id: id, url: url, health: health}
+	m.command = func() *exec.Cmd {
+		if m.binary != "" {
+			return nodeCommand(m.binary, args())
+		}
+		return serverCommand(program, args()...)
+	}
+	return m
 }
 
 // addArgs appends arguments to the member's command.

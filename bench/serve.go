@@ -28,6 +28,7 @@ var programs = map[string]func(args []string) int{
 		etcdmain.Main(append([]string{"etcd"}, args...))
 		return exitOK
 	},
+	"floor": serveFloor,
 	"plain": plainClientProgram,
 	"nats-server": func(args []string) int {
 		s, err := startNATSServer(args)
@@ -93,9 +94,7 @@ func serverCommand(program string, args ...string) *exec.Cmd {
 		if err != nil {
 			return &exec.Cmd{Err: err}
 		}
-		node := exec.Command(path, append([]string{"node"}, args...)...)
-		node.SysProcAttr = dieWithParent()
-		return node
+		return nodeCommand(path, args)
 	}
 	self, err := os.Executable()
 	if err != nil {
@@ -106,6 +105,12 @@ func serverCommand(program string, args ...string) *exec.Cmd {
 		return withTimerSlack(self, args...)
 	}
 	return exec.Command(self, args...)
+}
+
+func nodeCommand(binary string, args []string) *exec.Cmd {
+	node := exec.Command(binary, append([]string{"node"}, args...)...)
+	node.SysProcAttr = dieWithParent()
+	return node
 }
 
 // withTimerSlack returns a command that runs with the timer slack that a Watchcast node sets for
