@@ -26,9 +26,10 @@ type fanoutRun struct {
 }
 
 const (
-	quietPuts  = 20
-	requestGap = time.Millisecond // between two requests of a busy fleet
-	requestKey = "settings"
+	drainTimeout = time.Minute
+	quietPuts    = 20
+	requestGap   = time.Millisecond // between two requests of a busy fleet
+	requestKey   = "settings"
 )
 
 // fanOut returns the readings of one row, by figure.
@@ -160,9 +161,6 @@ func (r *fanoutRun) request(end time.Time) {
 // delays. It returns the readings of one rate, or ends ctx.
 func (r *fanoutRun) phase(ctx context.Context, offered int, d time.Duration) map[string]float64 {
 	var calls sync.WaitGroup
-	put := func(c client, key string, length int) (ms float64) {
-		return r.put(ctx, c, key, stampedValue(time.Since(stampOrigin), length))
-	}
 	missing := func() int64 { return r.due.Load() - r.deliveries.Load() }
 	before := r.usage()
 	began, sentBefore, dueBefore, gap := time.Now(), r.sent, r.due.Load(), d/time.Duration(offered)
@@ -175,7 +173,7 @@ func (r *fanoutRun) phase(ctx context.Context, offered int, d time.Duration) map
 		}
 		calls.Go(func() {
 			time.Sleep(time.Until(began.Add(time.Duration(i)*putGap + offset)))
-			putTimes[i] = put(r.other, "other", peerValueBytes)
+			putTimes[i] = r.put(ctx, r.other, "other", stampedValue(0, peerValueBytes))
 		})
 	}
 	if r.table.busy {
@@ -186,17 +184,17 @@ func (r *fanoutRun) phase(ctx context.Context, offered int, d time.Duration) map
 		if missing() < r.window*int64(len(r.all)) {
 			key, subscribers := r.nextChange()
 			r.due.Add(int64(subscribers))
-			calls.Go(func() { put(r.changes, key, cmp.Or(r.table.valueBytes, peerValueBytes)) })
+			value := stampedValue(r.sent, cmp.Or(r.table.valueBytes, peerValueBytes))
+			calls.Go(func() { r.put(ctx, r.changes, key, value) })
 		}
 	}
 	calls.Wait()
-	for ctx.Err() == nil && (missing() > 0 || time.Since(began) < d) {
-		time.Sleep(time.Millisecond)
+	for end := time.Now().Add(drainTimeout); ctx.Err() == nil && (missing() > 0 || time.Since(began) < d); time.Sleep(time.Millisecond) {
+		if time.Now().After(end) {
+			r.fail(fmt.Errorf("%d deliveries are still missing after %v", missing(), drainTimeout))
+		}
 	}
 	took, latencies, after := time.Since(began), r.takeLatencies(), r.usage()
-	if missing() < 0 {
-		r.fail(fmt.Errorf("%d deliveries were duplicates", -missing()))
-	}
 	if ctx.Err() != nil {
 		return nil
 	}
@@ -238,15 +236,16 @@ func idleFleet(ctx context.Context, row fanoutRow, members []*member, size size)
 	}, cmp.Or(context.Cause(ctx), emptyErr, beforeErr, err)
 }
 
-// A value starts with a mark and the time of its put, so that one scanner serves every protocol.
+// A value starts with a mark, the number of its change and the time of its put, so that one scanner
+// serves every protocol. Values that are no change have the number 0.
 const (
 	stampMark  = "^at:"
-	stampBytes = len(stampMark) + 16
+	stampTime  = len(stampMark) + 6
+	stampBytes = stampTime + 16
 )
 
 var stampOrigin = time.Now()
 
-// stampedValue returns a value of the given length. One that was sent at 0 has no latency.
-func stampedValue(sent time.Duration, length int) []byte {
-	return fmt.Appendf(nil, "%s%016d%0*d", stampMark, sent, length-stampBytes, 0)
+func stampedValue(change int64, length int) []byte {
+	return fmt.Appendf(nil, "%s%06d%016d%0*d", stampMark, change, time.Since(stampOrigin), length-stampBytes, 0)
 }

@@ -12,7 +12,7 @@ import (
 // TestMissingPeerIsSkipped: the other rows are still measured, and a goal that needs the peer is
 // not judged.
 func TestMissingPeerIsSkipped(t *testing.T) {
-	peer := &oneKey.rows[len(crowd.rows)-1]
+	peer := &oneKey.rows[len(oneKey.rows)-1]
 	defer func(needs string) { peer.needs = needs }(peer.needs)
 	peer.needs = filepath.Join(t.TempDir(), "absent")
 	code, stdout, stderr := runBench(t, measures, "--tiny", "--strict", "--dir", t.TempDir(), "--store", peer.name, "fanout-3500-2-cpu")

@@ -69,7 +69,7 @@ func (s *sockets) receive(ctx context.Context, poll int) error {
 			if bytes.Contains(text, []byte("PING\r\n")) {
 				io.WriteString(s.all[e.Fd].stream(), "PONG\r\n") // the next read reports any error
 			}
-			s.scan(text)
+			s.scan(s.all[e.Fd], text)
 			tails[e.Fd] = append(tails[e.Fd][:0], text[max(0, len(text)-stampBytes+1):]...)
 		}
 		if ready < len(events) { // otherwise the server would pay for waking this thread at every write
@@ -79,17 +79,23 @@ func (s *sockets) receive(ctx context.Context, poll int) error {
 	return nil
 }
 
-func (s *sockets) scan(text []byte) {
+// scan counts the values in a subscriber's text. It skips duplicates, which a node publishes after
+// its NATS server has stalled.
+func (s *sockets) scan(sub *socket, text []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := bytes.Index(text, []byte(stampMark)); i >= 0 && i+stampBytes <= len(text); i = bytes.Index(text, []byte(stampMark)) {
-		if s.deliveries.Add(1)%13 == 1 || len(s.latencies) == 0 {
-			sent, _ := strconv.ParseInt(string(text[i+len(stampMark):i+stampBytes]), 10, 64)
-			if sent != 0 {
-				s.latencies = append(s.latencies, float64(int64(time.Since(stampOrigin))-sent)/1e6)
-			}
-		}
+		stamp, change := text[i:i+stampBytes], 0
 		text = text[i+stampBytes:]
+		for _, digit := range stamp[len(stampMark):stampTime] {
+			change = 10*change + int(digit-'0')
+		}
+		if change == 0 {
+			s.deliveries.Add(1)
+		} else if sub.markReceived(change) && (s.deliveries.Add(1)%13 == 1 || len(s.latencies) == 0) {
+			sent, _ := strconv.ParseInt(string(stamp[stampTime:]), 10, 64)
+			s.latencies = append(s.latencies, float64(int64(time.Since(stampOrigin))-sent)/1e6)
+		}
 	}
 }
 
@@ -115,6 +121,19 @@ type socket struct {
 	secure *tls.Conn // nil without TLS
 	polled bool      // Read no longer blocks, and returns only what is unread
 	unread []byte
+
+	received []uint64 // a bit for each change
+}
+
+// markReceived reports whether a change is new to the subscriber.
+func (s *socket) markReceived(change int) (isNew bool) {
+	word, bit := change/64, uint64(1)<<(change%64)
+	for len(s.received) <= word {
+		s.received = append(s.received, 0)
+	}
+	isNew = s.received[word]&bit == 0
+	s.received[word] |= bit
+	return isNew
 }
 
 func newSocket() (*socket, error) {

@@ -121,13 +121,13 @@ var fanoutMeasures = []*measure{
 	smallFleet(10),
 	smallFleet(100),
 	(&fanoutTable{
-		name: "stuck", title: "100 stuck subscribers among 800, 256 MiB", subscribers: 800, stuckEvery: 8, rates: []int{100},
-		valueBytes: 8000, duration: 4 * time.Second, memoryLimit: "230MiB", // what a node derives from a cgroup of 256 MiB
+		name: "stuck", title: "100 stuck subscribers among 800, 256 MiB", subscribers: 800, stuckEvery: 8, rates: []int{40},
+		valueBytes: 16_000, duration: 5 * time.Second, memoryLimit: "230MiB", // what a node derives from a cgroup of 256 MiB
 		rows: append(slices.Clone(plainRows), fanoutRow{noneStuck, plainSubscription, "PONG", ""}),
 		columns: []column{
-			fanoutColumn("100-p50", ratio{watchcast, atMost(1.2), noneStuck}),
-			fanoutColumn("100-p99"),
-			fanoutColumn("100-put"),
+			fanoutColumn("40-p50", ratio{watchcast, atMost(1.2), noneStuck}),
+			fanoutColumn("40-p99"),
+			fanoutColumn("40-put"),
 			fanoutColumn("peak-memory", ratio{watchcast, atMost(256 << 20 / 1e6), nil}),
 		},
 	}).measure(),
