@@ -13,13 +13,16 @@ import (
 // a cycle with a finalizer.
 func TestStoppedWatcherReleasesItsCallback(t *testing.T) {
 	h := newHarness(t, 64, RegistryOptions{}).run(t)
-	var ready <-chan struct{}
+	notified := false
 	stopped := func() weak.Pointer[watcher] {
 		w, err := h.registry.Watch(t.Context(), "a")
 		if err != nil {
 			t.Fatal(err)
 		}
-		ready = Internal(private.Key{}).OnReady(w, func() { runtime.KeepAlive(w) })
+		Internal(private.Key{}).OnReady(w, func() {
+			notified = true
+			runtime.KeepAlive(w)
+		})
 		w.Stop()
 		return weak.Make(w.inner)
 	}()
@@ -27,7 +30,7 @@ func TestStoppedWatcherReleasesItsCallback(t *testing.T) {
 		runtime.GC()
 		return stopped.Value() == nil
 	})
-	if len(ready) == 0 {
-		t.Error("Stop did not signal the channel")
+	if !notified {
+		t.Error("Stop did not call the callback")
 	}
 }

@@ -1,7 +1,9 @@
 package http_test
 
 import (
+	"bufio"
 	"bytes"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
@@ -76,18 +78,49 @@ func TestWatchOverHTTP(t *testing.T) {
 	}
 }
 
-// TestWatchOverHTTPEnds: a node that closes ends its streams without waiting for their clients.
+// TestWatchOverHTTPEnds: with every version of HTTP, a watch delivers changes, and ends when its
+// client leaves. A node that closes ends its streams without waiting for their clients.
 func TestWatchOverHTTPEnds(t *testing.T) {
 	t.Parallel()
-	n := clustertest.StartReady(t, clustertest.SingleWithHTTP(t))
-	resp, err := http.Get(n.HTTPURL() + "/v1/watch?match=a")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer resp.Body.Close()
-	go n.Close()
-	if _, err := io.ReadAll(resp.Body); err != nil {
-		t.Errorf("the stream was interrupted: %v", err)
+	for name, c := range map[string]struct{ tls, http2 bool }{"HTTP/1.1": {}, "HTTP/1.1 with TLS": {tls: true}, "HTTP/2": {true, true}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			config := clustertest.SingleWithHTTP(t)
+			if c.tls {
+				files := clustertest.NewAuthority(t).Issue()
+				config.HTTPTLS = node.HTTPTLS{Cert: files.Cert, Key: files.Key}
+			}
+			n := clustertest.StartReady(t, config)
+			client := &http.Client{Timeout: wait.Timeout, Transport: &http.Transport{ForceAttemptHTTP2: c.http2, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+			defer client.CloseIdleConnections()
+			others := n.Status().Events.Watchers
+			var bodies [2]io.ReadCloser
+			for i := range bodies {
+				resp, err := client.Get(n.HTTPURL() + "/v1/watch?match=a")
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer resp.Body.Close()
+				bodies[i] = resp.Body
+			}
+			bodies[0].Close()
+			wait.Eventually(t, "one watcher remains", func() bool { return n.Status().Events.Watchers == others+1 })
+
+			value := strings.Repeat("x", 50_000)
+			if _, err := n.Put(t.Context(), "a", []byte(value)); err != nil {
+				t.Fatal(err)
+			}
+			events := bufio.NewReader(bodies[1])
+			for line, err := "", error(nil); !strings.Contains(line, value); line, err = events.ReadString('\n') {
+				if err != nil {
+					t.Fatalf("the change did not arrive: %v", err)
+				}
+			}
+			go n.Close()
+			if _, err := io.ReadAll(events); err != nil {
+				t.Errorf("the stream was interrupted: %v", err)
+			}
+		})
 	}
 }
 
@@ -208,8 +241,8 @@ func TestThousandsOfStreams(t *testing.T) { // not parallel, because it measures
 		}
 		until(conns[i], "id: ")
 	}
-	if each := (inUse() - before) / streams; each > 48<<10 {
-		t.Errorf("an idle watch takes %d bytes, want at most 48 KiB", each)
+	if each := (inUse() - before) / streams; each > 16<<10 {
+		t.Errorf("an idle watch takes %d bytes, want at most 16 KiB", each)
 	}
 	for i := range 3 {
 		value := fmt.Sprint("value-", i)

@@ -134,10 +134,14 @@ func (s *Server) Sample(t census.Tally, wait func()) {
 	}
 }
 
-// TrackWatch includes a request's watcher in [Server.VisitWatches], until forget is called.
-func (s *Server) TrackWatch(r *http.Request, w *fanout.Watcher) (forget func()) {
-	s.limit.meter.watches.Store(w, s.senderOf(r))
-	return func() { s.limit.meter.watches.Delete(w) }
+// TrackWatches returns a function that includes a request's watcher in [Server.VisitWatches], until
+// forget is called. It may outlive the request.
+func (s *Server) TrackWatches(r *http.Request) func(*fanout.Watcher) (forget func()) {
+	from, watches := s.senderOf(r), &s.limit.meter.watches
+	return func(w *fanout.Watcher) func() {
+		watches.Store(w, from)
+		return func() { watches.Delete(w) }
+	}
 }
 
 // VisitWatches visits the running watches.

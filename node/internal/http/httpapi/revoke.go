@@ -23,6 +23,9 @@ type request struct {
 	abort func()
 }
 
+// requestKey is the context key of an admitted *request.
+type requestKey struct{}
+
 // serve runs a handler, and aborts it once valid returns false.
 func (a *admitted) serve(next http.Handler, w http.ResponseWriter, r *http.Request, valid func() bool) {
 	ctx, cancel := context.WithCancel(r.Context())
@@ -37,15 +40,21 @@ func (a *admitted) serve(next http.Handler, w http.ResponseWriter, r *http.Reque
 		}
 		cancel()
 	}}
+	a.add(entry)
+	defer a.remove(entry)
+	next.ServeHTTP(w, r.WithContext(context.WithValue(ctx, requestKey{}, entry)))
+}
+
+func (a *admitted) add(r *request) {
 	a.mu.Lock()
-	a.requests[entry] = struct{}{}
-	a.mu.Unlock()
-	defer func() {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		delete(a.requests, entry)
-	}()
-	next.ServeHTTP(w, r.WithContext(ctx))
+	defer a.mu.Unlock()
+	a.requests[r] = struct{}{}
+}
+
+func (a *admitted) remove(r *request) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	delete(a.requests, r)
 }
 
 // abortRevoked checks the requests once per [reload.Period] until ctx is done. It lets short ones

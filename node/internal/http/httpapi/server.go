@@ -84,6 +84,7 @@ type Server struct {
 	handler  atomic.Pointer[http.Handler]
 	tls      *reload.Value[*tls.Config] // nil without TLS
 	admitted admitted
+	detached detachedResponses
 	local    tokens // the token in Options.LocalTokenFile, or none
 }
 
@@ -209,6 +210,7 @@ func (s *Server) shutdown() error {
 		err = s.server.Close() // requests that are still running have had no response
 	}
 	s.wg.Wait()
+	s.detached.shutdown(ctx)
 	if !errors.Is(s.err, http.ErrServerClosed) {
 		err = errors.Join(err, s.err)
 	}

@@ -57,9 +57,12 @@ type Handler struct {
 	// Changed is called after each write that a client has sent to this node. It must not block.
 	// nil: none.
 	Changed func(r *http.Request, changes []protocol.Operation, revision uint64)
-	// Watching is called with the watcher of each stream, and its result once that has stopped.
-	// nil: none.
-	Watching func(*http.Request, *fanout.Watcher) (stopped func())
+	// Watching is called with the request of each stream. Its result is called with each of the
+	// stream's watchers, and stopped once that has stopped. nil: none.
+	Watching func(*http.Request) (track func(*fanout.Watcher) (stopped func()))
+	// Detach lets a stream outlive its handler, unless it returns nil; see httpapi.Server.Detach.
+	// nil: never.
+	Detach func(w http.ResponseWriter, r *http.Request, gone func()) (rest http.ResponseWriter, end func(complete bool))
 	// Admission returns a context that is done while requests that need the leader should go to
 	// another node. Its cause is the response. nil: never.
 	Admission func() context.Context

@@ -42,8 +42,8 @@ func newSenders() senders { return senders{limit: max(1, runtime.GOMAXPROCS(0)/2
 type job struct {
 	senders *senders
 	step    func() (drained bool, err error) // calls are never concurrent, and none follows an error
-	failed  chan error
-	wakeups atomic.Int64 // not 0 while the job is queued or running, or once it has failed
+	failed  func(error)                      // called in a new goroutine, with the error of step
+	wakeups atomic.Int64                     // not 0 while the job is queued or running, or once it has failed
 	next    *job
 }
 
@@ -54,21 +54,31 @@ func (j *job) wake() {
 	}
 }
 
-// errPanic marks the error of a step that has panicked.
-var errPanic = errors.New("a stream panicked")
-
 func (j *job) run() {
-	defer func() {
-		if p := recover(); p != nil {
-			j.failed <- fmt.Errorf("%w: %v\n%s", errPanic, p, debug.Stack())
-		}
-	}()
 	seen := j.wakeups.Load()
-	if drained, err := j.step(); err != nil {
-		j.failed <- err
+	var drained bool
+	err := catchPanic(func() (err error) {
+		drained, err = j.step()
+		return err
+	})
+	if err != nil {
+		go j.failed(err)
 	} else if !drained || j.wakeups.Add(-seen) > 0 {
 		j.senders.push(j)
 	}
+}
+
+// errPanic marks the error of a stream that has panicked.
+var errPanic = errors.New("a stream panicked")
+
+// catchPanic returns a panic of f as an error, because net/http recovers only in handlers.
+func catchPanic(f func() error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("%w: %v\n%s", errPanic, p, debug.Stack())
+		}
+	}()
+	return f()
 }
 
 func (s *senders) push(j *job) {

@@ -3,7 +3,6 @@ package kvapi
 import (
 	"context"
 	"io"
-	"log"
 	"net/http"
 	"runtime"
 	"runtime/debug"
@@ -64,8 +63,6 @@ func (s *buggy) Stale() bool {
 
 // TestPanicEndsOnlyItsStream: as in any handler, it must not end the process.
 func TestPanicEndsOnlyItsStream(t *testing.T) {
-	defer log.SetOutput(log.Writer())
-	log.SetOutput(io.Discard) // where net/http reports it
 	synctest.Test(t, func(t *testing.T) {
 		store, h, l := serve(t, 2)
 		broken := &buggy{fake: store}
@@ -182,15 +179,34 @@ func TestSendersReturnToTheirLimit(t *testing.T) {
 // TestEndedStreamIsCollected runs outside a bubble, because watchers have no finalizer inside one.
 func TestEndedStreamIsCollected(t *testing.T) {
 	_, h, l := serve(t, 1)
-	var request atomic.Value
-	h.Watching = func(r *http.Request, _ *fanout.Watcher) func() {
-		request.Store(weak.Make(r))
-		return func() {}
+	var watcher atomic.Value
+	h.Watching = func(*http.Request) func(*fanout.Watcher) func() {
+		return func(w *fanout.Watcher) func() {
+			watcher.Store(weak.Make(w))
+			return func() {}
+		}
 	}
 	conn, _ := l.watch(t, "match=a")
 	conn.Close()
-	wait.Eventually(t, "the request is collected", func() bool {
+	wait.Eventually(t, "the watcher is collected", func() bool {
 		runtime.GC()
-		return request.Load().(weak.Pointer[http.Request]).Value() == nil
+		return watcher.Load().(weak.Pointer[fanout.Watcher]).Value() == nil
+	})
+}
+
+// TestStreamWaitsForALaggingNode: a watcher that is ahead of the ring still replays when the senders
+// take over, and the ring wakes it differently than the dispatcher does.
+func TestStreamWaitsForALaggingNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, _, l := serve(t, 1)
+		store.revision = 5
+		_, r := l.watch(t, "match=a", "Last-Event-ID: 5")
+		found := findNeedle(r)
+		synctest.Wait()
+		began := time.Now()
+		store.put("a", needle)
+		if awaitNeedle(t, found); time.Since(began) >= time.Second {
+			t.Errorf("the change took %v; want it to arrive before the next keepalive", time.Since(began))
+		}
 	})
 }

@@ -61,9 +61,9 @@ type stream struct {
 // errReset ends a watcher when a restored backup has replaced the state.
 var errReset = errors.New("a different state was restored")
 
-// run sends the events of a watcher until the watcher ends or the client disconnects. initial and
-// resumed tell whether the watcher starts with the current values or with past changes.
-func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial, resumed bool) error {
+// catchUp sends the events that precede a watcher's live ones. initial and resumed tell whether it
+// starts with the current values or with past changes.
+func (s *stream) catchUp(ctx context.Context, w *fanout.Watcher, initial, resumed bool) error {
 	s.synced, s.batch, s.catchingUp = !initial, 0, initial || resumed
 	s.resumed = resumed
 	if s.synced {
@@ -81,12 +81,13 @@ func (s *stream) run(ctx context.Context, w *fanout.Watcher, initial, resumed bo
 		}
 		s.catchingUp = !drained
 	}
-	return s.sendLive(ctx, w)
+	return nil
 }
 
-// sendLive leaves the stream to the senders until it ends.
-func (s *stream) sendLive(ctx context.Context, w *fanout.Watcher) error {
-	j := &job{senders: &s.senders, failed: make(chan error, 1)}
+// sendLive leaves the stream to the senders, and returns immediately. It calls ended in a new
+// goroutine once the watcher has closed, as it does when ctx ends, or a write has failed.
+func (s *stream) sendLive(ctx context.Context, w *fanout.Watcher, ended func(error)) {
+	j := &job{senders: &s.senders}
 	// Only a step starts the timer, so it cannot wake the job before that is set up. Moving it
 	// after every write would cost more than the extra step when it fires early.
 	var checkSilence atomic.Bool
@@ -95,7 +96,10 @@ func (s *stream) sendLive(ctx context.Context, w *fanout.Watcher) error {
 		checkSilence.Store(true)
 		j.wake()
 	})
-	defer timer.Stop()
+	j.failed = func(err error) {
+		timer.Stop()
+		ended(err)
+	}
 	j.step = func() (drained bool, err error) {
 		if checkSilence.Load() {
 			checkSilence.Store(false)
@@ -104,18 +108,19 @@ func (s *stream) sendLive(ctx context.Context, w *fanout.Watcher) error {
 		}
 		return s.sendChunk(ctx, w)
 	}
-	replayed := fanout.Internal(private.Key{}).OnReady(w, j.wake)
-	for {
-		j.wake()
-		select {
-		case <-replayed:
-		case err := <-j.failed: // the end of ctx closes the watcher
-			if errors.Is(err, errPanic) {
-				panic(err) // net/http logs it, and cuts off only this response
+	if replayed := fanout.Internal(private.Key{}).OnReady(w, j.wake); replayed != nil { // the node is behind the client
+		go func() {
+			for {
+				select {
+				case <-replayed:
+					j.wake()
+				case <-ctx.Done():
+					return
+				}
 			}
-			return err
-		}
+		}()
 	}
+	j.wake()
 }
 
 // sendChunk takes events until it has written to the client once. It reports whether the watcher

@@ -79,11 +79,6 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	}
 	if err == nil && !h.streams.enter() {
 		err = h.tooManyWatches()
-	} else if err == nil {
-		defer h.streams.leave()
-	}
-	if err == nil && after == 0 { // a follower may lag, and a new watch must not start before the client's own writes
-		err = h.node.CatchUp(r.Context())
 	}
 	if err != nil {
 		h.reject(w, err)
@@ -105,60 +100,8 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	if initial {
 		s.afterReset = errReset
 	}
-	ctx, cancel := context.WithCancel(r.Context())
-	defer cancel()
-	defer context.AfterFunc(h.closing, cancel)()
-	defer context.AfterFunc(user.Changed(), cancel)() // the client reconnects, and its rights are checked again
-	for first := true; ; first = false {
-		watcher, compacted, err := h.follow(ctx, patterns, initial, after)
-		if err != nil && first {
-			h.reject(w, err)
-		}
-		if err != nil {
-			return // the client reconnects, and gets the error then
-		}
-		if first {
-			w.Header().Set("Content-Type", "text/event-stream; charset=utf-8") // some libraries default to Latin-1
-			w.Header().Set("X-Accel-Buffering", "no")                          // otherwise nginx would buffer the events
-			// A proxy that compresses holds events back until it has a full block. Caddy ignores
-			// no-transform, but leaves a response alone if it has an encoding.
-			w.Header().Set("Cache-Control", "no-store, no-transform")
-			w.Header().Set("Content-Encoding", "identity")
-			w.Header().Set("Watch-Silence", silenceLimit)
-			w.WriteHeader(http.StatusOK)
-		}
-		if first && r.Method == http.MethodHead {
-			watcher.Stop()
-			return
-		}
-		if prev {
-			fanout.Internal(private.Key{}).HidePurged(watcher)
-		}
-		stopped := func() {}
-		if h.Watching != nil {
-			stopped = h.Watching(r, watcher)
-		}
-		if first {
-			s.announceTimes()
-			err = s.reportStaleness(0)
-		}
-		if err == nil && (compacted || foreign) {
-			err = s.reset()
-		}
-		if err == nil {
-			err = s.run(ctx, watcher, initial && (after == 0 || compacted), after != 0 && !compacted)
-		}
-		watcher.Stop()
-		stopped()
-		if s.stalled(err) {
-			h.log.Warn("disconnected an HTTP watch because its client is not reading; it can resume when it reconnects",
-				"address", r.RemoteAddr, "match", strings.Join(patterns, " "), "after", stallTimeout)
-		}
-		if !errors.Is(err, errReset) {
-			return
-		}
-		after, foreign = 0, false // restart with the current values
-	}
+	session := &session{stream: s, handler: h, patterns: patterns, initial: initial, address: r.RemoteAddr}
+	session.serve(w, r, after, foreign)
 }
 
 // checkWatched checks the patterns of a watch. A key may contain a comma, so a list with commas
