@@ -249,8 +249,10 @@ func TestRawWatchAsksTheLeader(t *testing.T) {
 
 // TestWatchesShareRequests: thousands of watches of a client begin and verify with a few requests.
 // That also works for a user with permissions for two prefixes.
+//
+// It is not parallel, because each watch starts with a round trip. Beside busy tests, and with the
+// race detector, 2,000 of those take most of the test's minute.
 func TestWatchesShareRequests(t *testing.T) {
-	t.Parallel()
 	var cases longtest.Subtests
 	defer cases.Wait()
 	const watches = 2000
