@@ -1,0 +1,6 @@
+// Package nats is the wing that serves NATS clients. Package broker runs the embedded NATS server, or
+// connects to external ones. Package publishing turns the leader's changes into messages, and uplink
+// watches the data that waits to leave the node.
+//
+// It may import the wings raft and access, but not http.
+package nats
