@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
@@ -14,6 +15,7 @@ import (
 // key and in order. The groups are in the order of their first events, with the deferred keys after
 // the others.
 func TestGroupingModel(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	rapid.Check(t, func(t *rapid.T) {
 		g := newGrouping()
 		unwatched := rapid.SampledFrom([]byte("01x")).Draw(t, "unwatched")

@@ -13,6 +13,8 @@ import (
 
 	"github.com/cornelk/hashmap"
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // indexed is the value that the tests store. It records its key and version.
@@ -280,6 +282,7 @@ func TestKeyFilterRejectsAbsentKeys(t *testing.T) {
 // TestKeyIndexOracle compares the index with a map. WATCHCAST_TEST_LONG=1 makes the test ten times
 // as long.
 func TestKeyIndexOracle(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	t.Parallel()
 	for name, size := range map[string]int{"spread": 200_000, "one shard": 20_000, "six hashes": 300} {
 		t.Run(name, func(t *testing.T) {
@@ -324,6 +327,7 @@ func TestKeyIndexOracle(t *testing.T) {
 }
 
 func TestKeyIndexModel(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		hash := rapid.SampledFrom([]string{"spread", "one shard", "six hashes"}).Draw(t, "hash")

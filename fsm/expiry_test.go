@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // expired returns the keys of the Expire events in the ring.
@@ -245,6 +246,7 @@ func fastest(f func()) time.Duration {
 // TestExpireDoesNotScanKeys: an expire command takes about as long with three hundred times as many
 // keys. If it visited each key, it would take hundreds of times as long.
 func TestExpireDoesNotScanKeys(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	few, many := ticking(t, 1000), ticking(t, 300_000)
 	if one, other := fastest(few), fastest(many); other > 20*one {
 		t.Errorf("a tick takes %v with 1,000 keys and %v with 300,000, want at most 20 times as long", one, other)

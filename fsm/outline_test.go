@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // outlineOf returns an outline of keys without values.
@@ -73,6 +74,7 @@ func TestOutlineModel(t *testing.T) {
 // of branches visits every key. If one did, it would take hundreds of times as long with 2,000
 // times as many keys.
 func TestOutlineOfManyKeys(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	const regions = 100
 	measure := func(keys int) (copying, paging time.Duration) {
 		m := New(Options{})

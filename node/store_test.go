@@ -20,6 +20,7 @@ import (
 // TestLargestEntries: the largest put and the largest batch survive a restart. One more byte is
 // rejected, by the Go API and over NATS, and changes nothing. Only the long run stores the batch.
 func TestLargestEntries(t *testing.T) {
+	longtest.SkipRace(t, "copies 64 MiB")
 	t.Parallel()
 	config := single(t)
 	config.MaxPayload = 64 << 20

@@ -1,6 +1,6 @@
 // Package longtest controls the length of long tests. By default, as in go test ./..., they run a
-// short random sample. If [Variable] is set, as in make check, they run at full length. The package
-// also lets tests that mostly wait run concurrently.
+// short random sample. If [Variable] is set, as in make full, they run at full length. The package
+// also keeps tests from the race detector, and lets tests that mostly wait run concurrently.
 package longtest
 
 import (
@@ -29,6 +29,16 @@ func Pick[T any](short, long T) T {
 // Some returns the first n of many similar test cases, or all of them if long tests run at full
 // length.
 func Some[T any](n int, cases []T) []T { return cases[:Pick(min(n, len(cases)), len(cases))] }
+
+// SkipRace marks a long test that the race detector would slow down by minutes, or in which it has
+// nothing to find. make unraced searches the source for these calls, and runs their tests without
+// the detector, so call it directly from a top-level test, in its first line.
+func SkipRace(t *testing.T, reason string) {
+	t.Helper()
+	if race {
+		t.Skip("runs without the race detector, because it", reason)
+	}
+}
 
 // SetParallel lets a package run this many parallel tests per core, because they mostly wait for
 // processes, elections and disks. TestMain calls it before the flags are parsed, so -parallel on

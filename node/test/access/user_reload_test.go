@@ -13,6 +13,7 @@ import (
 	"golang.org/x/crypto/bcrypt"
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
@@ -216,6 +217,7 @@ func TestDeniedKeyEndsAWatchOfAllKeys(t *testing.T) {
 // do not keep new clients waiting. Checking each of them again would take a minute here, which is
 // longer than the test waits.
 func TestUserReloadWithBcryptIsFast(t *testing.T) {
+	longtest.SkipRace(t, "hashes many passwords")
 	t.Parallel()
 	hash := func(password string, cost int) string {
 		h, err := bcrypt.GenerateFromPassword([]byte(password), cost)

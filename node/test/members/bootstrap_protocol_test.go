@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/node/internal/cluster/membership"
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 	"github.com/watchcast/watchcast/node/internal/raft/datadir"
@@ -125,6 +126,7 @@ func (f *bootstrapSim) agree() (cluster map[string]string) {
 // TestBootstrapProtocol bootstraps clusters while nodes are killed and lose their disks at random.
 // There is never more than one cluster, and every eligible disk eventually belongs to it.
 func TestBootstrapProtocol(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	t.Parallel()
 	for seed := range uint64(3000) {
 		f := newBootstrapSim(t, seed)

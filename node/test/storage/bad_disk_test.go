@@ -131,6 +131,7 @@ func filesOf(files clustertest.Image, suffix string) []string {
 // data, or refuses to start, names the file and changes nothing. Either way, a backup saves a
 // consistent state.
 func TestAnyDamageToAnyFile(t *testing.T) {
+	longtest.SkipRace(t, "starts hundreds of nodes")
 	t.Parallel()
 	config, whole, keys := stoppedMember(t)
 	kinds := []string{".wal", "wal-meta.db", "state.bin", "meta.json", "announced", "identity"}

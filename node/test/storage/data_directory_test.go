@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
@@ -127,6 +128,7 @@ func TestInMemory(t *testing.T) {
 // later ones are rejected, and stale reads and watchers still work. After a restart, the node has
 // everything that was acknowledged.
 func TestNoNextSegment(t *testing.T) {
+	longtest.SkipRace(t, "fills a segment of 64 MiB")
 	t.Parallel()
 	const size = 1 << 20 * 9 / 10
 	config := clustertest.Single(t)

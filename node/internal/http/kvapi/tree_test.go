@@ -191,6 +191,7 @@ var long = strings.Repeat("x", 1025)
 // search stops early and reaches the end when it is continued. The short test uses a fifth of the
 // keys.
 func TestTreeOfAMillionKeys(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	tree := func(all int) (*machine, http.Handler) {
 		m, h := newTree(t)
 		keys := make([]string, all)

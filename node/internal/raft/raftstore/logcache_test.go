@@ -9,6 +9,8 @@ import (
 
 	"github.com/hashicorp/raft"
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // countedLog counts how often each entry was read.
@@ -48,6 +50,7 @@ func TestLogCacheKeepsTheNewest(t *testing.T) {
 // TestLogCacheModel compares the log with a slice: each entry that is read must be the one that was
 // stored last.
 func TestLogCacheModel(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	rapid.Check(t, func(t *rapid.T) {
 		log := &logCache{LogStore: raft.NewInmemStore()}
 		var want []*raft.Log // want[0] has the index first

@@ -92,6 +92,7 @@ func TestLogIsReadInPieces(t *testing.T) {
 // entry over 64 MiB. It is readable, even from a sealed segment. The short test uses an entry of 4
 // MiB.
 func TestEntryBeyondTheLimit(t *testing.T) {
+	longtest.SkipRace(t, "copies 64 MiB")
 	t.Parallel()
 	dir := t.TempDir()
 	long := bytes.Repeat([]byte("0123456789abcdef"), longtest.Pick(4<<20, segment.MaxEntrySize+200<<10)/16)
