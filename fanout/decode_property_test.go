@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // section validates itself.
@@ -171,6 +173,7 @@ func generate(random *rand.Rand, key string, of any) (value string, pairs []stri
 
 // TestDecodeMatchesEncodingJSON avoids only the differences that Decode documents.
 func TestDecodeMatchesEncodingJSON(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	for seed := range uint64(1000) {
 		document, pairs := generate(rand.New(rand.NewPCG(seed, 1)), "app", everyShape)
 		want := randomDefaults(seed)

@@ -247,6 +247,7 @@ func (x *keyIndex[V]) get(key string) *V { return x.find(x.hash(key), key) }
 // also after many keys were replaced by others. WATCHCAST_TEST_LONG=1 makes the test ten times as
 // long.
 func TestKeyFilterRejectsAbsentKeys(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	x := newKeyIndex[indexed]()
 	next := 0
 	add := func(n int) {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 var today = time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -78,6 +80,7 @@ func TestRecoveryFromAnOlderBackupStartsHigher(t *testing.T) {
 
 // TestForeignRestoresStayBelow53Bits: two recovered clusters restore each other's backup every day.
 func TestForeignRestoresStayBelow53Bits(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	a := withHistory(t, 10, 1000)
 	a.must(t, put("oldest", "v"))
 	a, b := a.recoverAt(t, today), a.recoverAt(t, today)

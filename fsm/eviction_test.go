@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // leaveVersions writes and deletes a key under each of n new prefixes.
@@ -75,6 +77,7 @@ func TestEvictionChangesWithFormat6(t *testing.T) {
 // TestNewestChangesCanBeUndone: whatever fills the history, it keeps the newest quarter of its
 // budget. A replica that is restored from snapshots along the way evicts the same versions.
 func TestNewestChangesCanBeUndone(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	all := filterOf(t, ">")
 	rapid.Check(t, func(t *rapid.T) {
 		const budget = 128 << 10 // a prefix is small up to 512 bytes

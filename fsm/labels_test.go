@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 func (c Command) as(t form.Type, s form.Spelling) Command {
@@ -134,6 +135,7 @@ func TestPurgeHistoryKeepsTheKey(t *testing.T) {
 // TestLabelsAndPurgesSurviveSnapshots: a replica that reloads after every command, under a budget
 // that keeps evicting, has the same state as one that never does.
 func TestLabelsAndPurgesSurviveSnapshots(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		steady, reloading := withHistory(rt, 4, 1500), withHistory(rt, 4, 1500)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // resumable is a machine whose ring holds four events, with a registry for watchers that resume.
@@ -255,6 +256,7 @@ func randomWrite(r *rand.Rand, m *machine) Command {
 // refuses, and does not refuse what the history must have. A replica that crashes now and then
 // keeps the same state as one that does not.
 func TestReplayFromHistoryIsCompleteOrRefused(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	patterns := [][]string{{">"}, {"a.>"}, {"a.x.>"}, {"b.*"}, {"c.>"}, {"d.>"}, {"d.1"}, {"*.2"}, {"c.>", "d.2"}}
 	var beyondRing, refused int
 	for seed := range uint64(24) {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 )
 
 // wantRejected checks that restoring in fails with want and leaves m unchanged.
@@ -62,6 +63,7 @@ func TestRestoreRejectsEveryTruncation(t *testing.T) {
 }
 
 func TestRestoreRejectsEveryFlippedBit(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
 	t.Parallel()
 	m, snapshot := smallMachine(t), snapshotOf(t, smallMachine(t).FSM)
 	for i := range len(snapshot) * 8 {
