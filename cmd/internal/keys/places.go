@@ -4,11 +4,14 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"sort"
+	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/kv/authorname"
 	"github.com/watchcast/watchcast/internal/kv/form"
@@ -32,12 +35,17 @@ func (p *planner) addPlaces(ctx context.Context, d *Differences, reporter *conne
 			puts[c.Key] = i
 		}
 	}
-	marks, optional := p.placements(d, puts)
+	marks, optional := p.placements(d, puts, 0)
 	if len(marks)+len(optional) == 0 || p.withoutForms {
 		return nil
 	}
 	if stores, err := nats.Internal(private.Key{}).StoresLayouts(ctx, p.session.Client, d.pattern); err != nil || !stores {
 		return err
+	}
+	if floor, err := p.patchFloor(ctx, d); err != nil {
+		return err
+	} else if floor != 0 {
+		marks, optional = p.placements(d, puts, floor)
 	}
 	for _, key := range marks {
 		d.Changes[puts[key]].SetPlace(form.WholeFile)
@@ -60,9 +68,59 @@ func (p *planner) addPlaces(ctx context.Context, d *Differences, reporter *conne
 	return nil
 }
 
+// patchFloor returns the highest rank of the keys that an imported file lacks, if the file only adds
+// to them or patches them, and otherwise 0. Ranked on its own, a file with one new field for the last
+// route would move that route to the top.
+//
+// A file is a patch if none of its keys has a rank yet, or if most ranked keys in its maps are not in it.
+func (p *planner) patchFloor(ctx context.Context, d *Differences) (floor form.Place, _ error) {
+	if p.deletes || len(p.parsed) == 0 {
+		return 0, nil
+	}
+	prefix, pattern := "", d.pattern
+	if p.root != "" {
+		prefix, pattern = p.root+".", fanout.SubjectForm(p.root)+".>"
+	}
+	topName := func(key string) string {
+		name, _, _ := strings.Cut(strings.TrimPrefix(key, prefix), ".")
+		return name
+	}
+	names, own, others, read := make(map[string]bool), 0, 0, 0
+	for key := range p.wanted {
+		names[topName(key)] = true
+		if d.stored[key].Place().IsRank() {
+			own++
+		}
+	}
+	list, err := p.session.Client.List(ctx, pattern, nats.Internal(private.Key{}).WithoutValues())
+	if err == nil {
+		err = visitAll(list, func(stored nats.Change) error {
+			if _, wanted := p.wanted[stored.Key]; !wanted && stored.Place().IsRank() {
+				floor = max(floor, stored.Place())
+				if names[topName(stored.Key)] {
+					others++
+				}
+			}
+			read++
+			if read > len(d.stored)+nats.MaxLargeOperations { // the cost must not depend on unrelated keys
+				return errEnough
+			}
+			return nil
+		})
+	}
+	if err != nil && !errors.Is(err, errEnough) && !errors.Is(err, nats.ErrRequestForbidden) {
+		return 0, err
+	}
+	if own > 0 && others <= own {
+		return 0, nil
+	}
+	return floor, nil
+}
+
 // placements returns the whole files that are written anyway but lack their mark, and the placement
-// of each other file that needs one. puts maps keys to their positions in d.Changes.
-func (p *planner) placements(d *Differences, puts map[string]int) (marks []string, optional []placement) {
+// of each other file that needs one. puts maps keys to their positions in d.Changes. Ranks up to floor
+// stay, and new ones are above it.
+func (p *planner) placements(d *Differences, puts map[string]int, floor form.Place) (marks []string, optional []placement) {
 	add := func(keys []string, places []form.Place) {
 		next := placement{places: make(map[string]form.Place)}
 		for i, key := range keys {
@@ -95,14 +153,20 @@ func (p *planner) placements(d *Differences, puts map[string]int) (marks []strin
 	// The ranks of all files form one sequence, because several files can continue one map.
 	files := make([][]string, len(p.parsed))
 	var stored []storedRank
+	if floor != 0 {
+		stored = append(stored, storedRank{place: floor})
+	}
+	start := len(stored)
 	for i, keys := range p.parsed {
-		files[i] = slices.DeleteFunc(slices.Clone(keys), isAbsent)
+		files[i] = slices.DeleteFunc(slices.Clone(keys), func(key string) bool {
+			return isAbsent(key) || d.stored[key].Place().IsRank() && d.stored[key].Place() <= floor
+		})
 		for _, key := range files[i] {
 			stored = append(stored, storedRank{d.stored[key].Place(), d.stored[key].Revision})
 		}
 	}
 	if len(stored) <= maxRanked {
-		ranks := assignRanks(stored)
+		ranks := assignRanks(stored)[start:]
 		for _, keys := range files {
 			add(keys, ranks)
 			ranks = ranks[len(keys):]

@@ -57,6 +57,34 @@ func TestOrderSurvivesEditsAndIsUndone(t *testing.T) {
 	term.wantExport("yaml", edited)
 }
 
+func TestPatchMovesNoEntry(t *testing.T) {
+	t.Parallel()
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	importApp(term, "a.yaml", "{name: 1, routes: {users: {p: 1}, orders: {p: 1}, any: {p: 1}}}")
+	const patch = "{routes: {any: {z: 2, a: 2}}, name: 2}"
+	importApp(term, "a.yaml", patch)
+	term.want(importApp(term, "a.yaml", patch), "0 keys written")
+	term.run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "b: 3"), "--prefix=app.routes.orders")
+	term.wantExport("json", `{
+  "name": 2,
+  "routes": {
+    "users": {
+      "p": 1
+    },
+    "orders": {
+      "p": 1,
+      "b": 3
+    },
+    "any": {
+      "p": 1,
+      "z": 2,
+      "a": 2
+    }
+  }
+}
+`)
+}
+
 func TestFilesOfOneMapAreInTheOrderOfTheirNames(t *testing.T) {
 	t.Parallel()
 	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}

@@ -20,7 +20,7 @@ import (
 
 // retypeFlag is for the commands that write the keys of a file.
 type retypeFlag struct {
-	Retype bool `env:"-" help:"Convert keys that hold quoted strings or %2E for a dot to plain text with a type, and allow a .env file to change the case of existing variables."`
+	Retype bool `env:"-" help:"Convert keys that hold quoted strings or %2E for a dot to plain text with a type, allow a .env file to change the case of existing variables, and let a deploy move a file to another prefix or into its subfolder."`
 }
 
 // legacyKey returns the key under which 0.20's import --typed stored an entry.
