@@ -72,7 +72,8 @@ func (p *planner) addPlaces(ctx context.Context, d *Differences, reporter *conne
 // to them or patches them, and otherwise 0. Ranked on its own, a file with one new field for the last
 // route would move that route to the top.
 //
-// A file is a patch if none of its keys has a rank yet, or if most ranked keys in its maps are not in it.
+// A file is a patch if none of its keys has a rank yet, or if it lacks at least half of the ranked
+// keys in its maps.
 func (p *planner) patchFloor(ctx context.Context, d *Differences) (floor form.Place, _ error) {
 	if p.deletes || len(p.parsed) == 0 {
 		return 0, nil
@@ -111,7 +112,7 @@ func (p *planner) patchFloor(ctx context.Context, d *Differences) (floor form.Pl
 	if err != nil && !errors.Is(err, errEnough) && !errors.Is(err, nats.ErrRequestForbidden) {
 		return 0, err
 	}
-	if own > 0 && others <= own {
+	if others < own {
 		return 0, nil
 	}
 	return floor, nil
