@@ -2,6 +2,7 @@ package connect
 
 import (
 	"context"
+	"os"
 	"os/signal"
 	"syscall"
 	"time"
@@ -36,6 +37,14 @@ func CancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 		return ctx, func() {}
 	}
 	return signal.NotifyContext(ctx, syscall.SIGHUP)
+}
+
+// IgnoreRepeatedSignals keeps a second SIGINT or SIGTERM from killing the process, until stop is
+// called. timeout(1) sends two at the same time, which would cut short a cleanup that [Interruptible]
+// limits anyway.
+func IgnoreRepeatedSignals() (stop func()) {
+	_, stop = signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	return stop
 }
 
 // WaitAtMost calls f, and abandons it after limit. Any call into nats.go can block for seconds on a

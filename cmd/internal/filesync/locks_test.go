@@ -63,6 +63,20 @@ func TestFindingLocksNeedsNoFurtherRight(t *testing.T) {
 	}
 }
 
+func TestSyncOmitsTheRecordsOfDeploys(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	clitest.Put(t, n, "locks.app.deploy.record.app.web", "record")
+	clitest.Put(t, n, "locks.app.deploy.record.format", "setting")
+	for pattern, want := range map[string]string{"locks.>": "app.deploy.record.format=setting ", "locks.app.deploy.record.>": "app.web=record format=setting "} {
+		dir := t.TempDir()
+		mustSync(t, n, pattern, dir)
+		if got := files(t, dir); got != want {
+			t.Errorf("with %s, the directory has %s", pattern, got)
+		}
+	}
+}
+
 func TestSyncWritesTheLocksThatItsPatternAsksFor(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()

@@ -24,7 +24,7 @@ const maxLookups = 16
 
 // lockFilter removes the keys of locks from successive states. Only its TTL distinguishes such a key
 // from a setting such as db.lock.timeout, and events carry none, so the filter lists each version of
-// a key with such a name once.
+// a key with such a name once. It also removes the records of deploys, which it knows by their names.
 type lockFilter struct {
 	scope   mirror.Scope
 	seen    *fanout.State
@@ -62,7 +62,10 @@ func (f *lockFilter) advance(s *fanout.State) {
 		if e == nil {
 			continue
 		}
-		if key := s.StoredKey(e.Key); keyfile.IsUnwantedLock(f.scope.Patterns[hooks.Layer(e)], key, anyTTL) {
+		switch pattern, key := f.scope.Patterns[hooks.Layer(e)], s.StoredKey(e.Key); {
+		case keyfile.IsUnwantedRecord(pattern, key):
+			f.locks[key] = e
+		case keyfile.IsUnwantedLock(pattern, key, anyTTL):
 			f.unknown[key] = e
 		}
 	}

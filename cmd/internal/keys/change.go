@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
@@ -13,9 +12,6 @@ import (
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
-
-// parallelReads is the number of changes whose values are read simultaneously.
-const parallelReads = 8
 
 // change is a row in the history of a pattern. A timeline holds only the start of each value, so
 // the rest is read with get requests. The user's permission to read old values therefore applies,
@@ -31,29 +27,20 @@ type change struct {
 
 // compare fills in what the changes did to their values.
 func (f *historyFlags) compare(ctx context.Context, c *nats.Client, changes []change) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	var wg sync.WaitGroup
-	slots := make(chan struct{}, parallelReads)
-	for i := range changes {
+	return inParallel(len(changes), func(i int) error {
 		if !f.needsValues(changes[i]) {
-			continue
+			return nil
 		}
-		slots <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-slots }()
-			switch err := f.compareOne(ctx, c, &changes[i]); {
-			case errors.Is(err, nats.ErrRequestForbidden):
-				changes[i].remark = "you may not read its versions"
-			case errors.Is(err, nats.ErrGone):
-				changes[i].remark = "the previous version is gone"
-			case err != nil:
-				cancel(err)
-			}
-		})
-	}
-	wg.Wait()
-	return context.Cause(ctx)
+		switch err := f.compareOne(ctx, c, &changes[i]); {
+		case errors.Is(err, nats.ErrRequestForbidden):
+			changes[i].remark = "you may not read its versions"
+		case errors.Is(err, nats.ErrGone):
+			changes[i].remark = "the previous version is gone"
+		default:
+			return err
+		}
+		return nil
+	})
 }
 
 func (f *historyFlags) needsValues(ch change) bool {

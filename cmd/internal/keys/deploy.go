@@ -1,18 +1,21 @@
 package keys
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
-	"strings"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/cmd/internal/rollout"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kv/authorname"
@@ -26,11 +29,13 @@ const deployText = `Makes the keys under a prefix equal a tree of files, in one 
     watchcast deploy config/ --prefix shop -m "$GIT_COMMIT" --rollout status.shop
     watchcast deploy shop.yaml --prefix shop          # a single file holds the keys under shop
 
-A file that is not JSON, YAML, TOML, .env or .properties becomes one key with its whole name. Hidden files are skipped. Keys that the tree lacks are deleted, except those that are sealed or have a TTL. Deploys take turns, under the lock locks.FIRST_TOKEN.deploy.
+A file that is not JSON, YAML, TOML, .env or .properties becomes one key with its whole name. Hidden files are skipped. Deploys take turns, under the lock locks.FIRST_TOKEN.deploy.
+
+Keys that the tree lacks are deleted, except those that have a TTL, were sealed by hand, or are under a longer prefix with its own deploy. It stops before it undoes what somebody has changed since the last deploy, or loses the keys of an empty file. With --rollout, it also stops if the file of a consumer's layer is gone.
 
 It waits for the consumers that read a changed key, or for all consumers of the prefix if nothing changes. If one rejects the change or is late, it undoes its own revision, except for keys that somebody has changed since, and waits again. If it is interrupted, it prints the command that undoes it.
 
-Exit codes: 0 deployed; 1 failed or interrupted; 2 usage error, or the tree is rejected and nothing was written; 4 keys have changed since --if-rev, or kept changing; 5 a dry run with --exit-code found changes; 6 a consumer rejected the change, which was rolled back; 7 a consumer was late, gone or missing, and the change was rolled back; 8 the rollback failed or was not confirmed.`
+Exit codes: 0 deployed; 1 failed or interrupted; 2 usage error, or the tree is rejected and nothing was written; 4 it would undo somebody's change, or keys have changed since --if-rev or kept changing; 5 a dry run with --exit-code found changes; 6 a consumer rejected the change, which was rolled back; 7 a consumer was late, gone or missing, and the change was rolled back; 8 the rollback failed or was not confirmed; 9 deployed but not confirmed, and a rollback would not help.`
 
 type deployFlags struct {
 	Prefix   string   `env:"-" placeholder:"KEY" help:"The prefix whose keys the tree replaces. Required."`
@@ -38,6 +43,7 @@ type deployFlags struct {
 	DryRun   bool     `name:"dry-run" short:"n" env:"-" help:"Write nothing; print each key that would be set (+), changed (~) or deleted (-), with a diff of long values."`
 	ExitCode bool     `name:"exit-code" env:"-" help:"With --dry-run, exit with code 5 if anything would change."`
 	IfRev    *uint64  `name:"if-rev" env:"-" placeholder:"REVISION" help:"Write nothing if a key that the deploy would touch has changed since this revision, which --dry-run prints."`
+	Force    bool     `env:"-" help:"Deploy even if that undoes somebody's change, takes over a longer prefix, or empties a file or a layer."`
 	From     string   `arg:"" name:"path" help:"Directory or file."`
 	rollout.DeployFlags
 	retypeFlag
@@ -55,7 +61,8 @@ var deployAdvice = batchAdvice{
 	contended: "try again",
 }
 
-// deployment is one run of watchcast deploy: an import with --delete, under a lock, and a rollout.
+// deployment is one run of watchcast deploy: an import with --delete, under a lock and with a record
+// of the last one, and a rollout.
 type deployment struct {
 	flags *deployFlags
 	*planner
@@ -63,6 +70,10 @@ type deployment struct {
 	stdout io.Writer
 
 	client    *nats.Client
+	held      *lock.Lock // nil in a dry run
+	records   *recordStore
+	last      deployRecord       // as this deploy found it
+	findings                     // of the latest plan
 	consumers *rollout.Consumers // nil without --rollout
 	written   *Differences
 }
@@ -80,6 +91,7 @@ func Deploy(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		request: &f.request, deletes: true, retype: f.Retype, ifRev: f.IfRev, advice: deployAdvice,
 		progress: newProgress(stderr), reporter: connect.NewReporter(name, stderr),
 	}}
+	d.review = d.applyRules
 	if err := d.read(ctx); err != nil {
 		return connect.ExitCode(name, err, stderr)
 	}
@@ -87,7 +99,7 @@ func Deploy(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	defer stop()
 	var outcome atomic.Int32 // send may abandon its goroutine
 	failure := f.send(ctx, name, stderr, func(c *nats.Client) error {
-		d.client = c
+		d.client, d.records = c, &recordStore{client: c, root: d.root}
 		run := d.run
 		if f.DryRun {
 			run = d.dryRun
@@ -118,23 +130,44 @@ func (d *deployment) read(ctx context.Context) (err error) {
 	if ctx.Err() != nil {
 		return errors.New("interrupted; nothing was written")
 	}
+	if bad, ok := err.(interface{ Unwrap() []error }); ok { // each gets a line
+		all := bad.Unwrap()
+		for _, err := range all[:len(all)-1] {
+			d.reporter.Printf("%s", cli.OneLine(err))
+		}
+		err = all[len(all)-1]
+	}
 	if err != nil {
 		return connect.UsageErrorf("%w", err)
 	}
 	d.wanted, d.parsed = d.tree.entries, d.tree.keysInOrder()
+	for _, file := range d.tree.skippedEnv {
+		d.reporter.Printf("skipping the hidden file %s; to deploy it, give it a name such as app.env", file)
+	}
 	for _, glob := range d.tree.unmatched {
 		d.reporter.Printf("--raw %s matches no file; pass a base name, or a path inside %s", cli.ShellQuote(glob), f.From)
 	}
 	return nil
 }
 
-func (d *deployment) dryRun(ctx context.Context) (code int, _ error) {
+func (d *deployment) dryRun(ctx context.Context) (code int, err error) {
 	defer d.progress.end()
+	if d.last, err = d.records.load(ctx); err != nil {
+		return 0, err
+	}
 	plan, err := d.plan(ctx)
 	if err != nil {
 		return 0, err
 	}
+	d.printKept(d.reporter)
+	plan.undoes = make(map[string]hotfix)
+	for _, h := range d.hotfixes {
+		plan.undoes[h.key] = h
+	}
 	err = connect.PrintError(d.printPlan(plan, d.stdout))
+	if conflict := d.conflict(); conflict != nil && !d.flags.Force {
+		d.reporter.Printf("a deploy would stop: %s", conflict.Description)
+	}
 	err = cmp.Or(err, d.checkLargestValue(plan), d.checkDryRun(ctx, plan), d.checkRollbackFits(plan))
 	if err == nil && d.flags.ExitCode && plan.differs() {
 		code = cli.Differs
@@ -143,29 +176,39 @@ func (d *deployment) dryRun(ctx context.Context) (code int, _ error) {
 }
 
 // run deploys the tree. Unless code is 0, it takes the place of the error's exit code.
-func (d *deployment) run(ctx context.Context) (code int, _ error) {
-	held, err := d.takeTurn(ctx)
-	if err != nil {
+func (d *deployment) run(ctx context.Context) (code int, err error) {
+	if d.held, err = d.takeTurn(ctx); err != nil {
 		return 0, err
 	}
-	defer connect.WaitAtMost(connect.ReleaseTimeout, held.Release)
+	defer func() { connect.WaitAtMost(connect.ReleaseTimeout, d.held.Release) }() // a rollback may take it again
 	if len(d.flags.Rollout) > 0 {
 		var stop func()
 		d.consumers, stop = d.flags.Follow(ctx, d.client, d.flags.Timeout, d.reporter) // it loads while the plan is made
 		defer stop()
 	}
-	if err := d.write(ctx, held); err != nil {
+	if d.last, err = d.records.load(ctx); err != nil {
 		return 0, err
 	}
+	if err := d.write(ctx); err != nil {
+		return 0, err
+	}
+	record := d.nextRecord(d.written).at(d.written.writtenAt)
 	if d.consumers == nil {
-		d.printAdvice(ctx)
+		d.finish(ctx, record)
 		return cli.OK, nil
 	}
+	return d.confirm(ctx, record)
+}
+
+// confirm waits for the consumers of the deploy that record describes, and rolls it back if that
+// would help them.
+func (d *deployment) confirm(ctx context.Context, record deployRecord) (code int, _ error) {
 	revision := d.written.writtenAt
+	d.saveRecord(ctx, record)
 	if revision != 0 {
 		d.reporter.Printf("wrote revision %d; waiting for the consumers", revision)
 	}
-	result, err := d.consumers.Await(ctx, d.change(d.written))
+	result, err := d.consumers.Await(ctx, d.change(d.written), d.earlierChanges(ctx))
 	switch {
 	case ctx.Err() != nil:
 		d.printUndo(ctx, ctx.Err())
@@ -183,21 +226,58 @@ func (d *deployment) run(ctx context.Context) (code int, _ error) {
 	}
 	switch {
 	case result.Code == cli.OK:
-		d.printAdvice(ctx)
+		record.Unconfirmed, record.Interrupted = 0, nil
+		d.finish(ctx, record)
+		return cli.OK, nil
 	case revision == 0:
-		d.reporter.Printf("this deploy has changed nothing, so there is nothing to roll back")
-	default:
-		if err := d.rollBack(ctx); err != nil {
-			return cli.NoRollback, partialError{err}
+		d.finish(ctx, record)
+		d.printEarlierUndos(remember(d.last.Interrupted, d.last.Unconfirmed))
+		return cli.Unconfirmed, errors.New("the tree was already deployed, but its consumers have not confirmed it")
+	case result.Code == cli.Unconfirmed:
+		if result.OnlyEarlier {
+			record.Unconfirmed, record.Interrupted = 0, d.last.Interrupted
+		}
+		d.finish(ctx, record)
+		d.printEarlierUndos(d.last.Interrupted)
+		return cli.Unconfirmed, errors.New("the tree is deployed, but not confirmed; a rollback would not help these consumers, which had failed before it")
+	}
+	if err := d.rollBack(ctx); err != nil {
+		return cli.NoRollback, partialError{err}
+	}
+	d.printEarlierUndos(d.last.Interrupted)
+	return result.Code, nil
+}
+
+// earlierChanges returns what earlier deploys have left unconfirmed. If the history does not
+// know the keys of one, the whole prefix stands in for them.
+func (d *deployment) earlierChanges(ctx context.Context) (changes []rollout.Change) {
+	if !d.written.differs() { // it may have added ranks, but still has to check every consumer
+		return []rollout.Change{{Prefix: fanout.SubjectForm(d.root)}}
+	}
+	for _, revision := range d.last.Interrupted {
+		change := rollout.Change{Prefix: fanout.SubjectForm(d.root), Keys: make(map[string]uint64)}
+		if keys, known, _ := keysOfRevision(ctx, d.client, d.written.pattern, revision); known {
+			for _, key := range keys {
+				change.Keys[key] = revision
+			}
+		}
+		changes = append(changes, change)
+	}
+	return changes
+}
+
+// printEarlierUndos prints the commands that undo earlier deploys, newest first.
+func (d *deployment) printEarlierUndos(revisions []uint64) {
+	for _, revision := range slices.Backward(slices.Compact(revisions)) {
+		if revision != 0 {
+			d.reporter.Printf("to undo the unconfirmed deploy of revision %d: %s", revision, d.revertCommand(d.written.pattern, "--only", fmt.Sprint(revision)))
 		}
 	}
-	return result.Code, nil
 }
 
 // takeTurn waits for any other deploy of the team, for as long as that takes.
 func (d *deployment) takeTurn(ctx context.Context) (*lock.Lock, error) {
-	team, _, _ := strings.Cut(d.root, ".")
-	name := "locks." + team + ".deploy"
+	name := keyfile.DeployLock(d.root)
 	trying, cancel := context.WithTimeout(ctx, d.flags.Timeout)
 	defer cancel()
 	held, err := connect.AcquireLock(trying, d.client, name, deployLockTTL, true)
@@ -214,42 +294,125 @@ func (d *deployment) takeTurn(ctx context.Context) (*lock.Lock, error) {
 }
 
 // write makes the keys equal the tree, prints the summary, and sets d.written.
-func (d *deployment) write(ctx context.Context, held *lock.Lock) (err error) {
+func (d *deployment) write(ctx context.Context) error {
 	defer d.progress.end()
-	check := func(plan *Differences, err error) (*Differences, error) {
+	plan, err := d.plan(ctx)
+	if err == nil {
+		err = d.prepare(ctx, plan)
+	}
+	if err != nil {
+		return err
+	}
+	d.written = plan
+	d.printKept(d.reporter)
+	written, err := d.planner.write(d.flags.withMessage(ctx), plan, func(ctx context.Context) (*Differences, error) {
+		next, err := d.replan(ctx)
 		if err != nil {
 			return nil, err
 		}
-		if err := cmp.Or(d.checkLargestValue(plan), d.checkFits(ctx, plan.Batch()), d.checkRollbackFits(plan)); err != nil {
-			return nil, err
-		}
-		if d.consumers != nil {
-			if err := d.consumers.Prepare(ctx, d.change(plan)); err != nil {
-				return nil, fmt.Errorf("nothing was written: %s", connect.ErrorText(err))
-			}
-		}
-		if held.Context().Err() != nil {
-			return nil, errors.New("nothing was written, because the lock was lost; try again")
-		}
-		return plan, nil
-	}
-	if d.written, err = check(d.plan(ctx)); err != nil {
-		return err
-	}
-	written, err := d.planner.write(d.flags.withMessage(ctx), d.written, func(ctx context.Context) (*Differences, error) {
-		return check(d.replan(ctx))
+		return next, d.prepare(ctx, next)
 	})
-	if err == nil {
+	switch {
+	case err == nil:
 		// Unlike an import, a deploy does not verify a write that had no guard. The lock excludes other
 		// deploys, and a simultaneous change by hand must not prevent the wait and the rollback.
-		d.written.written = cmp.Or(d.written.written, d.written.writtenAt)
-		if err := d.written.Summary(d.stdout, d.JSON, d.reporter.Printf); err != nil { // the consumers matter more
-			d.reporter.Printf("%v", connect.PrintError(err))
-		}
-	} else if written {
+		plan.written = cmp.Or(plan.written, plan.writtenAt)
+		d.printSummary()
+	case written:
 		d.printUndo(ctx, err)
+	default: // or the next deploy could mistake somebody's change for this one's write
+		d.warn(ctx, d.records.restore(context.WithoutCancel(ctx), d.held))
 	}
 	return err
+}
+
+// prepare checks a plan, and announces its write in the record.
+func (d *deployment) prepare(ctx context.Context, plan *Differences) error {
+	if err := cmp.Or(d.checkLargestValue(plan), d.checkFits(ctx, plan.Batch()), d.checkRollbackFits(plan)); err != nil {
+		return err
+	}
+	if conflict := d.conflict(); conflict != nil && !d.flags.Force {
+		return conflict
+	}
+	if d.consumers != nil {
+		if err := d.consumers.Prepare(ctx, d.change(plan)); err != nil {
+			return fmt.Errorf("nothing was written: %s", connect.ErrorText(err))
+		}
+		if err := cmp.Or(d.checkLayers(plan), d.checkMovedFiles(plan, d.consumers.Layers())); err != nil {
+			return err
+		}
+	}
+	if len(plan.Changes) == 0 {
+		return nil
+	}
+	marked := d.last
+	marked.Writing = &intent{Key: fanout.SubjectForm(plan.Changes[0].Key), After: plan.revision, Then: d.nextRecord(plan)}
+	if err := d.records.save(ctx, d.held, marked); err != nil {
+		return fmt.Errorf("nothing was written: %s; try again", connect.ErrorText(err))
+	}
+	return nil
+}
+
+func (d *deployment) nextRecord(plan *Differences) deployRecord {
+	return d.last.afterDeploy(plan, d.wanted, d.consumers != nil)
+}
+
+// saveRecord updates the record after a write. If that fails, the next deploy relies on the intent.
+func (d *deployment) saveRecord(ctx context.Context, record deployRecord, replaced ...string) {
+	d.warn(ctx, d.records.save(ctx, d.held, record, replaced...))
+}
+
+// warn prints an error that does not change the deploy's outcome.
+func (d *deployment) warn(ctx context.Context, err error) {
+	if err != nil && ctx.Err() == nil {
+		d.reporter.Printf("the deploy's record is not up to date: %s", connect.ErrorText(err))
+	}
+}
+
+// finish records a tree that stays deployed, and prints the commands that may follow.
+func (d *deployment) finish(ctx context.Context, record deployRecord) {
+	d.saveRecord(ctx, record, slices.Collect(maps.Keys(d.shared))...)
+	d.printUndo(ctx, ctx.Err())
+	d.printPurgeHints(ctx, d.client, d.reporter, d.written.Changes...)
+}
+
+// maxNamedKeys is how many created, changed and deleted keys a deploy names, each.
+const maxNamedKeys = 20
+
+// printSummary prints what the deploy has written, without values, because CI logs are widely read.
+func (d *deployment) printSummary() {
+	if err := d.written.printCounts(d.stdout, d.JSON, d.reporter.Printf); err != nil { // the consumers matter more
+		d.reporter.Printf("%v", connect.PrintError(err))
+	}
+	const onlyForm = "changed only the type, spelling or position of"
+	keys := make(map[string][]string)
+	for _, c := range d.written.Changes {
+		verb := "changed"
+		switch {
+		case c.Delete:
+			verb = "deleted"
+		case !c.Exists:
+			verb = "created"
+		case bytes.Equal(c.Old, c.Value) && c.OldTTL == c.TTL:
+			verb = onlyForm
+		}
+		keys[verb] = append(keys[verb], c.Key)
+	}
+	for _, verb := range []string{"created", "changed", "deleted"} {
+		named := keys[verb][:min(len(keys[verb]), maxNamedKeys)]
+		for _, key := range named {
+			d.reporter.Printf("%s %s", verb, fanout.SubjectForm(key))
+		}
+		if rest := len(keys[verb]) - len(named); rest > 0 {
+			d.reporter.Printf("%s %d more", verb, rest)
+		}
+	}
+	if len(keys[onlyForm]) > 0 {
+		d.reporter.Printf("%s %s", onlyForm, someKeys(keys[onlyForm]))
+	}
+	if len(d.hotfixes) > 0 {
+		d.reporter.Printf("replaced what somebody had changed since the last deploy: %s", someHotfixes(d.hotfixes))
+	}
 }
 
 // checkLargestValue names the file with a value that would not fit in a request even by itself.
@@ -278,17 +441,11 @@ func (d *deployment) checkRollbackFits(plan *Differences) error {
 }
 
 func (d *deployment) change(plan *Differences) rollout.Change {
-	change := rollout.Change{Prefix: fanout.SubjectForm(d.root), Keys: make(map[string]uint64, len(plan.Changes))}
+	change := rollout.Change{Prefix: fanout.SubjectForm(d.root), Keys: make(map[string]uint64, len(plan.Changes)), Incidental: make(map[string]bool)}
 	for _, c := range plan.Changes {
-		change.Keys[c.Key] = plan.writtenAt
+		change.Keys[c.Key], change.Incidental[c.Key] = plan.writtenAt, c.onlyAddsRank()
 	}
 	return change
-}
-
-// printAdvice prints the commands that may follow a successful deploy.
-func (d *deployment) printAdvice(ctx context.Context) {
-	d.printUndo(ctx, nil)
-	d.printPurgeHints(ctx, d.client, d.reporter, d.written.Changes...)
 }
 
 func (d *deployment) printUndo(ctx context.Context, failure error) {

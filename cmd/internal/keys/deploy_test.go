@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
@@ -131,17 +134,19 @@ func TestDeployIsOneRevision(t *testing.T) {
 	p.run(cli.OK, "put", "app.live", "v", "--ttl", "1h")
 	clitest.Put(t, p.n, "apple.k", "v")
 	deploy := []string{"deploy", writeTree(t, "web.yaml", "port: 81", "db/main.json", `{"host": "db1"}`), "--prefix=app"}
-	before := p.n.Revision()
+	before, keys := p.n.Revision(), p.run(cli.OK, "history", ">")
 	p.want(p.run(cli.Differs, append(deploy, "--dry-run", "--exit-code")...), `\+ app.db.main.host .*\n- app.old .*\n~ app.web.port `)
-	if p.n.Revision() != before {
+	if p.run(cli.OK, "history", ">") != keys {
 		t.Error("a dry run wrote to the store")
 	}
 	p.run(cli.Conflict, append(deploy, "--if-rev=1")...)
 	out := p.run(cli.OK, append(deploy, "--json", "-m", "first\n<b>one</b>", fmt.Sprint("--if-rev=", before))...)
 	p.want(out, `{"written":2,"deleted":1,`)
+	p.want(out, `: created app.db.main.host\n.*: changed app.web.port\n.*: deleted app.old\n`)
 	p.want(p.run(cli.OK, deploy...), `0 keys written, 0 deleted, 2 unchanged\n$`)
 	p.want(p.run(cli.OK, "history", "app.>", "--limit=1"), `^revision .*\n  message: first <b>one</b>\n  put .*\n  delete .*\n  put .*\nwatchcast`)
-	wantValues(t, p.n, "app.db.main.host=db1 app.live=v app.web.port=81 apple.k=v ")
+	p.wantKeys("app.db.main.host db1 app.live v app.web.port 81")
+	p.want(p.run(cli.OK, "list", "apple.>"), `apple.k`)
 	p.undo(out)
 	p.wantKeys("app.live v app.old 1 app.web.port 80")
 }
@@ -152,7 +157,7 @@ func TestDeployWithoutAGuardToleratesALaterChange(t *testing.T) {
 	n := clitest.StartNode(t)
 	var fixed atomic.Bool
 	term := observed(t, n, func(sent []byte) {
-		_, afterWrite, _ := bytes.Cut(sent, []byte("PUB kv.batch"))
+		_, afterWrite, _ := bytes.Cut(sent, []byte(`"key":"app.`))
 		if bytes.Contains(afterWrite, []byte("PUB kv.")) && !fixed.Swap(true) {
 			if _, err := n.Put(t.Context(), "app.hotfix", []byte("v")); err != nil {
 				t.Error(err)
@@ -203,7 +208,7 @@ func TestDeployWaitsOnlyForAffectedConsumers(t *testing.T) {
 
 	const same = "{web: {port: 81}, worker: {threads: bad}, unread: 1}"
 	p.finish(p.start(same), cli.OK, `no reporting consumer reads a changed key`)
-	p.finish(p.start(same, "--rollout=status", "--rollout=status.jobs"), cli.Failing, ` of 2 .*\nworker  failing`, `nothing to roll back`)
+	p.finish(p.start(same, "--rollout=status", "--rollout=status.jobs"), cli.Unconfirmed, ` of 2 .*\nworker  failing`, `was already deployed`)
 	p.finish(p.start("{web: {port: 81}, worker: {threads: 1}}"), cli.OK, `1 of 1 is current`)
 }
 
@@ -321,11 +326,9 @@ func TestDeployWritesNothingThatItCouldNotJudgeOrUndo(t *testing.T) {
 	})
 	term := terminal{t, []string{"-s", n.NATSURL(), "--user=ci", "--password=secret"}}
 	clitest.Put(t, n, "status.web.a.1", `{"state": "ok", "digests": {"app.>": "0-00000000", "shared.>": "0-00000000"}}`)
-	clitest.Put(t, n, "status.dead.a.1", `{"state": "failing", "digests": {"app.>": "0-00000000"}, "exited": true}`)
 	clitest.Put(t, n, "status.jobs.a.1", `{"state": "ok", "digests": {"app.>": "0-00000000"}}`)
 	deploy := []string{"deploy", writeTree(t, "a.yaml", "k: 1"), "--prefix=app", "--rollout=status.jobs"}
 	term.want(term.run(cli.Failed, append(deploy, "--rollout=status.wbe")...), `nothing was written: no consumer reports under status.wbe`)
-	term.want(term.run(cli.Failed, append(deploy, "--rollout=status.dead")...), `no consumer reports under status.dead`)
 	term.want(term.run(cli.Failed, append(deploy, "--rollout=status.web")...), `nothing was written: cannot read shared.>: permission denied`)
 	for _, key := range []string{"app.large1", "app.large2"} {
 		clitest.Put(t, n, key, strings.Repeat("v", 600<<10))
@@ -350,4 +353,160 @@ func TestDeploysTakeTurnsAndAnInterruptedOnePrintsItsUndo(t *testing.T) {
 	p.finish(second, cli.OK)
 	p.undo(interrupted)
 	p.wantKeys("app.a 1 app.b 2")
+}
+
+// beforeBatch returns a terminal for one command, which calls do just before the node receives the
+// first batch that contains all of some texts.
+func (p pipeline) beforeBatch(do func(), texts ...string) terminal {
+	var once sync.Once
+	return observed(p.T, p.n, func(sent []byte) {
+		last := sent[max(bytes.LastIndex(sent, []byte("PUB kv.batch")), 0):]
+		if bytes.HasPrefix(last, []byte("PUB")) && !slices.ContainsFunc(texts, func(text string) bool { return !bytes.Contains(last, []byte(text)) }) {
+			once.Do(do)
+		}
+	})
+}
+
+// put may be called from any goroutine.
+func (p pipeline) put(key, value string) {
+	if _, err := p.n.Put(p.Context(), key, []byte(value)); err != nil {
+		p.Error(err)
+	}
+}
+
+// breakLock deletes the key of the deploy that holds the lock, as an outage would.
+func (p pipeline) breakLock() {
+	var stderr strings.Builder
+	if Delete(p.Context(), []string{"-s", p.n.NATSURL(), "--all", "locks.app.deploy.lock.*"}, io.Discard, &stderr) != cli.OK {
+		p.Error(stderr.String())
+	}
+}
+
+func TestDeployWritesNothingWithoutItsLock(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{a: 1}")
+	term := p.beforeBatch(p.breakLock)
+	term.want(term.run(cli.Failed, "deploy", clitest.TempFile(t, "app.yaml", "{a: 2}"), "--prefix=app"), `nothing was written: the lock was lost`)
+	p.wantKeys("app.a 1")
+}
+
+func TestDeployThatLostItsLockRollsBackOnlyIfNoOtherHasRun(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{a: 1, web: {b: 1}}")
+	web := p.startHost("status.web", "app.>")
+	failWithoutLock := func(meanwhile func()) *clitest.Command {
+		thaw := p.freeze(web)
+		defer thaw()
+		deploy := p.start("{a: bad, web: {b: 2}}")
+		deploy.AwaitStderr(waiting)
+		p.breakLock()
+		meanwhile()
+		return deploy
+	}
+	p.finish(failWithoutLock(func() {}), cli.Failing, `taking it again`)
+	p.wantKeys("app.a 1 app.web.b 1")
+	for prefix, yaml := range map[string]string{"app": "{a: bad, web: {b: 2}}", "app.web": "{b: 2}"} {
+		next := func() { p.run(cli.OK, "deploy", clitest.TempFile(t, "app.yaml", yaml), "--prefix="+prefix) }
+		p.finish(failWithoutLock(next), cli.NoRollback, `another one has run since`)
+		p.wantKeys("app.a bad app.web.b 2")
+		p.finish(p.start("{a: 1, web: {b: 1}}"), cli.OK)
+	}
+}
+
+func TestRollbackRestoresTTLsAndPlansAgainAfterAConflict(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{a: 1, b: 1}")
+	p.run(cli.OK, "put", "app.held", "1", "--ttl=1h")
+	p.startHost("status.web", "app.>")
+	term := p.beforeBatch(func() { p.put("app.b", "hotfix") }, "rollback of revision")
+	out := term.run(cli.Failing, "deploy", clitest.TempFile(t, "app.yaml", "{a: bad, b: 2, held: 2}"), "--prefix=app", "--rollout=status")
+	p.want(out, `keeping app.b, which somebody has changed`)
+	p.wantKeys("app.a 1 app.b hotfix app.held 1")
+	p.want(p.run(cli.OK, "list", "app.held", "--json"), `"ttl"`)
+}
+
+func TestDeployAfterAnInterruptedOneIsUnconfirmedUntilItsConsumersAreCurrent(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{web: 1, db: 1, jobs: bad}")
+	p.startHost("status.web", "app.web")
+	p.startHost("status.jobs", "app.jobs") // no deploy changes its keys
+	thaw := p.freeze(p.startHost("status.db", "app.db"))
+	canceled := p.start("{web: 1, db: bad, jobs: bad}")
+	canceled.AwaitStderr(waiting)
+	canceled.Cancel()
+	p.finish(canceled, cli.Failed)
+	thaw()
+	p.awaitReport("status.db", "failing")
+	rerun := p.finish(p.start("{web: 1, db: bad, jobs: bad}"), cli.Unconfirmed)
+	p.finish(p.start("{web: 2, db: bad, jobs: bad}"), cli.Unconfirmed, `db +failing`, `to undo the unconfirmed deploy`)
+	p.finish(p.start("{web: bad, db: bad, jobs: bad}"), cli.Failing)
+	p.run(cli.OK, "deploy", clitest.TempFile(t, "app.yaml", "{web: 3, db: bad, jobs: bad}"), "--prefix=app")
+	p.finish(p.start("{web: 4, db: bad, jobs: bad}"), cli.Unconfirmed)
+	p.undo(rerun)
+	p.wantKeys("app.db 1 app.jobs bad app.web 4")
+	p.finish(p.start("{web: 5, db: 1, jobs: bad}"), cli.OK, `2 of 2 are current`)
+	p.finish(p.start("{web: 6, db: 1, jobs: bad}"), cli.OK, `1 of 1 is current`)
+}
+
+func TestDeployWaitsForAConsumerThatWasDown(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{k: bad}")
+	crash := func(id string) {
+		p.run(cli.OK, "put", "status.worker."+id, `{"name": "worker", "state": "failing", "digests": {"app.k": "0-00000000"}, "exited": true}`, "--ttl=1h")
+	}
+	crash("1")
+	crash("2")
+	p.finish(p.start("{k: bad, unread: 1}"), cli.OK, `no reporting consumer reads a changed key`)
+	p.finish(p.start("{k: worse}", "--wait=100ms", "--expect=1"), cli.Unconfirmed, `worker.* gone`, `to undo this`)
+	p.wantKeys("app.k worse")
+
+	deploy := p.start("{k: bad}")
+	deploy.AwaitStderr(waiting)
+	restarted := p.startHost("status.worker", "app.k")
+	p.finish(deploy, cli.Failing)
+	p.wantKeys("app.k worse")
+	restarted.stop()
+
+	deploy = p.start("{k: fixed}")
+	deploy.AwaitStderr(waiting)
+	p.startHost("status.worker", "app.k")
+	p.finish(deploy, cli.OK, `1 of 1 is current`)
+}
+
+func TestFixIsNotRolledBackWhileItsConsumerIsInACrashLoop(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{k: bad}")
+	const digests = `"name": "worker", "digests": {"app.k": "0-00000000"}`
+	p.put("status.worker.1", `{"state": "pending", `+digests+`}`)
+	var crashed sync.Once
+	term := observed(t, p.n, func(sent []byte) {
+		if bytes.Contains(sent, []byte("PUB kv.batch")) {
+			crashed.Do(func() { p.put("status.worker.1", `{"state": "failing", "exited": true, `+digests+`}`) })
+		}
+	})
+	term.run(cli.Unconfirmed, "deploy", clitest.TempFile(t, "app.yaml", "{k: fixed}"), "--prefix=app", "--rollout=status", "--wait=1s")
+	p.wantKeys("app.k fixed")
+}
+
+// The first deploy after an upgrade gives every key a rank.
+func TestFirstRanksMakeNoDeployWaitForAFailingConsumer(t *testing.T) {
+	t.Parallel()
+	for tree, code := range map[string]int{"{web: 2, jobs: bad}": cli.OK, "{web: 1, jobs: bad}": cli.Unconfirmed} {
+		n := clitest.StartNode(t)
+		p := pipeline{terminal{t, []string{"-s", n.NATSURL()}}, n}
+		client, err := nats.Dial(wait.Bounded(t), n.NATSURL())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer client.Close()
+		if _, err := client.Batch(t.Context(), []nats.Operation{
+			{Key: "app.web", Value: []byte("1"), Form: form.Form{Type: form.JSON, Spelling: form.Plain}},
+			{Key: "app.jobs", Value: []byte("bad"), Form: form.Form{Type: form.String, Spelling: form.Plain}},
+		}); err != nil {
+			t.Fatal(err)
+		}
+		p.startHost("status.web", "app.web")
+		p.startHost("status.jobs", "app.jobs")
+		p.finish(p.start(tree), code, `position of app.jobs`)
+	}
 }

@@ -17,6 +17,7 @@ type rollback struct {
 	steps    []nats.Reversion
 	kept     []string          // keys that somebody has changed since
 	needed   map[string]uint64 // for each of those, the revision that its consumers must reach
+	planned  uint64            // revision of the plan
 	revision uint64            // of the write
 }
 
@@ -26,6 +27,9 @@ func (d *deployment) rollBack(ctx context.Context) error {
 	deployed := d.written.writtenAt
 	d.reporter.Printf("rolling back revision %d", deployed)
 	r, err := d.writeRollback(ctx)
+	if errors.Is(err, errOvertaken) {
+		return fmt.Errorf("revision %d was not rolled back: %w", deployed, err)
+	}
 	if err != nil {
 		d.printUndo(ctx, err)
 		if errors.Is(err, nats.ErrUnknownOutcome) {
@@ -33,6 +37,7 @@ func (d *deployment) rollBack(ctx context.Context) error {
 		}
 		return fmt.Errorf("the rollback failed, so revision %d is still deployed: %s", deployed, connect.ErrorText(err))
 	}
+	d.saveRecord(ctx, d.last.afterRollback(deployed, r.steps).at(r.revision))
 	if len(r.kept) > 0 {
 		d.reporter.Printf("keeping %s, which somebody has changed since", someKeys(r.kept))
 	}
@@ -65,30 +70,72 @@ func (d *deployment) rollBack(ctx context.Context) error {
 }
 
 func (d *deployment) writeRollback(ctx context.Context) (*rollback, error) {
-	ctx = nats.WithMessage(ctx, fmt.Sprintf("rollback of revision %d", d.written.writtenAt))
+	if err := d.regainTurn(ctx); err != nil {
+		return nil, err
+	}
+	deployed := d.written.writtenAt
 	r, err := d.planRollback(ctx)
 	if err != nil {
 		return nil, err
 	}
 	write := func(r *rollback) (err error) {
-		r.revision, err = d.sendAsOne(ctx, d.client, rollbackOperations(r.steps))
+		if len(r.steps) == 0 {
+			return nil
+		}
+		marked := d.nextRecord(d.written).at(deployed)
+		marked.Writing = &intent{Key: fanout.SubjectForm(r.steps[0].Key), After: r.planned, Then: d.last.afterRollback(deployed, r.steps)}
+		if err := d.records.save(ctx, d.held, marked); errors.Is(err, errLockLost) { // no other failure may keep a bad tree deployed
+			return err
+		}
+		r.revision, err = d.sendAsOne(nats.WithMessage(ctx, fmt.Sprintf("rollback of revision %d", deployed)), d.client, rollbackOperations(r.steps))
 		return err
 	}
 	outdated := func(err error) bool { return vanished(err) || rejected(err, nats.ErrConflict) }
 	return writeOneRevision(r, write, outdated, func(*rollback) (*rollback, error) { return d.planRollback(ctx) })
 }
 
+var errOvertaken = errors.New("this deploy lost its lock, and another one has run since, whose tree a rollback would partly undo")
+
+// regainTurn takes the lock again if it was lost, and fails if another deploy may have run in the
+// meantime.
+func (d *deployment) regainTurn(ctx context.Context) error {
+	if _, err := d.client.Get(ctx, d.held.Key()); !errors.Is(err, nats.ErrNotFound) && d.held.Context().Err() == nil {
+		return nil
+	}
+	if d.records.unavailable {
+		return errLockLost
+	}
+	d.reporter.Printf("%v; taking it again", errLockLost)
+	d.held.Release()
+	checkRecord := func() error {
+		_, err := d.records.load(ctx)
+		if err == nil && (d.records.stored == nil || d.records.newest != d.records.written) {
+			return errOvertaken
+		}
+		return err
+	}
+	if err := checkRecord(); errors.Is(err, errOvertaken) { // without waiting for that deploy
+		return err
+	}
+	held, err := d.takeTurn(ctx)
+	if err != nil {
+		return errLockLost
+	}
+	d.held = held
+	return checkRecord()
+}
+
 // planRollback returns the steps for the keys that are still as the deploy left them.
 func (d *deployment) planRollback(ctx context.Context) (*rollback, error) {
 	stored := make(map[string]nats.Entry)
-	_, _, err := wholeLookup(d.client, fanout.SubjectForm(d.root)+".>").list(ctx, func(c nats.Change) error {
+	planned, _, err := wholeLookup(d.client, fanout.SubjectForm(d.root)+".>").list(ctx, func(c nats.Change) error {
 		stored[c.Key] = nats.Entry{Value: c.Value, Revision: c.Revision, TTL: c.TTL, Form: c.Form}
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	r, deployed := &rollback{needed: make(map[string]uint64)}, d.written.writtenAt
+	r, deployed := &rollback{planned: planned, needed: make(map[string]uint64)}, d.written.writtenAt
 	for _, step := range undoSteps(d.written.Changes, deployed) {
 		left, now := step.Current, stored[step.Key]
 		repeated := left.Revision != 0 && now.Revision != 0 && // a put of the same value is no change

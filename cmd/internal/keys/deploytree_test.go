@@ -81,6 +81,7 @@ func TestDeployOfAnExportedDirectoryKeepsItsKeys(t *testing.T) {
 	if strings.Count(out, "matches no file") != 1 {
 		t.Errorf("a glob that matches is named:\n%s", out)
 	}
+	clitest.Delete(t, n, "locks.app.deploy.record.app")
 	wantValues(t, n, before)
 }
 

@@ -137,7 +137,7 @@ func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (en
 		if err != nil {
 			return nil, 0, err
 		}
-		if keyfile.IsUnwantedLock(f.Pattern, e.Key, e.TTL) {
+		if keyfile.IsUnwantedLock(f.Pattern, e.Key, e.TTL) || keyfile.IsUnwantedRecord(f.Pattern, e.Key) {
 			continue
 		}
 		size += len(e.Key) + len(e.Value)

@@ -218,9 +218,11 @@ func (p *planner) hasRoom(without, with []Difference) bool {
 
 // differs reports whether the stored keys differ from the file in more than lacking ranks.
 func (d *Differences) differs() bool {
-	return slices.ContainsFunc(d.Changes, func(c Difference) bool {
-		unranked := c.newForm()
-		unranked.SetPlace(0)
-		return !c.Exists || !c.Place().IsRank() || c.OldForm != unranked || c.TTL != 0 || c.OldTTL != 0 || !bytes.Equal(c.Old, c.Value)
-	})
+	return slices.ContainsFunc(d.Changes, func(c Difference) bool { return !c.onlyAddsRank() })
+}
+
+func (c Difference) onlyAddsRank() bool {
+	unranked := c.newForm()
+	unranked.SetPlace(0)
+	return c.Exists && c.Place().IsRank() && c.OldForm == unranked && c.TTL == 0 && c.OldTTL == 0 && bytes.Equal(c.Old, c.Value)
 }

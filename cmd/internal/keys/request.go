@@ -42,6 +42,7 @@ func (c ifRevision) options() (all []nats.WriteOption) {
 
 // send connects, calls do with a client, reports an error, and returns the exit code.
 func (r *request) send(ctx context.Context, name string, stderr io.Writer, do func(*nats.Client) error) int {
+	defer connect.IgnoreRepeatedSignals()()
 	return connect.Interruptible(ctx, connect.StopTimeout, cli.Failed, func() int {
 		err := r.try(ctx, name, stderr, do)
 		rejection, ok := errors.AsType[*nats.Error](err)

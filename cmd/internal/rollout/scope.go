@@ -11,6 +11,9 @@ import (
 type Change struct {
 	// Keys maps each changed key to the revision that its consumers must reach.
 	Keys map[string]uint64
+	// Incidental holds those of the keys that only get their first rank, as all do after an upgrade.
+	// That can reorder a consumer's files, but is no reason to wait for one that was not current before.
+	Incidental map[string]bool
 	// Prefix, in subject form, stands in for the keys if there are none.
 	Prefix string
 }
@@ -20,6 +23,7 @@ type scope struct {
 	change  Change
 	effects map[string]effect // by pattern
 	counts  func(verdict) bool
+	excuses func(verdict) bool // selects those that are down, and yet not missing; may be nil
 
 	// needsConfirmation is set once a consumer is known to be affected. It stays set if that one
 	// stops, because then nobody has tested the change.
@@ -29,6 +33,7 @@ type scope struct {
 // effect is what a change means for the consumers of a pattern.
 type effect struct {
 	affected bool
+	needed   bool // by more than [Change.Incidental]
 	revision uint64
 }
 
@@ -42,10 +47,11 @@ func (s *scope) effectOn(pattern string) effect {
 		return e
 	}
 	e.affected = len(s.change.Keys) == 0 && protocol.CanMatchUnder(pattern, s.change.Prefix)
+	e.needed = e.affected
 	filter, _ := fanout.PatternFilter(pattern) // ParseReport has checked it
 	for key, revision := range s.change.Keys {
 		if filter.Match(key) {
-			e = effect{true, max(e.revision, revision)}
+			e = effect{true, e.needed || !s.change.Incidental[key], max(e.revision, revision)}
 		}
 	}
 	s.effects[pattern] = e
@@ -65,21 +71,28 @@ func (s *scope) affects(c *consumer) bool {
 	return slices.ContainsFunc(c.patterns, func(pattern string) bool { return s.effectOn(pattern).affected })
 }
 
+// concerns is like affects, but ignores incidental changes unless the consumer was current before.
+func (s *scope) concerns(c *consumer, before status) bool {
+	return before == current && s.affects(c) || slices.ContainsFunc(c.patterns, func(pattern string) bool { return s.effectOn(pattern).needed })
+}
+
 // narrow returns the verdicts that count, and how many of the expected processes must be among
 // them, given the others that report.
 func (s *scope) narrow(all []verdict, expect int) (counted []verdict, remaining int) {
-	others := make(map[process]bool)
+	others, excused := make(map[process]bool), make(map[host]bool)
 	for _, v := range all {
 		if s.counts(v) {
 			counted = append(counted, v)
 		} else if v.consumer.isAlive() {
 			others[v.process()] = true
+		} else if s.excuses != nil && s.excuses(v) {
+			excused[v.consumer.host()] = true
 		}
 	}
 	for _, v := range counted {
 		delete(others, v.process())
 	}
-	return counted, max(expect-len(others), 0)
+	return counted, max(expect-len(others)-len(excused), 0)
 }
 
 func (c *consumer) isAlive() bool { return c.invalid == nil && !c.expired && !c.Exited }
