@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"net"
 	"strconv"
-	"sync"
 
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/watchcast/watchcast/internal/network/tcpsock"
+	"github.com/watchcast/watchcast/node/internal/nats/private"
 	"github.com/watchcast/watchcast/node/internal/nats/uplink"
 )
 
@@ -33,7 +33,7 @@ func (b *Broker) SetBacklogBudget(bytes int64) { b.backlogBudget.Store(bytes) }
 // Traffic implements [uplink.Server].
 func (b *Broker) Traffic() uplink.Traffic {
 	const messageLine = 128 // generous for a message's protocol line, which nats-server does not count
-	t := uplink.Traffic{Stalls: b.Server().NumStalledClients()}
+	t := uplink.Traffic{Sent: b.groups().Sent(), Stalls: b.Server().NumStalledClients()}
 	if all, err := b.Server().AccountStatz(nil); err == nil { // it is not known to fail
 		for _, a := range all.Accounts {
 			t.Sent += a.Sent.Bytes + a.Sent.Msgs*messageLine
@@ -72,58 +72,18 @@ func (b *Broker) DisconnectSlow(c uplink.Conn, logged ...any) {
 	b.log.Warn(slowClientMessage, append(who, logged...)...)
 }
 
-// ClientSocket implements [uplink.Server].
-func (b *Broker) ClientSocket(id uint64) net.Conn { return socketIn(natsServer(b).GetClient(id)) }
-
-// socketIn returns the TCP connection of one of the server's clients or routes. It returns nil for
-// a nil pointer.
-//
-// WORKAROUND(nats-io/nats-server): remove when it exposes a client's connection.
-// TestLargestBacklogIsFreed pins the fields. An application may choose a version that lacks them,
-// and then the result is nil.
-func socketIn(client any) net.Conn {
-	mu, conn := privateField[sync.RWMutex](client, "mu"), privateField[net.Conn](client, "nc")
-	if mu == nil || conn == nil {
-		return nil
-	}
-	mu.RLock()
-	defer mu.RUnlock()
-	return tcpsock.Under(*conn) // closing the TLS connection would wait for the client
-}
-
-// routesOf returns a server's routes, or nil if its version lacks the fields.
-//
-// WORKAROUND(nats-io/nats-server): remove when it lets its host dial and accept routes.
-// TestListRoutes pins the fields.
-func routesOf(s NATSServer) (routes []any) {
-	mu, pools := privateField[sync.RWMutex](s, "mu"), privateValue(s, "routes")
-	if mu == nil || !pools.IsValid() || pools.Type().String() != "map[string][]*server.client" {
-		return nil
-	}
-	mu.RLock()
-	defer mu.RUnlock()
-	for _, pool := range pools.Seq2() {
-		for _, route := range pool.Seq2() {
-			routes = append(routes, route.Interface())
-		}
-	}
-	return routes
+// ClientSocket implements [uplink.Server]. It omits the TLS, whose Close would wait for the client.
+func (b *Broker) ClientSocket(id uint64) net.Conn {
+	return tcpsock.Under(private.ClientOf(natsServer(b).GetClient(id)).Conn())
 }
 
 // ListRoutes implements [uplink.Server].
 func (b *Broker) ListRoutes() (listed []uplink.Conn) {
-	for _, route := range routesOf(b.Server()) {
-		socket, lock, pings := socketIn(route), privateField[sync.RWMutex](route, "mu"), privateField[int](route, "ping", "out")
-		if socket == nil || pings == nil {
-			continue
+	for _, route := range private.Routes(natsServer(b)) {
+		socket := tcpsock.Under(route.Conn())
+		if pings, ok := route.Pings(); ok && socket != nil {
+			listed = append(listed, uplink.Conn{Socket: socket, Pings: pings, ForgetPings: route.ForgetPings})
 		}
-		lock.RLock()
-		listed = append(listed, uplink.Conn{Socket: socket, Pings: *pings, ForgetPings: func() {
-			lock.Lock()
-			defer lock.Unlock()
-			*pings = min(*pings, 1)
-		}})
-		lock.RUnlock()
 	}
 	return listed
 }

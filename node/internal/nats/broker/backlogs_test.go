@@ -51,7 +51,7 @@ func slowServer(t *testing.T) *Broker {
 
 // withServer gives a broker a server that the test has started.
 func withServer(s *server.Server, b *Broker) *Broker {
-	b.instance.Store(&instance{server: s})
+	b.instance.Store(&instance{server: s, auth: new(clientAuth)})
 	return b
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/watchcast/watchcast/internal/kv/sizes"
 	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/node/internal/nats/private"
 )
 
 const (
@@ -109,12 +110,12 @@ func newBrake(b *Broker) *brake {
 func (k *brake) attach(s *server.Server) {
 	root := strings.TrimSuffix(k.broker.options.Subjects.Request("put", "k"), "put.k")
 	for o := range protocol.Writes {
-		intercept(s, root+o.Name()+".>", func(from producer, reply string, data []byte) {
+		private.Intercept(s, root+o.Name()+".>", func(from private.Client, reply string, data []byte) {
 			k.admit(from, reply, int64(writeWeight+len(data)))
 		})
 	}
 	for _, subject := range []string{root + "batch", root + "batch.>"} {
-		intercept(s, subject, func(from producer, reply string, data []byte) {
+		private.Intercept(s, subject, func(from private.Client, reply string, data []byte) {
 			operations := min(bytes.Count(data, []byte("{")), sizes.LargeBatch) // at most; parsing would take too long
 			k.admit(from, reply, int64(writeWeight+len(data)+operations*operationWeight))
 		})
@@ -123,8 +124,8 @@ func (k *brake) attach(s *server.Server) {
 
 // admit counts a write, and first waits until its client has room. One write may exceed a window, so
 // none is too large.
-func (k *brake) admit(from producer, reply string, weight int64) {
-	l, id, sender := &k.requests, from.GetID(), service.SenderOf(reply)
+func (k *brake) admit(from private.Client, reply string, weight int64) {
+	l, id, sender := &k.requests, from.ID(), service.SenderOf(reply)
 	if sender == service.Publishers {
 		l = &k.publishes
 	}
@@ -141,7 +142,7 @@ func (k *brake) admit(from producer, reply string, weight int64) {
 	if !k.hasRoom(l, f) {
 		f.waiting, f.since = true, time.Now()
 		k.mu.Unlock()
-		flushDeliveries(from)
+		from.FlushDeliveries()
 		k.mu.Lock()
 		for !k.hasRoom(l, f) {
 			timing.Wake(k.due)

@@ -139,7 +139,7 @@ func Start(ctx context.Context, o Options) (_ *Broker, err error) {
 	}
 	b.serviceState.maxPayload.Store(b.Service.MaxPayload())
 	if b.Server() != nil {
-		b.tasks.Go(func() { b.queueWriters(b.alive) })
+		b.tasks.Go(func() { b.regroup(b.alive) })
 		if err := b.brake.start(); err != nil {
 			return nil, err
 		}

@@ -83,6 +83,9 @@ func listConnections(b *Broker, o server.ConnzOptions) []*server.ConnInfo {
 	if b.Server() == nil {
 		return nil
 	}
+	if o.CID == 0 {
+		b.groups().Count()
+	}
 	o.Limit = cmp.Or(o.Limit, math.MaxInt32)
 	z, _ := natsServer(b).Connz(&o) // fails only for invalid options
 	return z.Conns

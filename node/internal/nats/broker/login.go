@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"reflect"
 	"runtime"
 	"strings"
@@ -26,14 +25,16 @@ import (
 	"github.com/watchcast/watchcast/internal/network/natserr"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/access/rights"
+	"github.com/watchcast/watchcast/node/internal/nats/delivery"
+	"github.com/watchcast/watchcast/node/internal/nats/private"
 )
 
-// clientAuth authenticates the clients of an embedded server that has a config file or routes. It
-// follows the rules of nats-server's own check, which would run bcrypt for every connection, and
-// again on every reload. See ADR 45.
+// clientAuth authenticates the clients of the embedded server. It follows the rules of nats-server's
+// own check, which would run bcrypt for every connection, and again on every reload. See ADR 45.
 type clientAuth struct {
-	server    any             // *server.Server; see [NATSServer]
-	alive     context.Context // ends logins that are waiting
+	server    any              // *server.Server; see [NATSServer]
+	groups    *delivery.Groups // adopt each client that logs in
+	alive     context.Context  // ends logins that are waiting
 	throttle  rights.Throttle
 	gate      rights.Gate             // may be nil
 	opened    <-chan struct{}         // see [Embedded.Opened]
@@ -96,7 +97,7 @@ func newUserTable(o *server.Options, file *Config) *userTable {
 }
 
 // installClientAuth makes the server with the options o use a new clientAuth. The caller sets its
-// server field.
+// server and groups.
 func installClientAuth(alive context.Context, o *server.Options, file *Config) (*clientAuth, error) {
 	a := &clientAuth{
 		alive:        alive,
@@ -128,7 +129,7 @@ func installClientAuth(alive context.Context, o *server.Options, file *Config) (
 }
 
 // successor returns a clientAuth with the same users for another server, whose client IDs start
-// over. The caller sets its server field.
+// over. The caller sets its server and groups.
 func (a *clientAuth) successor() *clientAuth {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
@@ -197,6 +198,7 @@ func (a *clientAuth) Check(c server.ClientAuthentication) bool {
 			}
 			return false
 		case a.register(c, user, users):
+			a.groups.Adopt(private.ClientOf(c))
 			return true
 		}
 	}
@@ -206,16 +208,9 @@ func (a *clientAuth) Check(c server.ClientAuthentication) bool {
 // to close. WebSocket clients get none.
 //
 // WORKAROUND(nats-io/nats-server): remove when [server.Authentication] can return an error.
-// TestHeldBackUserIsSentToAnotherNode pins the fields.
 func sendLoginError(c server.ClientAuthentication, text string) {
-	mu, field := privateField[sync.RWMutex](c, "mu"), privateField[net.Conn](c, "nc")
-	if mu == nil || field == nil || connectionType(c) != jwt.ConnectionTypeStandard {
-		return
-	}
-	mu.RLock()
-	conn := *field
-	mu.RUnlock()
-	if conn != nil && conn.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
+	conn := private.ClientOf(c).Conn()
+	if conn != nil && connectionType(c) == jwt.ConnectionTypeStandard && conn.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
 		_, _ = io.WriteString(conn, "-ERR '"+text+"'\r\n") // an error means that it has already left
 	}
 }

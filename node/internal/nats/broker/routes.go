@@ -4,14 +4,14 @@ import (
 	"context"
 	"crypto/tls"
 	"net/url"
-	"reflect"
 	"slices"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/watchcast/watchcast/internal/base/timing"
-	"github.com/watchcast/watchcast/internal/network/resolver"
+	"github.com/watchcast/watchcast/internal/network/tcpsock"
+	"github.com/watchcast/watchcast/node/internal/nats/private"
 )
 
 // gossipTime is how long nats-server gets to establish a route on its own. It redials every second.
@@ -78,29 +78,15 @@ func (b *Broker) undialed(members map[string]string) (addresses []string) {
 // CloseRoutes closes the routes whose TLS connection is not trusted. The server that dialed one
 // dials it again.
 func (b *Broker) CloseRoutes(trusted func(tls.ConnectionState) bool) (closed int) {
-	for _, route := range routesOf(b.Server()) {
-		state, socket := route.(server.ClientAuthentication).GetTLSConnectionState(), socketIn(route)
+	if b.Server() == nil {
+		return 0
+	}
+	for _, route := range private.Routes(natsServer(b)) {
+		state, socket := route.TLS(), tcpsock.Under(route.Conn())
 		if state != nil && socket != nil && !trusted(*state) {
 			socket.Close()
 			closed++
 		}
 	}
 	return closed
-}
-
-// resolveRoutesWith makes the server resolve the host names of routes with names, so that a route
-// that breaks during a DNS outage is reestablished. If the application was built with a nats-server
-// that lacks the field, routes depend on DNS.
-//
-// nats-server has no method that closes a route, so a late answer applies only to the next dial.
-// Only the secret or the certificate keeps a route from joining another cluster at a remembered
-// address, as with the addresses that servers gossip.
-//
-// WORKAROUND(nats-io/nats-server): set the field directly when it is exported.
-// TestRoutesReconnectWithoutDNS pins it.
-func resolveRoutesWith(o *server.Options, names *resolver.Resolver) {
-	field, value := privateValue(&o.Cluster, "resolver"), reflect.ValueOf(names)
-	if field.IsValid() && value.Type().AssignableTo(field.Type()) {
-		field.Set(value)
-	}
 }

@@ -46,11 +46,8 @@ func (b *Broker) replaceServer(o server.Options, l *listeners) error {
 	o.DontListen = l == nil
 	l = cmp.Or(l, &listeners{})
 	o.Cluster.Port, o.Websocket.Port, o.Routes = l.routePort, l.websocketPort, l.routes
-	auth := b.auth()
-	if auth != nil {
-		auth = auth.successor()
-		o.CustomClientAuthentication = auth
-	}
+	auth := b.auth().successor()
+	o.CustomClientAuthentication = auth
 	slow := b.Server().NumSlowConsumersClients()
 	return b.runServer(&o, auth, func() { b.disconnected.Add(slow) })
 }

@@ -26,6 +26,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/listen"
+	"github.com/watchcast/watchcast/node/internal/nats/delivery"
+	"github.com/watchcast/watchcast/node/internal/nats/private"
 )
 
 // Embedded configures the embedded server. Addresses are host:port; with port 0 the system chooses
@@ -46,6 +48,8 @@ type Embedded struct {
 	Opened      <-chan struct{}
 	RoutePing   time.Duration // ping interval on routes; 0 means routePing
 	ClientWrite time.Duration // write deadline for clients; 0 means clientWrite
+	MinGroup    int           // subscriptions that form a group; 0 means minGroup
+	GroupPeriod time.Duration // between searches for those; 0 means groupPeriod
 }
 
 // Write deadlines: how long a connection may take to accept one flush from the server. Package
@@ -111,7 +115,7 @@ type NATSServer interface {
 // instance is one run of the embedded server. [Broker.Seal] replaces it.
 type instance struct {
 	server    NATSServer
-	auth      *clientAuth               // nil with neither a config file nor routes
+	auth      *clientAuth
 	interest  func(subject string) bool // see [Broker.Interest]
 	routeBase uint64                    // added to route IDs, which restart from the same number in each new server
 }
@@ -168,14 +172,15 @@ func (b *Broker) tryServer() error {
 	if err != nil {
 		return err
 	}
-	resolveRoutesWith(o, b.names)
-	var auth *clientAuth
-	if e.File != nil || e.Routes != "" { // both cause reloads, in which nats-server's own check would drop the deny filters
-		if auth, err = installClientAuth(b.alive, o, cmp.Or(e.File, &Config{options: new(server.Options)})); err != nil {
-			return err
-		}
-		auth.opened = e.Opened
+	// A route that breaks during a DNS outage is then reestablished. A late answer applies only to the
+	// next dial. Only the secret or the certificate keeps a route from joining another cluster at a
+	// remembered address, as with the addresses that servers gossip.
+	private.SetRouteResolver(o, b.names)
+	auth, err := installClientAuth(b.alive, o, cmp.Or(e.File, &Config{options: new(server.Options)}))
+	if err != nil {
+		return err
 	}
+	auth.opened = e.Opened
 	if err := b.runServer(o, auth, func() { reloadWebsocketTLS(o, e.File, b.log) }); err != nil {
 		return err
 	}
@@ -188,16 +193,14 @@ func (b *Broker) tryServer() error {
 	return nil
 }
 
-// runServer creates a server, calls created, and starts the server. auth may be nil.
+// runServer creates a server, calls created, and starts the server.
 func (b *Broker) runServer(o *server.Options, auth *clientAuth, created func()) error {
 	e := &b.options.Embedded
 	s, err := server.NewServer(o)
 	if err != nil {
 		return fmt.Errorf("node: set up the NATS server: %w", err)
 	}
-	if auth != nil {
-		auth.server = s
-	}
+	auth.server, auth.groups = s, delivery.New(s, b.options.Subjects.PublishedByNodes())
 	created()
 	b.brake.attach(s)
 	fatal := make(chan string, 1)

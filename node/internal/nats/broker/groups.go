@@ -1,0 +1,31 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/watchcast/watchcast/node/internal/lifecycle"
+	"github.com/watchcast/watchcast/node/internal/nats/delivery"
+)
+
+const (
+	minGroup    = 4           // subscriptions to one subject
+	groupPeriod = time.Second // between searches for new subscriptions
+
+	// perExamined lengthens that period, so that a search takes about a hundredth of a core.
+	perExamined = 20 * time.Microsecond
+)
+
+// groups returns those of the embedded server. It is nil with another version of nats-server.
+func (b *Broker) groups() *delivery.Groups { return b.auth().groups }
+
+// regroup keeps the groups current until ctx is done.
+func (b *Broker) regroup(ctx context.Context) {
+	e := &b.options.Embedded
+	least, period := cmp.Or(e.MinGroup, minGroup), cmp.Or(e.GroupPeriod, groupPeriod)
+	for examined := 0; b.groups() != nil && lifecycle.Tick(ctx, period+(time.Duration(examined)*perExamined).Truncate(period)); {
+		b.groups().Share(b.backlogBudget.Load(), b.Server().NumClients())
+		examined = b.groups().Regroup(least)
+	}
+}
