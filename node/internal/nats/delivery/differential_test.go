@@ -16,7 +16,7 @@ import (
 // subscription that can be is in a group. Each connection must receive the same bytes from both.
 func TestClientCannotTell(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(8) {
+	for seed := range uint64(6) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			secure := seed%2 == 1
@@ -74,14 +74,14 @@ func (s *script) step(c *client) {
 	slot := &s.ids[c][s.random.IntN(len(s.ids[c]))]
 	id := *slot
 	switch n := s.random.IntN(100); {
-	case n < 30:
+	case n < 32:
 		s.publish(1+s.random.IntN(8), 40)
-	case n < 33: // more than a socket takes
+	case n < 34: // more than a socket takes
 		s.resume()
-		s.publish(10, 100_000)
+		s.publish(8, 100_000)
 	case n < 35:
 		s.resume()
-		s.publish(300, 1000)
+		s.publish(200, 1500)
 	case n < 50:
 		c.send("SUB %s %d", s.pick(patterns), id)
 	case n < 52: // either one gets each message

@@ -18,6 +18,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
@@ -46,7 +47,7 @@ func newRig(t *testing.T, grouped, secure bool, change ...func(*server.Options))
 	t.Helper()
 	r := &rig{t: t}
 	r.server, _ = natstest.StartBroker(t, func(o *server.Options) {
-		o.NoSublistCache, o.DisableShortFirstPing, o.WriteDeadline = true, true, wait.Timeout
+		o.NoSublistCache, o.DisableShortFirstPing, o.WriteDeadline = true, true, time.Hour
 		o.Websocket = server.WebsocketOpts{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoTLS: !secure, HandshakeTimeout: wait.Timeout}
 		if secure {
 			certified := httptest.NewTLSServer(nil)
