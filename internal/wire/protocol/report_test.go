@@ -34,3 +34,13 @@ func FuzzReportIsValid(f *testing.F) {
 		}
 	})
 }
+
+// TestOnlyAPendingReportIsOnProbation: any other has its result, and must not extend a wait.
+func TestOnlyAPendingReportIsOnProbation(t *testing.T) {
+	for state, want := range map[ReportState]int64{ReportPending: 500, ReportOK: 0, ReportFailing: 0} {
+		r, err := ParseReport("status", Report{State: state, ProbationMillis: 500}.Encode())
+		if err != nil || r.ProbationMillis != want {
+			t.Errorf("%s: the probation is %d ms, with error %v; want %d", state, r.ProbationMillis, err, want)
+		}
+	}
+}
