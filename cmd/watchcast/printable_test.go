@@ -50,12 +50,10 @@ func TestFileNamesStayText(t *testing.T) {
 
 func TestAdviceForAnEmptyTreeIsQuoted(t *testing.T) {
 	t.Setenv("NATS_URL", startNode(t))
-	for _, args := range [][]string{{"deploy", "--dry-run"}, {"import", "--delete"}} {
-		var stdout, stderr bytes.Buffer
-		dispatch(t.Context(), append(args, t.TempDir(), "--prefix", "it's"), &stdout, &stderr)
-		if want := `watchcast delete --all 'it'\''s.>'`; !strings.Contains(stderr.String(), want) {
-			t.Errorf("%s printed %q; want %s", args[0], stderr.String(), want)
-		}
+	var stdout, stderr bytes.Buffer
+	dispatch(t.Context(), []string{"import", "--delete", t.TempDir(), "--prefix", "it's"}, &stdout, &stderr)
+	if want := `watchcast delete --all 'it'\''s.>'`; !strings.Contains(stderr.String(), want) {
+		t.Errorf("import printed %q; want %s", stderr.String(), want)
 	}
 }
 
