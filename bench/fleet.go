@@ -8,7 +8,7 @@ import (
 )
 
 // These measures give each of several hundred watchers its own connection to one of three servers,
-// like a fleet of processes. Package plot depends on the names of their results.
+// like a fleet of processes.
 var (
 	fleetStart   = startComparison()
 	fleetLatency = latencyComparison(50, 100, 200)
