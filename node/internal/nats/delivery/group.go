@@ -155,7 +155,8 @@ func (s *seat) add(m *message, subject string) (added bool) {
 		return false
 	}
 	s.count(span{m, m.next})
-	if w.add(m) {
+	// A reload removes a deny filter for a moment, which only the lock hides.
+	if w.add(m) && s.sub.Undisturbed(s.client, *s.client.Pending()) {
 		w.following, s.pending, s.fullAt = s, *s.client.Pending(), m.next.before.bytes+full-w.heldBytes
 		s.following.Store(true)
 	}

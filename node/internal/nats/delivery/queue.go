@@ -52,7 +52,7 @@ func (q *queue) wait() {
 
 func (q *queue) run() {
 	b := batches.Get().(*batch)
-	defer b.recycle()
+	defer batches.Put(b)
 	yieldAt := time.Now().Add(queueSlice)
 	for round := q.next(nil); len(round) > 0; round = q.next(round) {
 		for _, w := range round {
@@ -64,6 +64,7 @@ func (q *queue) run() {
 				yieldAt = time.Now().Add(max(queueSlice, time.Since(now))) // at least half of a core, however busy that is
 			}
 		}
+		b.messages = nil // they would keep all later ones in memory
 	}
 }
 
@@ -128,9 +129,4 @@ func (b *batch) join(w *writer) []byte {
 		b.messages, b.text = append(b.messages[:0], w.held...), w.appendHeld(b.text[:0])
 	}
 	return b.text
-}
-
-func (b *batch) recycle() {
-	b.messages = nil
-	batches.Put(b)
 }
