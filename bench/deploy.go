@@ -99,7 +99,7 @@ func deployOneChange(ctx context.Context, s *store, members []*member, size size
 }
 
 // writeSettings writes the same keys as a tree and as a single file. Only one of them depends on
-// change.
+// change. The names are padded, so that both have the same order, and neither changes the other's ranks.
 func writeSettings(tree, single string, files, change int) error {
 	if err := os.MkdirAll(tree, 0o755); err != nil {
 		return err
@@ -111,8 +111,8 @@ func writeSettings(tree, single string, files, change int) error {
 			fmt.Fprintf(&text, "  setting%d: value-%d\n", k, change)
 			change = 0
 		}
-		fmt.Fprintf(&all, "service%d:\n%s", i, &text)
-		if err := os.WriteFile(filepath.Join(tree, fmt.Sprintf("service%d.yaml", i)), []byte(text.String()), 0o644); err != nil {
+		fmt.Fprintf(&all, "service%03d:\n%s", i, &text)
+		if err := os.WriteFile(filepath.Join(tree, fmt.Sprintf("service%03d.yaml", i)), []byte(text.String()), 0o644); err != nil {
 			return err
 		}
 	}
