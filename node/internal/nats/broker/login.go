@@ -72,6 +72,8 @@ type userTable struct {
 	anonymous *server.NkeyUser // for clients without credentials, or nil
 	lockedOut map[string]bool
 	pins      server.PinnedCertSet // pinned_certs; nil allows every certificate
+
+	rules sync.Map // a cache of *private.SharedRules, by *server.Permissions
 }
 
 // newUserTable indexes the users in o, which come from file.
@@ -261,6 +263,8 @@ func (a *clientAuth) register(c server.ClientAuthentication, user *server.User, 
 		}
 	}
 	c.RegisterUser(user)
+	rules, _ := users.rules.LoadOrStore(user.Permissions, new(private.SharedRules))
+	rules.(*private.SharedRules).Share(private.ClientOf(c))
 	s.permissions = user.Permissions
 	return true
 }

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"net"
 	"reflect"
+	"sync/atomic"
 	"unsafe"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -72,6 +73,25 @@ func (c Client) FlushDeliveries() {
 		to.Unlock()
 	}
 	receivers.Clear()
+}
+
+// SharedRules is the compiled form of one [server.Permissions]. nats-server builds that for each
+// client, where it takes a fifth of the memory, and never changes it.
+type SharedRules struct{ first atomic.Pointer[opaque] }
+
+// Share makes a client use the same copy as the first one. The client must just have been registered
+// with those permissions.
+func (r *SharedRules) Share(c Client) {
+	if !Exact() || c.p == nil {
+		return
+	}
+	c.Lock()
+	defer c.Unlock()
+	if own := clientRules.pointer(c.p); own != nil && !r.first.CompareAndSwap(nil, (*opaque)(own)) {
+		first := unsafe.Pointer(r.first.Load())
+		rulesPublish.value(own).Set(rulesPublish.value(first))
+		rulesSubscribe.value(own).Set(rulesSubscribe.value(first))
+	}
 }
 
 // Routes returns a server's routes.

@@ -53,6 +53,7 @@ var (
 	clientClosing    = find[byte](clientType, "rref")
 	clientSubs       = find[opaque](clientType, "subs")
 	clientFilter     = find[opaque](clientType, "mperms")
+	clientRules      = find[opaque](clientType, "perms")
 	clientReceivers  = find[opaque](clientType, "pcd")
 	clientPings      = find[int](clientType, "ping", "out")
 	clientHeaderSize = find[int](clientType, "parseState", "pa", "hdr")
@@ -65,7 +66,9 @@ var (
 	clientWakeup     = find[*sync.Cond](clientType, "out", "sg")
 	clientDeadline   = find[time.Duration](clientType, "out", "wdl")
 
-	filterDenied = find[*server.Sublist](clientFilter.target(), "deny")
+	rulesPublish   = find[opaque](clientRules.target(), "pub")
+	rulesSubscribe = find[opaque](clientRules.target(), "sub")
+	filterDenied   = find[*server.Sublist](clientFilter.target(), "deny")
 
 	subClient    = find[opaque](subscriptionType, "client")
 	subSubject   = find[[]byte](subscriptionType, "subject")
