@@ -162,7 +162,6 @@ func (r *rig) connect(l login) *client {
 	}
 	conn, err := net.Dial("tcp", address)
 	r.check(err)
-	r.check(conn.(*net.TCPConn).SetReadBuffer(socketBuffer))
 	c := &client{rig: r, conn: conn, framed: l.websocket, ended: make(chan struct{})}
 	r.t.Cleanup(func() { c.unstall(); conn.Close(); <-c.ended })
 	var in io.Reader
