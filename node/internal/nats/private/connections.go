@@ -76,7 +76,7 @@ func (c Client) FlushDeliveries() {
 }
 
 // SharedRules is the compiled form of one [server.Permissions]. nats-server builds that for each
-// client, where it takes a fifth of the memory, and never changes it.
+// client, where it takes a third of the heap, and never changes it.
 type SharedRules struct{ first atomic.Pointer[opaque] }
 
 // Share makes a client use the same copy as the first one. The client must just have been registered
