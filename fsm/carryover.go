@@ -91,8 +91,8 @@ func (s *snapshot) revisions() []uint64 {
 	all := []uint64{s.revision, s.floor, s.history.floors.common}
 	for e := range s.entries.all {
 		all = append(all, e.Revision)
-		if e.origin != nil {
-			all = append(all, e.origin.revision)
+		if o := e.origin(); o != nil {
+			all = append(all, o.revision)
 		}
 	}
 	for t := range s.tombstones.all() {
@@ -116,8 +116,8 @@ func (s *snapshot) revisions() []uint64 {
 func (e *Entry) renumbered(renumber func(uint64) uint64) *Entry {
 	moved := *e
 	moved.Revision = renumber(e.Revision)
-	if o := e.origin; o != nil {
-		moved.origin = &moment{renumber(o.revision), o.time, o.labels}
+	if o := e.origin(); o != nil {
+		moved.setOrigin(&moment{renumber(o.revision), o.time, o.labels})
 	}
 	return &moved
 }

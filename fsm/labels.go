@@ -11,13 +11,59 @@ import (
 	"github.com/watchcast/watchcast/internal/kv/sizes"
 )
 
-// labels are the author and the form of an [Entry]. Many entries have the same ones, so they are
-// interned, and take one pointer in all. The zero value is anonymous and has no form.
+// labels are the author and the form of an [Entry], without its rank. Many entries have the same ones,
+// so they are interned, and take one pointer in all. The zero value is anonymous and has no form.
 type labels unique.Handle[labelValues]
 
 type labelValues struct {
 	author Author
 	form   form.Form
+}
+
+// extras are the fields that most entries lack. They share a pointer, because a larger [Entry] would
+// move to the next size class. Copies of an entry share them, so they never change.
+type extras struct {
+	origin moment     // see [Entry.origin]; its revision is 0 if there is none
+	rank   form.Place // differs for each key of a file, so interning it would cost more than the entry
+}
+
+func (e *Entry) setExtras(origin *moment, rank form.Place) {
+	switch {
+	case origin != nil:
+		e.extras = &extras{*origin, rank}
+	case rank != 0:
+		e.extras = &extras{rank: rank}
+	default:
+		e.extras = nil
+	}
+}
+
+// origin returns the put that set the value, if later puts have only repeated it; otherwise nil. The
+// history shows that put. Only entries without a TTL have one.
+func (e *Entry) origin() *moment {
+	if e.extras == nil || e.extras.origin.revision == 0 {
+		return nil
+	}
+	return &e.extras.origin
+}
+
+func (e *Entry) setOrigin(origin *moment) { e.setExtras(origin, e.rank()) }
+
+func (e *Entry) rank() form.Place {
+	if e.extras == nil {
+		return 0
+	}
+	return e.extras.rank
+}
+
+// splitRank returns f without its rank, and the rank or 0.
+func splitRank(f form.Form) (form.Form, form.Place) {
+	rank := f.Place()
+	if !rank.IsRank() {
+		return f, 0
+	}
+	f.SetPlace(0)
+	return f, rank
 }
 
 func newLabels(a Author, f form.Form) labels {
@@ -73,8 +119,8 @@ func (e *Entry) messageBytes() int64 {
 		return 0
 	}
 	size := messageSize(e.labels.author().Message)
-	if e.origin != nil {
-		size += messageSize(e.origin.labels.author().Message)
+	if o := e.origin(); o != nil {
+		size += messageSize(o.labels.author().Message)
 	}
 	return size
 }

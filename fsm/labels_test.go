@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"unsafe"
@@ -63,6 +64,30 @@ func TestPutKeepsTheFormThatItDoesNotSet(t *testing.T) {
 func TestFormTakesNoRoomInAnEntry(t *testing.T) {
 	if size := unsafe.Sizeof(Entry{}); size > 96 {
 		t.Errorf("an entry takes %d bytes, want at most 96", size)
+	}
+}
+
+// Labels of its own would take a ranked key far beyond the overhead that the quota counts.
+func TestRankedKeysShareTheirLabels(t *testing.T) {
+	m := withHistory(t, 3, 1<<20)
+	ranked := func(key string, rank form.Place) Command {
+		c := put(key, "1").as(form.JSON, 0)
+		c.SetPlace(rank)
+		return c
+	}
+	m.must(t, batchOf(ranked("a", 1), ranked("b", 2), ranked("c", 3)))
+	m.must(t, put("a", "1"), put("b", "1"), put("b", "2")) // a repeated put has an origin
+	for _, replica := range []*machine{m, m.reloaded(t)} {
+		first, _ := replica.Get("a")
+		for key, rank := range map[string]form.Place{"a": 1, "b": 2, "c": 3} {
+			if e, _ := replica.Get(key); e.labels != first.labels {
+				t.Errorf("%s has labels of its own: %+v", key, e.labels.values())
+			}
+			versions, err := replica.History(key)
+			if err != nil || slices.ContainsFunc(versions, func(v Version) bool { return v.Form != ranked(key, rank).Form }) {
+				t.Errorf("the history of %s is %+v, %v; want the rank %d in each version", key, versions, err, rank)
+			}
+		}
 	}
 }
 

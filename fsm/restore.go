@@ -360,7 +360,9 @@ func (r *snapshotReader) entryOf(record *entryRecord, f *fields) (*Entry, error)
 	if record.form.Over(form.Form{}, nil) != record.form {
 		return nil, fmt.Errorf("key %q has a form that only a write can have", e.Key)
 	}
-	e.labels = newLabels(record.author, record.form)
+	unranked, rank := splitRank(record.form)
+	e.labels = newLabels(record.author, unranked)
+	e.setExtras(nil, rank)
 	if !r.keysOnly {
 		e.Value = make([]byte, len(record.value))
 		copy(e.Value, record.value)
@@ -408,7 +410,7 @@ func (r *snapshotReader) entry(f *fields) error {
 		return err
 	}
 	if origin.revision != 0 {
-		e.origin = &moment{origin.revision, origin.time, newLabels(author, record.form)}
+		e.setOrigin(&moment{origin.revision, origin.time, newLabels(author, e.labels.form())})
 	}
 	switch limit := r.store.cluster.MaxValueBytes; {
 	case origin.revision >= e.Revision:

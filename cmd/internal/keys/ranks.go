@@ -13,8 +13,7 @@ const (
 	usualStep = 1 << 12
 	// leastSpreadStep is the distance that keys get when they must make room for others.
 	leastSpreadStep = 32
-	// maxRanked is the number of keys for which such distances fit. It also bounds the forms that a
-	// large import makes a node hold, since keys share them only if their ranks are equal.
+	// maxRanked is the number of keys for which such distances fit.
 	maxRanked = 1 << 16
 )
 
