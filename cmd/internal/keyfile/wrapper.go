@@ -26,17 +26,23 @@ const (
 // remove the keys of earlier layers.
 const blankType = "blank"
 
+// fileType is the type of a whole file in a wrapper. As a plain entry, it would lose its folders.
+const fileType = "whole file"
+
 // wrap returns the node to write for an entry: its value, or a wrapper.
 func (c Codec) wrap(e Entry) document.Node {
 	value := c.valueNode(e)
 	value.Name = valueName
 	exact := c.Exact && (!c.Typed || e.Type != 0) // --typed converts the quoting of 0.20
+	inFolder := exact && e.Type == form.String && len(keyParts(e.Key, e.Form)) > 1
 	var members []document.Node
 	switch {
 	case !utf8.Valid(e.Value) && e.Type == form.Bare && c.Format == YAML && e.TTL == 0:
 		return document.Node{Kind: document.Binary, Text: borrowString(e.Value)}
 	case !utf8.Valid(e.Value):
 		members = []document.Node{stringNode(base64Name, base64.StdEncoding.EncodeToString(e.Value))}
+	case inFolder:
+		members = []document.Node{stringNode(valueName, borrowString(e.Value))}
 	case exact && value.Blank && (c.Format != YAML || e.TTL != 0):
 		members = []document.Node{stringNode(valueName, ""), stringNode(typeName, blankType)}
 	case exact && !c.reproduces(value, e.Value):
@@ -45,6 +51,9 @@ func (c Codec) wrap(e Entry) document.Node {
 		members = []document.Node{value}
 	default:
 		return value
+	}
+	if inFolder {
+		members = append(members, stringNode(typeName, fileType))
 	}
 	if e.TTL != 0 {
 		members = append(members, stringNode(ttlName, e.TTL.String()))
@@ -83,6 +92,8 @@ func isWrapper(n document.Node) bool {
 		return slices.ContainsFunc(n.Children, func(m document.Node) bool { return m.Name == name })
 	}
 	switch value, hasTTL := n.Member(valueName), has(ttlName); {
+	case n.Member(typeName).Text == fileType:
+		return hasOnly(n, valueName, typeName, ttlName) && value.Kind == document.String || hasOnly(n, base64Name, typeName, ttlName) && has(base64Name)
 	case has(base64Name):
 		raw, err := base64.StdEncoding.DecodeString(n.Member(base64Name).Text)
 		return hasOnly(n, base64Name, ttlName) && (hasTTL || err == nil && !utf8.Valid(raw))
@@ -96,7 +107,7 @@ func isWrapper(n document.Node) bool {
 	}
 }
 
-// unwrap sets the value, type and TTL of e from a wrapper.
+// unwrap sets the value, form and TTL of e from a wrapper.
 func unwrap(e *Entry, wrapper document.Node) error {
 	e.Value, e.Type = storedValue(wrapper.Member(valueName))
 	for _, m := range wrapper.Children {
@@ -107,9 +118,14 @@ func unwrap(e *Entry, wrapper document.Node) error {
 			e.Value, err = base64.StdEncoding.DecodeString(m.Text)
 			e.Type, ok = form.String, m.Kind < document.Map
 		case typeName:
-			if e.SetBlank(m.Text == blankType); e.IsBlank() {
+			switch m.Text {
+			case blankType:
 				e.Type = form.JSON
-			} else {
+				e.SetBlank(true)
+			case fileType:
+				e.Type = form.String
+				e.SetPlace(form.WholeFile)
+			default:
 				err = e.Type.UnmarshalText([]byte(m.Text))
 			}
 		case ttlName:

@@ -160,7 +160,9 @@ func (p *planner) placements(d *Differences, puts map[string]int, floor form.Pla
 	start := len(stored)
 	for i, keys := range p.parsed {
 		files[i] = slices.DeleteFunc(slices.Clone(keys), func(key string) bool {
-			return isAbsent(key) || d.stored[key].Place().IsRank() && d.stored[key].Place() <= floor
+			place := d.stored[key].Place()
+			isFile := p.wanted[key].Place() == form.WholeFile || p.keepsFiles && place == form.WholeFile
+			return isAbsent(key) || isFile || place.IsRank() && place <= floor
 		})
 		for _, key := range files[i] {
 			stored = append(stored, storedRank{d.stored[key].Place(), d.stored[key].Revision})

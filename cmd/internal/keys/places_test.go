@@ -2,6 +2,7 @@ package keys
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -150,4 +151,31 @@ func TestExportAndImportKeepFolders(t *testing.T) {
 	}
 	term.run(cli.OK, "put", "app.nginx", "a file")
 	term.want(term.run(cli.Usage, "export", "app.>", t.TempDir()+"/"), "have the same name, nginx")
+}
+
+func TestFilesStayInTheirFoldersThroughAnExport(t *testing.T) {
+	t.Parallel()
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	files := []string{"web/a.conf", "1", "web/off/b.conf", "{{ .x }}\n", "web.test/logo", "\xff", "web/empty", ""}
+	term.run(cli.OK, "deploy", writeTree(t, files...), "--prefix=app")
+	wantFiles := func(prefix string) {
+		t.Helper()
+		dir := t.TempDir() + "/"
+		term.run(cli.OK, "export", prefix+".>", dir)
+		for file := range slices.Chunk(files, 2) {
+			if got, err := os.ReadFile(dir + file[0]); err != nil || string(got) != file[1] {
+				t.Errorf("under %s, %s is %q, %v; want %q", prefix, file[0], got, err, file[1])
+			}
+		}
+	}
+	for _, format := range []string{"json", "yaml", "toml"} {
+		file := filepath.Join(t.TempDir(), "all."+format)
+		term.run(cli.OK, "export", "app.>", file)
+		term.want(term.run(cli.OK, "import", file, "--prefix=app", "--delete"), "0 keys written, 0 deleted")
+		term.run(cli.OK, "import", file, "--prefix", format)
+		wantFiles(format)
+	}
+	importApp(term, "a.yaml", `web: {a.conf: "2"}`)
+	files[1] = "2"
+	wantFiles("app")
 }

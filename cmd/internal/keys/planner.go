@@ -29,6 +29,9 @@ type planner struct {
 	ifRev   *uint64 // no key that the plan touches may have changed since
 	advice  batchAdvice
 
+	// keepsFiles leaves the mark on a whole file that an entry overwrites, so it stays in its folder.
+	keepsFiles bool
+
 	// review applies the command's own rules to each plan, and may change it. It may be nil.
 	review func(context.Context, *Differences) error
 
