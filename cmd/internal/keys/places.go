@@ -73,7 +73,7 @@ func (p *planner) addPlaces(ctx context.Context, d *Differences, reporter *conne
 // route would move that route to the top.
 //
 // A file is a patch if none of its keys has a rank yet, or if it lacks at least half of the ranked
-// keys in its maps.
+// keys in its maps and between its entries. Keys elsewhere may belong to another file.
 func (p *planner) patchFloor(ctx context.Context, d *Differences) (floor form.Place, _ error) {
 	if p.deletes || len(p.parsed) == 0 {
 		return 0, nil
@@ -86,20 +86,28 @@ func (p *planner) patchFloor(ctx context.Context, d *Differences) (floor form.Pl
 		name, _, _ := strings.Cut(strings.TrimPrefix(key, prefix), ".")
 		return name
 	}
-	names, own, others, read := make(map[string]bool), 0, 0, 0
+	names, read := make(map[string]bool), 0
+	var own []form.Place
 	for key := range p.wanted {
 		names[topName(key)] = true
-		if d.stored[key].Place().IsRank() {
-			own++
+		if rank := d.stored[key].Place(); rank.IsRank() {
+			own = append(own, rank)
 		}
 	}
+	slices.Sort(own)
+	lacked := make(map[string]int)     // by top name
+	unrelated := make(map[string]bool) // top names that repeat a rank of the file, so were imported on their own
 	list, err := p.session.Client.List(ctx, pattern, nats.Internal(private.Key{}).WithoutValues())
 	if err == nil {
 		err = visitAll(list, func(stored nats.Change) error {
 			if _, wanted := p.wanted[stored.Key]; !wanted && stored.Place().IsRank() {
 				floor = max(floor, stored.Place())
-				if names[topName(stored.Key)] {
-					others++
+				name := topName(stored.Key)
+				switch i, repeats := slices.BinarySearch(own, stored.Place()); {
+				case !names[name] && repeats:
+					unrelated[name] = true
+				case names[name], i > 0 && i < len(own):
+					lacked[name]++
 				}
 			}
 			read++
@@ -112,7 +120,13 @@ func (p *planner) patchFloor(ctx context.Context, d *Differences) (floor form.Pl
 	if err != nil && !errors.Is(err, errEnough) && !errors.Is(err, nats.ErrRequestForbidden) {
 		return 0, err
 	}
-	if others < own {
+	others := 0
+	for name, n := range lacked {
+		if !unrelated[name] {
+			others += n
+		}
+	}
+	if others < len(own) {
 		return 0, nil
 	}
 	return floor, nil

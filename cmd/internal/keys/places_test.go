@@ -86,6 +86,22 @@ func TestPatchMovesNoEntry(t *testing.T) {
 `)
 }
 
+func TestPatchOfTopLevelEntriesMovesNone(t *testing.T) {
+	t.Parallel()
+	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	importApp(term, "a.yaml", "{a: 1, b: 1, c: 1, any: 1}")
+	importApp(term, "a.yaml", "{any: 2, a: 2}")
+	term.wantExport("properties", "a=2\nb=1\nc=1\nany=2\n")
+
+	// The ranks of a larger file under the prefix do not make the whole file a patch.
+	var other strings.Builder
+	for i := range 3000 {
+		fmt.Fprintf(&other, "k%d: 1\n", i)
+	}
+	term.run(cli.OK, "import", clitest.TempFile(t, "web.yaml", other.String()), "--prefix=app.web")
+	term.want(importApp(term, "a.yaml", "{b: 1, a: 2, c: 1, any: 2}"), "1 key written")
+}
+
 func TestFilesOfOneMapAreInTheOrderOfTheirNames(t *testing.T) {
 	t.Parallel()
 	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
