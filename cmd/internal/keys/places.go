@@ -80,7 +80,10 @@ func (p *planner) patchFloor(ctx context.Context, d *Differences) (floor form.Pl
 	}
 	prefix, pattern := "", d.pattern
 	if p.root != "" {
-		prefix, pattern = p.root+".", fanout.SubjectForm(p.root)+".>"
+		prefix = p.root + "."
+		if whole := fanout.SubjectForm(p.root) + ".>"; whole != pattern && p.session.MayRead(ctx, p.root) {
+			pattern = whole
+		}
 	}
 	topName := func(key string) string {
 		name, _, _ := strings.Cut(strings.TrimPrefix(key, prefix), ".")
