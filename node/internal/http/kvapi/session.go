@@ -9,6 +9,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/base/stall"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/access/rights"
 )
 
@@ -27,6 +28,12 @@ type session struct {
 	track   func(*fanout.Watcher) (stopped func()) // may be nil
 	untrack func()                                 // may be nil
 	end     func(complete bool)                    // ends the response
+}
+
+// errInterrupted is a 503, because an EventSource gives up permanently after any other error.
+var errInterrupted = &protocol.Error{
+	Code:        protocol.CodeUnavailable,
+	Description: "the watch could not start, because its user has changed or the node is stopping; try again",
 }
 
 // serve sends the response, for a stream that is counted as open. If the response can be detached,
@@ -58,6 +65,9 @@ func (s *session) serve(w http.ResponseWriter, r *http.Request, after uint64, fo
 		s.watcher, compacted, err = h.follow(ctx, s.patterns, s.initial, after)
 	}
 	if err != nil {
+		if ctx.Err() != nil {
+			err = errInterrupted
+		}
 		h.reject(w, err)
 		return
 	}
