@@ -160,6 +160,30 @@ func TestOverriddenChangeIsOnlyReported(t *testing.T) {
 	}
 }
 
+// TestApplyLearnsWhichLayerProvidesAKey: one batch gives both layers the same value and revision.
+func TestApplyLearnsWhichLayerProvidesAKey(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	if _, err := n.Batch(wait.Bounded(t), []node.Op{node.OpPut("shared.workers", []byte("8")), node.OpPut("shop.workers", []byte("8"))}); err != nil {
+		t.Fatal(err)
+	}
+	var stored string
+	m, err := nats.OpenMirror(wait.Bounded(t), n, []string{"shared.>", "shop.>"},
+		func(s *fanout.State) error { stored = s.StoredKey("workers"); return nil }, nats.MirrorOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(m.Close)
+	revision, err := n.Batch(wait.Bounded(t), []node.Op{node.OpDelete("shop.workers")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = m.WaitApplied(wait.Bounded(t), revision)
+	if m.Close(); err != nil || stored != "shared.workers" {
+		t.Errorf("WaitApplied = %v, and apply last saw %s; want shared.workers", err, stored)
+	}
+}
+
 // TestSettingsRejectADocumentInThePrefixKey: it would otherwise be ignored. With a cache file, the
 // service still starts, and recovers once the document is gone.
 func TestSettingsRejectADocumentInThePrefixKey(t *testing.T) {
