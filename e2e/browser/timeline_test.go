@@ -139,6 +139,20 @@ func TestUndoCoversTheWholeRevision(t *testing.T) {
 	}
 }
 
+func TestHistoryOmitsTheRecordsOfDeploys(t *testing.T) {
+	n, ctx := open(t)
+	const record = "locks.shop.deploy.record.shop"
+	putBy(t, n, "shop.a", "good", "ann")
+	putBy(t, n, "shop.a", "bad", "ann")
+	for i := range 11 {
+		putBy(t, n, record, fmt.Sprint(i), "ci")
+	}
+	visit(t, ctx, "#history/>")
+	awaitText(t, ctx, "#timeline article:first-child", "+bad")
+	do(t, ctx, click("#timeline article:first-child .revert"))
+	awaitText(t, ctx, "#plan-note", "This changes 1 key.")
+}
+
 func TestPrefixRevertSkipsKeysWithATTL(t *testing.T) {
 	n, ctx := open(t)
 	putBy(t, n, "shop.a", "good", "ann")

@@ -14,6 +14,7 @@ import (
 	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/internal/client/mirror"
+	"github.com/watchcast/watchcast/internal/kv/deploykey"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -63,7 +64,7 @@ func (f *lockFilter) advance(s *fanout.State) {
 			continue
 		}
 		switch pattern, key := f.scope.Patterns[hooks.Layer(e)], s.StoredKey(e.Key); {
-		case keyfile.IsUnwantedRecord(pattern, key):
+		case deploykey.IsUnwantedRecord(pattern, key):
 			f.locks[key] = e
 		case keyfile.IsUnwantedLock(pattern, key, anyTTL):
 			f.unknown[key] = e

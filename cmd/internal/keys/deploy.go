@@ -15,10 +15,10 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/cmd/internal/rollout"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kv/authorname"
+	"github.com/watchcast/watchcast/internal/kv/deploykey"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
 )
@@ -277,7 +277,7 @@ func (d *deployment) printEarlierUndos(revisions []uint64) {
 
 // takeTurn waits for any other deploy of the team, for as long as that takes.
 func (d *deployment) takeTurn(ctx context.Context) (*lock.Lock, error) {
-	name := keyfile.DeployLock(d.root)
+	name := deploykey.Lock(d.root)
 	trying, cancel := context.WithTimeout(ctx, d.flags.Timeout)
 	defer cancel()
 	held, err := connect.AcquireLock(trying, d.client, name, deployLockTTL, true)
@@ -347,7 +347,8 @@ func (d *deployment) prepare(ctx context.Context, plan *Differences) error {
 	}
 	marked := d.last
 	marked.Writing = &intent{Key: fanout.SubjectForm(plan.Changes[0].Key), After: plan.revision, Then: d.nextRecord(plan)}
-	if err := d.records.save(ctx, d.held, marked); err != nil {
+	// A quota leaves extra room for the lock, but not for the record, which must not block deploys.
+	if err := d.records.save(ctx, d.held, marked); err != nil && !errors.Is(err, nats.ErrQuotaExceeded) {
 		return fmt.Errorf("nothing was written: %s; try again", connect.ErrorText(err))
 	}
 	return nil
@@ -371,7 +372,11 @@ func (d *deployment) warn(ctx context.Context, err error) {
 
 // finish records a tree that stays deployed, and prints the commands that may follow.
 func (d *deployment) finish(ctx context.Context, record deployRecord) {
-	d.saveRecord(ctx, record, slices.Collect(maps.Keys(d.shared))...)
+	taken := slices.Sorted(maps.Keys(d.shared))
+	for _, prefix := range taken {
+		d.reporter.Printf("took over %s, which had its own deploy, because the tree has entries there", fanout.SubjectForm(prefix))
+	}
+	d.saveRecord(ctx, record, taken...)
 	d.printUndo(ctx, ctx.Err())
 	d.printPurgeHints(ctx, d.client, d.reporter, d.written.Changes...)
 }

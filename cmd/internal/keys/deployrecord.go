@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kv/clusterid"
+	"github.com/watchcast/watchcast/internal/kv/deploykey"
 	"github.com/watchcast/watchcast/internal/kv/typed"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
@@ -134,11 +135,11 @@ type recordStore struct {
 
 // load returns the prefix's record, which is zero if it is missing, unreadable or from another cluster.
 func (s *recordStore) load(ctx context.Context) (own deployRecord, _ error) {
-	key := keyfile.DeployRecord(s.root)
+	key := deploykey.Record(s.root)
 	if s.unavailable = fanout.CheckKey(key) != nil || isUnder(key, s.root); s.unavailable {
 		return own, nil
 	}
-	list, err := s.client.List(ctx, fanout.SubjectForm(keyfile.DeployLock(s.root))+".record.>")
+	list, err := s.client.List(ctx, fanout.SubjectForm(deploykey.Lock(s.root))+".record.>")
 	if s.unavailable = errors.Is(err, nats.ErrRequestForbidden); s.unavailable {
 		return own, nil
 	} else if err != nil {
@@ -149,7 +150,7 @@ func (s *recordStore) load(ctx context.Context) (own deployRecord, _ error) {
 	err = visitAll(list, func(c nats.Change) error {
 		var r deployRecord
 		valid := json.Unmarshal(c.Value, &r) == nil && r.Cluster == s.cluster && r.Revision <= position.Revision
-		prefix, _ := keyfile.DeployedPrefix(c.Key)
+		prefix, _ := deploykey.PrefixOf(c.Key)
 		switch {
 		case prefix == s.root && valid:
 			own, s.stored = r, c.Value
@@ -225,9 +226,9 @@ var errLockLost = errors.New("the lock was lost")
 func (s *recordStore) save(ctx context.Context, held *lock.Lock, r deployRecord, replaced ...string) error {
 	r.Cluster = s.cluster
 	value, _ := json.Marshal(r) // cannot fail for these types
-	operations := []nats.Operation{{Key: keyfile.DeployRecord(s.root), Value: value}}
+	operations := []nats.Operation{{Key: deploykey.Record(s.root), Value: value}}
 	for _, prefix := range replaced {
-		operations = append(operations, nats.Operation{Key: keyfile.DeployRecord(prefix), Delete: true})
+		operations = append(operations, nats.Operation{Key: deploykey.Record(prefix), Delete: true})
 	}
 	return s.apply(ctx, held, operations)
 }
@@ -237,7 +238,7 @@ func (s *recordStore) restore(ctx context.Context, held *lock.Lock) error {
 	if s.written == 0 {
 		return nil
 	}
-	return s.apply(ctx, held, []nats.Operation{{Key: keyfile.DeployRecord(s.root), Value: s.stored, Delete: s.stored == nil}})
+	return s.apply(ctx, held, []nats.Operation{{Key: deploykey.Record(s.root), Value: s.stored, Delete: s.stored == nil}})
 }
 
 // apply fails with errLockLost unless the lock is still held, even if there is no record to write.

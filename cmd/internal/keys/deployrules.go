@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/kv/deploykey"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -78,7 +78,7 @@ func (d *deployment) spareLongerPrefixes(plan *Differences) {
 	}
 	plan.keptSealed = slices.DeleteFunc(plan.keptSealed, isSpared)
 	plan.Changes = slices.DeleteFunc(plan.Changes, func(c Difference) bool {
-		_, isRecord := keyfile.DeployedPrefix(c.Key)
+		_, isRecord := deploykey.PrefixOf(c.Key)
 		return c.Delete && (isRecord || isSpared(c.Key))
 	})
 	for _, key := range plan.deletedKeys() {
@@ -145,8 +145,8 @@ func (f findings) printKept(reporter *connect.Reporter) {
 	}
 }
 
-// checkEmptyFiles rejects a file without any bytes that would lose keys. A failed step of a pipeline
-// leaves such a file.
+// checkEmptyFiles rejects an empty file that would lose keys. A failed step of a pipeline leaves such a
+// file, and echo with an unset variable leaves only a newline.
 func (d *deployment) checkEmptyFiles(plan *Differences) error {
 	for _, prefix := range slices.Sorted(maps.Keys(d.tree.empty)) {
 		lost := slices.DeleteFunc(plan.deletedKeys(), func(key string) bool { return key != prefix && !isUnder(key, prefix) })

@@ -189,8 +189,8 @@ func TestDeployLeavesALongerPrefixToItsOwnDeploy(t *testing.T) {
 	p.want(p.deploy(cli.OK, "{a: 2}", "--force"), `keeping 2 keys under app.web, which has its own deploy`)
 	p.wantKeys("app.a 2 app.web.host db1 app.web.port 80")
 	p.want(p.deploy(cli.Conflict, "{a: 2, web: {port: 80}}"), `app.web has its own deploy, and this tree would delete app.web.host`)
-	p.deploy(cli.OK, "{a: 2, web: {port: 80, host: db1}}")
-	p.deploy(cli.OK, "{a: 2}") // the tree has taken the prefix over
+	p.want(p.deploy(cli.OK, "{a: 2, web: {port: 80, host: db1}}"), `took over app.web`)
+	p.deploy(cli.OK, "{a: 2}")
 	p.wantKeys("app.a 2")
 	p.run(cli.OK, service...)
 	p.deploy(cli.OK, "{a: 2, web: {port: 81}}", "--force")
@@ -209,6 +209,7 @@ func TestDeployEmptiesNoLayerByAccident(t *testing.T) {
 		"deleted":          {nil, "", cli.Usage},
 		"truncated":        {[]string{prod, ""}, "", cli.Usage},
 		"truncated JSON":   {[]string{"env/prod.json", ""}, "", cli.Usage},
+		"only a newline":   {[]string{prod, "\n"}, "", cli.Usage},
 		"forced":           {[]string{prod, ""}, "--force", cli.OK},
 		"an empty map":     {[]string{prod, "{}"}, "", cli.OK},
 		"a comment":        {[]string{prod, "# nothing"}, "", cli.OK},
@@ -266,4 +267,39 @@ func TestDeployNeedsNoRightForItsRecord(t *testing.T) {
 	as("ci").deploy(cli.Conflict, "{a: 1, b: 2}")
 	as("reviewer").want(as("reviewer").deploy(cli.Differs, "{a: 1, b: 2}", "--dry-run", "--exit-code"), `^~ app.a .*\n~ app.b .*\n.* planned at .*\n$`)
 	as("narrow").deploy(cli.OK, "{a: 1, b: 2}")
+}
+
+// Each deploy writes its record twice, so the history soon loses that key's old versions.
+func TestHistoryAndRevertOfAllKeysOmitTheRecord(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{a: 0}")
+	good := strings.TrimSpace(p.run(cli.OK, "put", "other", "1"))
+	for i := range 6 {
+		p.deploy(cli.OK, fmt.Sprintf("{a: %d}", i+1))
+	}
+	if listed := p.run(cli.OK, "history", ">"); strings.Contains(listed, "record") || strings.Contains(listed, "no undo") {
+		t.Errorf("the history is affected by the record:\n%s", listed)
+	}
+	p.want(p.run(cli.OK, "history", ">", "--limit=2"), `^revision .*\n  put  app.a .*6\nrevision .*\n  put  app.a .*5\n`)
+	p.want(p.run(cli.OK, "history", "locks.app.deploy.record.>"), `put  locks.app.deploy.record.app`)
+	p.run(cli.OK, "revert", ">", "--to", good)
+	p.wantKeys("app.a 0")
+	p.deploy(cli.Conflict, "{a: 6}")
+}
+
+func TestDeployNeedsNoRoomForItsRecord(t *testing.T) {
+	t.Parallel()
+	const quota = 1 << 20
+	n := nodetest.Start(t, func(c *node.Config) {
+		c.Logger = slog.New(slog.DiscardHandler)
+		c.MaxPrefixBytes = map[string]int64{"locks.app": quota}
+	})
+	p := pipeline{terminal{t, []string{"-s", n.NATSURL()}}, n}
+	for i, size := 0, quota/2; size > 0; i++ {
+		if _, err := n.Put(t.Context(), fmt.Sprint("locks.app.filler", i), make([]byte, size)); err != nil {
+			size /= 2
+		}
+	}
+	p.want(p.deploy(cli.OK, "{a: 1}"), `record is not up to date`)
+	p.wantKeys("app.a 1")
 }

@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -33,7 +34,7 @@ type tree struct {
 	parsed     []parsedFile      // sorted by prefix, once the tree is read
 	places     map[string]bool   // the prefix of each file and folder apart from the root; true for a file
 	dotted     map[string]string // those of the folders and parsed files with a dot in their paths, by [keyfile.WithDots]
-	empty      map[string]string // the parsed files without any bytes, by prefix
+	empty      map[string]string // the parsed files that hold at most white space, by prefix
 	skippedEnv []string          // the hidden .env files
 }
 
@@ -204,7 +205,7 @@ func (t *tree) addFile(at treePath) error {
 		return err
 	}
 	t.notePlace(at, true)
-	if len(data) == 0 {
+	if len(bytes.TrimSpace(data)) == 0 {
 		t.empty[t.keyOf(at.names)] = at.file
 		return nil
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/atomicfile"
 	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/kv/deploykey"
 	"github.com/watchcast/watchcast/internal/kv/typed"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -137,7 +138,7 @@ func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (en
 		if err != nil {
 			return nil, 0, err
 		}
-		if keyfile.IsUnwantedLock(f.Pattern, e.Key, e.TTL) || keyfile.IsUnwantedRecord(f.Pattern, e.Key) {
+		if keyfile.IsUnwantedLock(f.Pattern, e.Key, e.TTL) || deploykey.IsUnwantedRecord(f.Pattern, e.Key) {
 			continue
 		}
 		size += len(e.Key) + len(e.Value)

@@ -32,7 +32,7 @@ func (p *planner) write(ctx context.Context, d *Differences, replan func(context
 		return true, nil
 	case outdated(err):
 		return false, &nats.Error{Code: nats.CodeConflict, Description: fmt.Sprintf(
-			"keys kept changing during the import (%s); nothing was written; %s", connect.ErrorText(err), p.advice.contended)}
+			"keys kept changing (%s); nothing was written; %s", connect.ErrorText(err), p.advice.contended)}
 	case rejected(err, nats.ErrConflict):
 		return false, lateConflict(err, 0, len(d.Changes))
 	case len(d.Changes) == 1 && rejected(err, nats.ErrTooLarge): // parts would not help

@@ -15,6 +15,9 @@ export function plain(form) {
   return /[\0-\x1f\x7f-\x9f]/.test(text) ? form : text;
 }
 
+// isUnwantedRecord does the same as deploykey.IsUnwantedRecord.
+export const isUnwantedRecord = (pattern, form) => /^locks\.([^.]+)\.deploy\.record\.\1(\.|$)/.test(form) && pattern.split(".")[3] !== "record";
+
 // path returns the path of a key, or "" for the two keys that a browser would treat as dot segments.
 export const path = form => /^(%2E){1,2}$/.test(form) ? "" : "v1/kv/" + form.replace(/[^\w.~%-]/gu, encodeURIComponent);
 

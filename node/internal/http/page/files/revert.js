@@ -4,7 +4,7 @@
 import { $, ask, count, json, make, size } from "./ask.js";
 import { fromJSON, same, textOf, toJSON, unseals } from "./bytes.js";
 import { diff, diffLine } from "./diff.js";
-import { path, plain } from "./names.js";
+import { isUnwantedRecord, path, plain } from "./names.js";
 import { rightsFor } from "./rights.js";
 import { formChanges, formOf, replacing, sameForm } from "./types.js";
 import { write } from "./write.js";
@@ -77,7 +77,9 @@ async function changedKeys({ pattern, revision, through }) {
     if (revision < page.floor) throw useCommand(`The history is complete only from revision ${page.floor}, so deleted keys could be missed.`);
     for (const r of page.revisions) {
       if (r.revision <= revision) return changed;
-      for (const { key, op } of r.changes) changed.set(key, changed.get(key) || op === "purge" || op === "purged");
+      for (const { key, op } of r.changes) {
+        if (!isUnwantedRecord(pattern, key)) changed.set(key, changed.get(key) || op === "purge" || op === "purged");
+      }
       before = r.revision;
     }
     if (changed.size > maxKeys || !page.more) return changed;

@@ -3,7 +3,7 @@
 import { $, count, json, make } from "./ask.js";
 import { textOf } from "./bytes.js";
 import { diffLine, needsSummary, summary, withoutSummary } from "./diff.js";
-import { address, plain } from "./names.js";
+import { address, isUnwantedRecord, plain } from "./names.js";
 import { revertTo, versionAt } from "./revert.js";
 import { firstBranch, rightsFor } from "./rights.js";
 import { formChanges, formOf } from "./types.js";
@@ -13,7 +13,7 @@ const shownChanges = 10; // of each revision
 const shownCharacters = 160; // of an old value
 const parallel = 4; // requests for values; the browser's other two connections stay free for the watch and the status
 
-let current = null; // { pattern, revisions, more, floor, gaps, writable }
+let current = null; // { pattern, revisions, before, more, floor, gaps, writable }
 
 function note(text, state = "") {
   $("timeline-note").textContent = text;
@@ -23,16 +23,18 @@ function note(text, state = "") {
 // load adds the next revisions to a timeline. That takes several pages if they are large.
 async function load(timeline) {
   const { revisions } = timeline, wanted = revisions.length + pageRevisions;
+  const isShown = ({ key }) => !isUnwantedRecord(timeline.pattern, key);
   while (timeline.more && revisions.length < wanted) {
-    const before = revisions.at(-1)?.revision;
+    const { before } = timeline;
     const query = { match: timeline.pattern, limit: wanted - revisions.length, ...before && { before } };
     const page = await json("v1/history?" + new URLSearchParams(query));
     timeline.floor = page.floor;
     timeline.more = page.more;
     for (const gap of page.gaps) timeline.gaps.set(gap.key, gap.before);
     for (const r of page.revisions) {
-      const changes = r.changes.slice(0, shownChanges).map(change => ({ ...change, revision: r.revision }));
-      revisions.push({ ...r, changes, total: r.changes.length });
+      const all = r.changes.filter(isShown), changes = all.slice(0, shownChanges).map(change => ({ ...change, revision: r.revision }));
+      if (all.length) revisions.push({ ...r, changes, total: all.length });
+      timeline.before = r.revision;
     }
   }
 }
