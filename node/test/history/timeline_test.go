@@ -28,7 +28,7 @@ func TestTimelineIsTheSameOnEveryRoute(t *testing.T) {
 	put := must(leader.Put(ctx, "shop.a b", []byte("blue"), node.Author("ann")))(t)
 	clustertest.Put(t, leader, "shopping", "")
 	deleted := must(leader.Delete(ctx, "shop.a b"))(t)
-	want := fmt.Sprintf(`%d "" [{shop.a%%20b delete 0  { false }}] %d "ann" [{shop.a%%20b put 4 blue { false }}] true`, deleted, put)
+	want := fmt.Sprintf(`%d "" [{shop.a%%20b delete 0  { false  }}] %d "ann" [{shop.a%%20b put 4 blue { false  }}] true`, deleted, put)
 
 	check := func(route string, page nats.Timeline) {
 		t.Helper()
