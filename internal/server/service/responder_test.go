@@ -136,7 +136,7 @@ func TestOversizedInputGetsAReply(t *testing.T) {
 		says             []string // beginning and end of the error
 	}{
 		"a header's value":    {"kv.put.a", "v", nats.Header{protocol.HeaderTTL: {long}}, []string{`header Kv-TTL is "\x01`, "or a number of seconds"}},
-		"a header's name":     {"kv.put.a", "v", nats.Header{"Kv-" + name: {""}}, []string{`header "Kv-xxx`, "Kv-Type, Kv-Spelling, Kv-Message"}},
+		"a header's name":     {"kv.put.a", "v", nats.Header{"Kv-" + name: {""}}, []string{`header "Kv-xxx`, "Kv-Spelling, Kv-Place, Kv-Message"}},
 		"one of a list":       {"kv.list", ">", nats.Header{"Kv-" + name: {""}}, []string{`header "Kv-xxx`, "it accepts Kv-After, Kv-At"}},
 		"one of a stale get":  {"kv.stale.get.a", "", nats.Header{protocol.HeaderMinRev: {long}}, []string{`header Kv-Min-Rev is "\x01`, "last write, or current"}},
 		"an unknown field":    {"kv.batch", `[{"` + name + `":1}]`, nil, []string{"the batch cannot be parsed", `"if_rev":7}]`}},
