@@ -71,9 +71,12 @@ func (w *writer) Unlock() {
 // Lock runs when the goroutine wakes. It keeps flushing and sleeping, and returns only when
 // nats-server has to take over.
 func (w *writer) Lock() {
-	c := w.client
-	w.serving.Lock()
-	c.Lock()
+	c := w.lockClient()
+	if !w.serving.TryLock() {
+		c.Unlock()
+		w.serving.Lock()
+		c.Lock()
+	}
 	w.serving.Unlock()
 	w.unfollow()
 	w.asleep = false
@@ -94,6 +97,15 @@ func (w *writer) Lock() {
 		}
 	}
 	w.release()
+}
+
+// lockClient is the goroutine's first use of the writer. Only the signal that has woken it orders that
+// after [adopt], and the race detector does not know about signals.
+//
+//go:norace
+func (w *writer) lockClient() private.Client {
+	w.client.Lock()
+	return w.client
 }
 
 // add appends a message to the backlog, and reports whether it is held. The caller holds the client's
