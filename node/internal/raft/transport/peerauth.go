@@ -45,6 +45,7 @@ type PeerAuth struct {
 type knownPeer struct {
 	directory string
 	run       string // see [Process]
+	address   string // at which it listens
 	heard     time.Time
 }
 
@@ -90,7 +91,9 @@ func (a *PeerAuth) SetCluster(c Cluster) { a.cluster.Store(&c) }
 // If two processes share a node ID, the one at the member's address is the member, and the other's
 // connections are closed. An incoming process is refused while the other one is running, unless it
 // has the member's data directory. Even then it has to retry while the leader has that ID, because
-// this node may have missed the replacement of that directory.
+// this node may have missed the replacement of that directory. So does one that listens at the other's
+// address, which proves that the other has exited, although a busy node has yet to see its connections
+// close.
 //
 // An earlier process with the same directory has either exited or is no longer the member. Its
 // connections are closed, so that nothing that it still sends is attributed to the member.
@@ -118,20 +121,20 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 	})
 	cluster := a.cluster.Load()
 	leads := cluster != nil && cluster.Leader() == peer.Node
-	now := time.Now()
+	now, address := time.Now(), shown.process(conn.RemoteAddr()).At
 	a.mu.Lock()
 	delete(a.foreign, peer.Node)
 	known, ok := a.peers[peer.Node]
 	other := ok && known.directory != peer.Directory
 	contested := other && !dialed && now.Sub(known.heard) < a.Recent
-	refuse := peer.Node == self.Node && peer.Directory != self.Directory || contested && !isMember
-	if !refuse && contested && leads {
+	refuse := peer.Node == self.Node && peer.Directory != self.Directory || contested && !isMember && address != known.address
+	if !refuse && contested && (leads || !isMember) {
 		a.mu.Unlock()
-		return fmt.Errorf("another process with the ID %s is connected, and may be the leader", peer.Node)
+		return fmt.Errorf("another process with the ID %s is still connected", peer.Node)
 	}
 	if !refuse {
 		other = other || ok && known.run != shown.Run
-		a.peers[peer.Node] = knownPeer{peer.Directory, shown.Run, now}
+		a.peers[peer.Node] = knownPeer{peer.Directory, shown.Run, address, now}
 	}
 	if !refuse && dialed {
 		a.runs[peer.Node] = run{id: shown.Run}

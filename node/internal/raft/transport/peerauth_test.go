@@ -180,6 +180,28 @@ func TestReplacedDiskCannotStopTheMember(t *testing.T) {
 	}
 }
 
+// TestExitedProcessCannotStopItsReplacement: a node that waits for its disk has noticed neither that
+// n2 has exited, nor that it has rejoined with an empty disk. The new process retries.
+func TestExitedProcessCannotStopItsReplacement(t *testing.T) {
+	t.Parallel()
+	var none, stopped error
+	self := newLayer(t, datadir.Identity{Node: "n1", Directory: "d1", Cluster: "A"}, &none)
+	self.Auth.Recent = time.Hour
+	old := newLayer(t, datadir.Identity{Node: "n2", Directory: "old", Cluster: "A"}, &none)
+	if err := connect(t, old, self); err != nil {
+		t.Fatal(err)
+	}
+	replacement := NewLayer(old.listener, LayerOptions{Auth: newLayer(t, datadir.Identity{Node: "n2", Directory: "new", Cluster: "A"}, &stopped).Auth})
+	t.Cleanup(func() { replacement.Close() })
+	if err := connect(t, replacement, self); err == nil || stopped != nil {
+		t.Errorf("the replacement connected with error %v and stopped with %v; want only an error", err, stopped)
+	}
+	self.closeAll("n2")
+	if err := connect(t, replacement, self); err != nil {
+		t.Errorf("after the old connections have closed: %v", err)
+	}
+}
+
 // TestOutdatedConfigurationCannotStopTheLeader: a node that was down while n2's disk was replaced
 // lists the old disk until it has caught up. If that disk returns while the new one is the leader,
 // nobody stops. Without a leader, the configuration decides again.
