@@ -47,8 +47,8 @@ func TestBackupKeepsBlanks(t *testing.T) {
 	}
 }
 
-func putAt(key string, p form.Place) Command {
-	c := put(key, "").as(form.JSON, form.Plain)
+func putAt(p form.Place) Command {
+	c := put("db", "").as(form.JSON, form.Plain)
 	c.SetPlace(p)
 	return c
 }
@@ -56,7 +56,7 @@ func putAt(key string, p form.Place) Command {
 // TestEditKeepsThePlace: also through a backup, and a change of the place alone is a version.
 func TestEditKeepsThePlace(t *testing.T) {
 	m := withHistory(t, 10, 1<<20)
-	m.must(t, putAt("db", 7), put("db", "1"), batchOf(putAt("db", form.WholeFile)), putAt("db", form.MaxRank), putAt("db", form.NoPlace))
+	m.must(t, putAt(7), put("db", "1"), batchOf(putAt(form.WholeFile)), putAt(form.MaxRank), putAt(form.NoPlace))
 	versions, err := m.reloaded(t).History("db")
 	var got []form.Place
 	for _, v := range versions {
@@ -70,7 +70,7 @@ func TestEditKeepsThePlace(t *testing.T) {
 // TestLayoutIsOmittedBeforeFormat8: a member of 0.21 would stop at an entry with a blank or a place.
 func TestLayoutIsOmittedBeforeFormat8(t *testing.T) {
 	m := withFormat7(t)
-	for _, c := range []Command{putBlank("db"), batchOf(putBlank("db")), putAt("db", 1), batchOf(putAt("db", form.WholeFile))} {
+	for _, c := range []Command{putBlank("db"), batchOf(putBlank("db")), putAt(1), batchOf(putAt(form.WholeFile))} {
 		fitted := c
 		fitted.FitForms(m.Format())
 		m.must(t, fitted)
