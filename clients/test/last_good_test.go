@@ -447,13 +447,15 @@ func releasedFile(t *testing.T, s service) {
 
 // onlyProvenKeys: a value gets the whole container killed before the application has finished its
 // start.
-func onlyProvenKeys(_ *testing.T, s service) {
+func onlyProvenKeys(t *testing.T, s service) {
 	at := s.newPrimedSite()
 	a := s.open(at.url, conditions{probation: "1h"})
 	at.put("app.a", "hang")
 	a.awaitLog("hanging")
 	if a.driver == nil {
-		at.awaitVerdict("current") // the program has run for a second
+		wait.Eventually(t, "the program is on probation", func() bool { // with --wait, rollout would wait that out
+			return strings.Contains(cluster{{nats: at.nats}}.verdicts(t)["service"], "probation")
+		})
 	}
 	a.signal(syscall.SIGKILL)
 	s.wantFile(old)
