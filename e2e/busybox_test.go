@@ -36,7 +36,7 @@ func TestScriptsUnderBusyBox(t *testing.T) {
 		"watchcast-reload-nginx": {}, // see TestReloadScript
 		"deb/restart-node":       {}, // it needs systemd; see e2e/deb
 		"deb/close-config":       {}, // see TestPackageClosesAConfigFileWithASecret
-		"deb/postinst":           {"configure": "starts the node", "configure 0.21.0": "systemctl restart --no-block", "abort-upgrade": ""},
+		"deb/postinst":           {"configure": "starts the node", "configure 0.22.0": "systemctl restart --no-block", "abort-upgrade": ""},
 		"deb/prerm":              {"remove": "systemctl disable --now", "upgrade": ""},
 		"deb/postrm":             {"remove": "systemctl daemon-reload", "purge": "was kept"},
 	}

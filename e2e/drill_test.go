@@ -167,7 +167,7 @@ func (c *drill) secrets(ids []string, secrets ...string) {
 
 func (c *drill) users(ids []string, more string) {
 	c.t.Helper()
-	c.write(ids, "clients.conf", "authorization { users = [\n{user: admin, password: drill}\n"+more+"\n] }\n")
+	c.write(ids, "clients.conf", "authorization { users = [\n{user: admin, password: drill}\n"+more+"\n] }\nallow_non_tls: true\n")
 }
 
 // certificates gives certificates to nodes.

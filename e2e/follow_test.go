@@ -104,9 +104,53 @@ func TestFollowLoops(t *testing.T) {
 	}
 }
 
-// TestFollowLoopIsShort: the Go example stays short enough for the README.
+// TestFollowLoopsAsATeamUser: with TLS and the rights of the production guide, the examples get their
+// prefix. They exit if the node can never accept their pattern, or their user may not read it.
+func TestFollowLoopsAsATeamUser(t *testing.T) {
+	dir, watchcast, commands := t.TempDir(), filepath.Join(bin, "watchcast"), buildFollowLoops(t)
+	certs, users := filepath.Join(dir, "certs"), filepath.Join(dir, "users.conf")
+	if start(t, watchcast, "certs", certs, "--peers", "n1=127.0.0.1").exit() != 0 {
+		t.Fatal("cannot generate the certificates")
+	}
+	shop := mustMatch(t, "the guide", readPage(t, "docs/production.md"), `\{user: shop, password: "[^"]*", (keys: .*)`)[1]
+	config := fmt.Sprintf("authorization {users = [\n{user: admin, password: secret}\n{user: shop, password: secret, %s\n]}\ntls {cert_file: %q, key_file: %q}\n",
+		shop, filepath.Join(certs, "n1", "node.pem"), filepath.Join(certs, "n1", "node.key"))
+	if err := os.WriteFile(users, []byte(config), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	layout := proctest.NewLayout(t, 1)
+	start(t, watchcast, append([]string{"node"}, layout.Args(0, "--nats-config", users)...)...).AwaitReady()
+	url, ca := "tls://"+layout.NATS[0], filepath.Join(certs, "ca.pem")
+	t.Setenv("WATCHCAST_PASSWORD", "secret")
+	if start(t, watchcast, "put", "shop.db.port", "5432", "--server", url, "--tlsca", ca, "--user", "admin").exit() != 0 {
+		t.Fatal("cannot put the key")
+	}
+	for name, value := range map[string]string{
+		"NATS_URL": url, "NATS_CA": ca, "NATS_USER": "shop", "NATS_PASSWORD": "secret", "PATH": filepath.Dir(natsCLI()) + ":" + os.Getenv("PATH"),
+	} {
+		t.Setenv(name, value)
+	}
+	doomed := make(map[string]*process)
+	for name, command := range commands {
+		for _, pattern := range []string{"shop.>", "shop.*.port", "shop.db.port"} {
+			loop := start(t, command[0], pattern, url) // only C reads the URL from there
+			loop.waitFor(`put \d+ shop.db.port 5432\nconsistent`)
+			loop.stop()
+		}
+		for _, pattern := range []string{"shop..port", "shop.db*", "shop.a b", "search.>"} {
+			doomed[fmt.Sprintf("with the pattern %q, the loop in %s", pattern, name)] = start(t, command[0], pattern, url)
+		}
+	}
+	for what, loop := range doomed {
+		if code := loop.exit(); code != 1 {
+			t.Errorf("%s exits with %d, want 1", what, code)
+		}
+	}
+}
+
+// TestFollowLoopIsShort: the loop of the Go example fits on a screen.
 func TestFollowLoopIsShort(t *testing.T) {
-	loop := mustMatch(t, "the example", readPage(t, "examples/follow/main.go"), `(?s)\nfunc .*`)[0]
+	loop := mustMatch(t, "the example", readPage(t, "examples/follow/main.go"), `(?s)\nfunc follow\(.*?\n}\n`)[0]
 	if lines := strings.Count(loop, "\n") - 1; lines > 35 {
 		t.Errorf("the loop has %d lines; want at most 35", lines)
 	}

@@ -26,8 +26,7 @@ func (m *machines) wantSameState(when string) {
 	})
 }
 
-// churn makes writes that evict and purge versions, given a history budget of 8 KiB, and one whose
-// rule changes with log format 8.
+// churn makes writes that evict and purge versions, given a history budget of 8 KiB.
 func (n node) churn() {
 	n.t.Helper()
 	for _, value := range []string{"good", "typo", "typo"} {

@@ -201,7 +201,9 @@ func (d *Dispatcher) limitBytes(events []*Event) {
 	defer l.mu.Unlock()
 	for w, steps := range l.watchers {
 		if last := len(l.reached) - 1 - steps; last >= 0 {
-			d.registry.stats.dropped.Add(w.dropUpTo(l.reached[last]))
+			if dropped := w.dropUpTo(l.reached[last]); !w.flags.has(unlisted) {
+				d.registry.stats.dropped.Add(dropped)
+			}
 		}
 	}
 }

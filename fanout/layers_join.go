@@ -282,6 +282,7 @@ func (j *join) stage(m *joinMember) {
 	step := m.queue[0]
 	m.queue[0] = joinStep{}
 	m.queue = m.queue[1:]
+	j.w.first.add(step.first) // for a catch-up, which may hide changes before its own
 	for _, e := range step.changes {
 		j.w.Apply(e)
 		j.held -= e.bytes()

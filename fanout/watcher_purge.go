@@ -1,31 +1,20 @@
 package fanout
 
-// A purge leaves the key's values in the ring, whose events never change. A watcher that has
-// resumed ([FromRevision]) therefore checks each event of its history when the consumer receives
-// it, which also covers a purge during the replay. See ADR 50.
-
-// withoutPurged returns what a resumed watcher receives for e, an event of its history. A purged
-// put becomes a Reset, which also replaces the rest of the history. The caller has set replayInUse.
-func (c *replay) withoutPurged(e *Event) *Event {
-	purgedSince := c.cursor.ring.purgedSince
+// checkPurges returns what a resumed watcher receives for e, an event of its history. A purged put
+// becomes a Reset, which also replaces the rest of the history. The caller has set replayInUse.
+func (c *replay) checkPurges(w *watcher, e *Event) *Event {
+	visible := c.withoutPurged(e)
 	switch {
-	case purgedSince == nil || e.Key == "" || !purgedSince(e.Key, e.Revision):
-		return e
-	case e.Op != Put || c.cursor.ring.keptByPurge(e.Key, e.Revision):
-		return e.withoutPrevValue()
+	case visible == nil:
+		c.gathered, c.unread = nil, nil
+		if !c.live { // otherwise the watcher's buffer continues where the cursor has stopped
+			c.cursor.skip(c.cursor.ring.Revision())
+		}
+		return &Event{Op: Reset, Revision: c.cursor.Last(), Time: e.Time}
+	case c.gathered != nil && c.cursor.ring.isPurged(e.Key, max(w.startRevision, c.clean)+1):
+		return e.withoutPrevValue() // the previous value may be from a change that e has replaced
 	}
-	c.gathered, c.unread = nil, nil
-	if !c.live { // otherwise the watcher's buffer continues where the cursor has stopped
-		c.cursor.skip(c.cursor.ring.Revision())
-	}
-	return &Event{Op: Reset, Revision: c.cursor.Last(), Time: e.Time}
-}
-
-// withoutPrevValue returns a copy, because other watchers share the event.
-func (e *Event) withoutPrevValue() *Event {
-	stripped := *e
-	stripped.PrevValue, stripped.PrevPurged = nil, e.PrevValue != nil || e.PrevPurged
-	return &stripped
+	return visible
 }
 
 // HidePurged makes a watcher withhold every previous value that has been purged by the time that
@@ -46,7 +35,7 @@ func (w *watcher) mayHidePurged(e *Event, replayed bool) bool {
 // hidePurged returns e without its previous value if that was purged. The lookup can wait for the
 // producer, so the caller must not hold mu.
 func (w *watcher) hidePurged(e *Event) *Event {
-	if f := w.registry.feed.Load(); f != nil && f.ring.purgedSince != nil && f.ring.purgedSince(e.Key, e.Revision) {
+	if f := w.registry.feed.Load(); f != nil && f.ring.isPurged(e.Key, e.Revision) {
 		return e.withoutPrevValue()
 	}
 	return e

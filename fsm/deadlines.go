@@ -28,6 +28,8 @@ type deadlines interface {
 	move(key string, from, to time.Duration)
 	// first returns the next deadline, or 0 if there is none.
 	first() time.Duration
+	// lastDue returns the latest deadline that is not after now, or 0 if there is none.
+	lastDue(now time.Duration) time.Duration
 	// due returns up to max keys whose deadlines are not after now, the earliest first.
 	due(now time.Duration, max int) (keys []string)
 }
@@ -52,6 +54,14 @@ func (d deadlineTree) move(key string, from, to time.Duration) {
 func (d deadlineTree) first() time.Duration {
 	next, _ := d.tree.Min()
 	return next.at
+}
+
+func (d deadlineTree) lastDue(now time.Duration) (at time.Duration) {
+	d.tree.Descend(deadline{at: now + 1}, func(last deadline) bool { // no key is empty, so this pivot is not in the tree
+		at = last.at
+		return false
+	})
+	return at
 }
 
 func (d deadlineTree) due(now time.Duration, max int) (keys []string) {

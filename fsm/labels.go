@@ -2,6 +2,8 @@ package fsm
 
 import (
 	"fmt"
+	"math"
+	"time"
 	"unique"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -21,30 +23,61 @@ type labelValues struct {
 }
 
 // extras are the fields that most entries lack. They share a pointer, because a larger [Entry] would
-// move to the next size class. Copies of an entry share them, so they never change.
+// move to the next size class. Copies and versions of an entry share them, so they never change.
+//
+// No quota counts them, and the history's budget cannot without evicting other versions than earlier
+// releases do. They must therefore fit in what [sizes.KeyOverhead] leaves.
 type extras struct {
-	origin moment     // see [Entry.origin]; its revision is 0 if there is none
-	rank   form.Place // differs for each key of a file, so interning it would cost more than the entry
+	origin *packedMoment // see [Entry.origin]; may be nil
+	rank   form.Place    // differs for each key of a file, so interning it would cost more than the entry
 }
 
+// packedMoment is a [moment] in half the memory.
+type packedMoment struct {
+	revision uint64
+	unixNano int64 // or noTime
+	labels   labels
+}
+
+const noTime = math.MinInt64
+
 func (e *Entry) setExtras(origin *moment, rank form.Place) {
-	switch {
-	case origin != nil:
-		e.extras = &extras{*origin, rank}
-	case rank != 0:
-		e.extras = &extras{rank: rank}
-	default:
+	if origin == nil && rank == 0 {
 		e.extras = nil
+		return
+	}
+	e.extras = &extras{rank: rank}
+	if origin != nil {
+		e.extras.origin = &packedMoment{origin.revision, noTime, origin.labels}
+		if !origin.time.IsZero() {
+			e.extras.origin.unixNano = origin.time.UnixNano()
+		}
+	}
+}
+
+// shareExtras makes e use the extras of another version of its key, if they are equal. other may be
+// nil. No reader may have seen e.
+func (e *Entry) shareExtras(other *Entry) {
+	if other != nil && e.extras != nil && other.extras != nil && *e.extras == *other.extras {
+		e.extras = other.extras
 	}
 }
 
 // origin returns the put that set the value, if later puts have only repeated it; otherwise nil. The
 // history shows that put. Only entries without a TTL have one.
 func (e *Entry) origin() *moment {
-	if e.extras == nil || e.extras.origin.revision == 0 {
+	if e.extras == nil || e.extras.origin == nil {
 		return nil
 	}
-	return &e.extras.origin
+	return new(e.extras.origin.unpack())
+}
+
+func (p *packedMoment) unpack() moment {
+	m := moment{revision: p.revision, labels: p.labels}
+	if p.unixNano != noTime {
+		m.time = time.Unix(0, p.unixNano).UTC()
+	}
+	return m
 }
 
 func (e *Entry) setOrigin(origin *moment) { e.setExtras(origin, e.rank()) }

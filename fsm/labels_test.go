@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -88,6 +89,65 @@ func TestRankedKeysShareTheirLabels(t *testing.T) {
 				t.Errorf("the history of %s is %+v, %v; want the rank %d in each version", key, versions, err, rank)
 			}
 		}
+	}
+}
+
+// TestQuotaCoversRankedKeys measures short keys with one earlier version, for which the count leaves
+// the least room. It is not parallel, because it reads the size of the heap.
+func TestQuotaCoversRankedKeys(t *testing.T) {
+	longtest.SkipRace(t, "uses one goroutine")
+	heap := func() int64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.GC() // empties the pools
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	wantCovered := func(what string, build func() *FSM) *FSM {
+		before := heap()
+		f := build()
+		if percent := (heap() - before) * 100 / f.Size(); percent > 105 {
+			t.Errorf("%s take %d%% of their count", what, percent)
+		} else {
+			t.Logf("%s take %d%% of their count", what, percent)
+		}
+		return f
+	}
+	for name, c := range map[string]struct {
+		key   string
+		shift int
+	}{
+		"ranks that stay":    {"p%d.setting%04d", 0},
+		"ranks that move":    {"p%d.setting%04d", 1},
+		"names out of order": {"p%d.setting%d", 0},
+	} {
+		written := wantCovered("written keys with "+name, func() *FSM {
+			m := &machine{FSM: New(Options{})} // without a ring
+			m.must(t, Command{Op: CommandInit, Cluster: Cluster{ID: "c", MaxValueBytes: 1 << 20}, Format: LatestFormat, History: HistoryLimits{Versions: 10, MaxBytes: 64 << 20}})
+			for version := range 2 {
+				for file := range 6 {
+					batch := make([]Command, 4000)
+					for i := range batch {
+						batch[i] = put(fmt.Sprintf(c.key, file, i), fmt.Sprint(version)).as(form.JSON, 0)
+						batch[i].SetPlace(form.Place(1 + 2*i + c.shift*version))
+					}
+					if err := m.do(batchOf(batch...)).Err; err != nil {
+						t.Fatal(err)
+					}
+				}
+			}
+			return m.FSM
+		})
+		snapshot := snapshotOf(t, written)
+		wantCovered("loaded keys with "+name, func() *FSM {
+			f := New(Options{})
+			if err := restore(f, snapshot); err != nil {
+				t.Fatal(err)
+			}
+			return f
+		})
+		runtime.KeepAlive(written)
+		runtime.KeepAlive(snapshot)
 	}
 }
 

@@ -52,7 +52,7 @@ func (m resumable) crashed(t *testing.T) resumable {
 	if err := restore(next.FSM, snapshotOf(t, m.FSM)); err != nil {
 		t.Fatal(err)
 	}
-	next.last, next.window = m.last, m.window
+	next.last = m.last
 	return next
 }
 
@@ -264,7 +264,6 @@ func TestReplayFromHistoryIsCompleteOrRefused(t *testing.T) {
 		limits := HistoryLimits{[]int{2, 4, 10}[seed%3], []int64{1 << 30, 6000}[seed/3%2]}
 		model := replayModel{versions: limits.Versions, hasTTL: map[string]bool{}, omitted: map[string]uint64{}, purged: map[string]uint64{}}
 		m, steady := newResumable(t), newMachine(t, 4)
-		m.window = 2
 		do := func(c Command) {
 			before := steady.last
 			result := steady.do(c)
@@ -399,7 +398,7 @@ func TestPurgeDuringAReplayFromHistory(t *testing.T) {
 }
 
 // TestReplayFromHistorySkipsOtherKeys: neither other prefixes nor unchanged keys cost a turn, and a
-// long replay holds only a window of its changes.
+// long replay pauses.
 func TestReplayFromHistorySkipsOtherKeys(t *testing.T) {
 	const many = 5 * keysPerTurn
 	m := resumableWithHistory(t)
@@ -416,19 +415,8 @@ func TestReplayFromHistorySkipsOtherKeys(t *testing.T) {
 		t.Errorf("the replay is %v, %v, with %d pauses; want two events and no pause", got, err, pauses)
 	}
 
-	m.window = many / 10
 	if got, pauses, err := m.replayed("b.>", after); len(got) != many || !slices.IsSorted(got) || pauses < many/keysPerTurn || err != nil {
 		t.Errorf("the replay has %d events and %d pauses, and returned %v; want %d in order, and a pause per turn", len(got), pauses, err, many)
-	}
-	filter, _ := fanout.PatternFilter("b.>")
-	r, _, err := m.copyForReplay(replayQuery{filter: filter, after: after})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for r.startPass(after); r.next() != nil; {
-		if len(r.changes) > 2*m.window {
-			t.Fatalf("the replay holds %d changes, want at most %d", len(r.changes), 2*m.window)
-		}
 	}
 }
 

@@ -345,9 +345,15 @@ func (r *snapshotReader) readEntryField(e *entryRecord, f *fields) {
 	}
 }
 
-// entryOf checks a record that was read from f and copies it to an entry.
-func (r *snapshotReader) entryOf(record *entryRecord, f *fields) (*Entry, error) {
-	e := &Entry{Key: string(record.key), Revision: record.revision, Time: record.time, Expires: record.expires}
+// entryOf checks a record that was read from f and copies it to an entry. sibling is another
+// version of its key, or nil.
+func (r *snapshotReader) entryOf(record *entryRecord, f *fields, sibling *Entry) (*Entry, error) {
+	e := &Entry{Revision: record.revision, Time: record.time, Expires: record.expires}
+	if sibling != nil { // a discarded copy of a short key would stay in the block that it shares with the value
+		e.Key = sibling.Key
+	} else {
+		e.Key = string(record.key)
+	}
 	if err := r.checkChange(e.Key, e.Revision); err != nil {
 		return nil, err
 	}
@@ -402,7 +408,7 @@ func (r *snapshotReader) entry(f *fields) error {
 	if err := f.finish(setOf(entryKey, entryValue, entryRevision), optional); err != nil {
 		return err
 	}
-	e, err := r.entryOf(&record, f)
+	e, err := r.entryOf(&record, f, nil)
 	if err != nil {
 		return err
 	}

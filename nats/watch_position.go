@@ -44,6 +44,8 @@ type position struct {
 	skipped uint64 // the updates up to this revision may be a difference, which hides some changes
 	quiet   quietRange
 	held    heldRevisions
+
+	previous previousValues // only with [WatchOptions.Prev]
 }
 
 // isForeign reports whether a message with this epoch comes from another cluster. Only beacons and
@@ -89,8 +91,8 @@ func (w *Watch) admit(r revision) bool {
 		w.stats.Repeats += uint64(len(r.events))
 	case w.backlog.full():
 		w.overflow()
-	case w.o.Prev:
-		w.scheduleResync(catchup.OtherKeysChanged)
+	case w.o.Prev && !w.previous.knows(r.events):
+		w.scheduleResync(catchup.PreviousUnknown)
 		return false
 	case r.after <= w.through || r.after <= w.skipQuiet():
 		w.deliver(r.events, false)
@@ -112,6 +114,12 @@ func (w *Watch) admit(r revision) bool {
 func (w *Watch) deliver(events []*fanout.Event, asked bool) {
 	if w.keys != nil {
 		w.keys.ApplyEvents(events)
+	}
+	if w.o.Prev {
+		if !asked {
+			events = w.previous.complete(events)
+		}
+		w.previous.record(events)
 	}
 	w.pushRevision(events, asked)
 	w.through = events[0].Revision

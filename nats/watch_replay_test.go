@@ -42,6 +42,32 @@ func TestWatchFromOfOneKey(t *testing.T) {
 	}
 }
 
+// TestKnownPreviousValueNeedsNoRequest: the key is new, or the watch has delivered its last change.
+func TestKnownPreviousValueNeedsNoRequest(t *testing.T) {
+	for name, c := range map[string]struct {
+		event  fanout.Event
+		link   string
+		resync catchup.Reason
+	}{
+		"an update":             {fanout.Event{Key: "a.b", PrevRevision: 11}, "11 11", catchup.NoReason},
+		"an expiry":             {fanout.Event{Op: fanout.Expire, Key: "a.b", PrevRevision: 11}, "11 11", catchup.NoReason},
+		"a new key":             {fanout.Event{Key: "a.c"}, "11 11", catchup.NoReason},
+		"a possible purge":      {fanout.Event{Op: fanout.Delete, Key: "a.b", PrevRevision: 11}, "11 11", catchup.PreviousUnknown},
+		"an older key":          {fanout.Event{Key: "a.c", PrevRevision: 3}, "11 11", catchup.PreviousUnknown},
+		"a lost update":         {fanout.Event{Key: "a.b", PrevRevision: 15}, "15 15", catchup.PreviousUnknown},
+		"another key's is lost": {fanout.Event{Key: "a.b", PrevRevision: 11}, "15 15", catchup.EventMissing},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := kindOfWatch{WatchOptions{Prev: true}, replayKind.setUp}.synced(t, "a.>")
+			w.arrive(fanout.Event{Key: "a.b", Revision: 11}, "10 10")
+			wantUpdates(t, w, "a.b@11", catchup.NoReason)
+			c.event.Revision = 20
+			w.arrive(c.event, c.link)
+			wantUpdates(t, w, when(c.resync == catchup.NoReason, c.event.Key+"@20"), c.resync)
+		})
+	}
+}
+
 // TestVerificationNeverLowersThePosition: an event overtakes the reply, and a new leader then
 // republishes it.
 func TestVerificationNeverLowersThePosition(t *testing.T) {

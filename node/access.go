@@ -49,19 +49,23 @@ func (n *Node) access() datadir.Access {
 
 // checkOpenStart rejects an open node in a cluster that has users. It runs before the node listens,
 // because its NATS server would reach the leader over routes even if the node never became a
-// member. For the same reason, a new node serves no NATS clients until it is a member: the nodes
-// that it can query may be down, while others have routes to it.
+// member. No new node serves NATS clients until it is a member, because its routes, if it has any, may
+// lead to another cluster, or to one with users.
 func (n *Node) checkOpenStart(ctx context.Context) error {
 	c := &n.config
-	if decided, err := c.checkAccessRecord(n.dir); decided {
+	var members []raft.Server
+	decided, err := c.checkAccessRecord(n.dir)
+	if decided && n.identity.Get().Cluster != "" {
 		return err
 	}
-	var members []raft.Server
 	if n.dir != nil {
 		members = raftstore.ReadMembers(n.dir)
 	}
 	if len(members) == 0 && c.Routes != "" {
 		n.opened = make(chan struct{})
+	}
+	if decided {
+		return err
 	}
 	return c.checkOthersOpen(ctx, n.dir, n.identity.Get().Cluster, members)
 }
@@ -144,10 +148,23 @@ func (c *Config) openError(why string, dir *datadir.Dir) error {
 func (n *Node) recordAccess() {
 	if decided, _ := n.config.checkAccessRecord(n.dir); decided {
 		n.storeAccess(n.access())
+		if n.opened != nil {
+			n.life.Spawn("access", n.openAsMember)
+		}
 		return
 	}
 	bootstrapping := n.consensus.Bootstrapping
 	n.life.Spawn("access", func(ctx context.Context) { n.confirmOpen(ctx, bootstrapping) })
+}
+
+// openAsMember admits NATS clients once the node is a member.
+func (n *Node) openAsMember(ctx context.Context) {
+	for range n.members.WatchMembers(ctx) {
+		if len(n.servers()) > 0 {
+			close(n.opened)
+			return
+		}
+	}
 }
 
 // confirmOpen stops the node if another one has users. It returns after the first round of queries

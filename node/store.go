@@ -8,6 +8,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/cluster/reads"
@@ -143,6 +144,10 @@ func (s store) listChanges(search func() (fsm.Changes, error)) (service.Listing,
 func (s store) Replay(filter fanout.Filter, after, through uint64, pause func() error, visit func(*fanout.Event) error) error {
 	err := s.node.machine.Replay(filter, after, through, pause, visit)
 	return s.withRestoreTime(errs.ToProtocol(err))
+}
+
+func (s store) EventsAfter(revision uint64) int {
+	return fanout.Internal(private.Key{}).EventsAfter(s.node.ring, revision)
 }
 
 func (s store) Watch(ctx context.Context, pattern string, opts ...fanout.WatchOption) (*fanout.Watcher, error) {

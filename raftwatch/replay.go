@@ -6,15 +6,13 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
-const (
-	replayStride = 4096 // events that a replay reads between two pauses
-	// eventLag limits the wait for an entry's events. They follow the index once Raft's whole batch
-	// is applied.
-	eventLag = 2 * time.Second
-)
+// eventLag limits the wait for an entry's events. They follow the index once Raft's whole batch is
+// applied.
+const eventLag = 2 * time.Second
 
 // Replay reads the ring. If that has passed the position, the index may still prove that only other
 // keys have changed in between.
@@ -27,31 +25,34 @@ func (s store) Replay(filter fanout.Filter, after, through uint64, pause func() 
 	if after < restored || after > through {
 		return gone
 	}
+	if through = min(changed, through); after >= through {
+		return nil
+	}
+	if err := s.awaitEvents(through); err != nil {
+		return err
+	}
+	skipQuiet := func(_ fanout.Filter, after, lost uint64, _ func() error) ([]*fanout.Event, uint64, uint64, error) {
+		if !s.isQuiet(filter, after, lost) {
+			return nil, 0, 0, gone
+		}
+		return nil, lost, lost, nil
+	}
+	_, err := fanout.Internal(private.Key{}).Replay(s.index.ring, skipQuiet, filter, after, through, pause, visit)
+	return err
+}
+
+func (s store) EventsAfter(revision uint64) int {
+	return fanout.Internal(private.Key{}).EventsAfter(s.index.ring, revision)
+}
+
+// awaitEvents waits until the ring has reached a revision, which must not be 0.
+func (s store) awaitEvents(revision uint64) error {
 	ctx, cancel := context.WithTimeout(context.Background(), eventLag)
 	defer cancel()
-	cursor := s.index.ring.Cursor(after)
+	cursor := s.index.ring.Cursor(revision - 1)
 	defer cursor.Close()
-	for buf, n := make([]*fanout.Event, 0, 32), 0; cursor.Last() < min(changed, through); {
-		events, err := cursor.Next(ctx, buf)
-		if err != nil {
-			return &protocol.Error{Code: protocol.CodeUnavailable, Description: "the state machine is busy; retry"}
-		}
-		for _, e := range events {
-			switch {
-			case e.Op == fanout.Lagged && s.isQuiet(filter, max(after, e.PrevRevision-1), e.Revision):
-			case e.Control():
-				return gone
-			case e.Revision <= through && filter.Match(e.Key):
-				err = visit(e)
-			}
-			n++
-			if err == nil && n%replayStride == 0 {
-				err = pause()
-			}
-			if err != nil {
-				return err
-			}
-		}
+	if _, err := cursor.Next(ctx, nil); err != nil {
+		return &protocol.Error{Code: protocol.CodeUnavailable, Description: "the state machine is busy; retry"}
 	}
 	return nil
 }

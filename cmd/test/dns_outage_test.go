@@ -84,22 +84,15 @@ func TestRoutesReconnectWithoutDNS(t *testing.T) {
 	routes := c.Args[0][slices.Index(c.Args[0], "--routes")+1]
 	link := faultnet.NewLink(t, routes, faultnet.Recording)
 	_, port, _ := net.SplitHostPort(link.Addr())
-	// Without users, a node accepts no clients until its cluster has formed.
-	users := clitest.TempFile(t, "users.conf", `authorization { users = [{user: app, password: secret}] }`)
 	for i, join := range []string{routes, net.JoinHostPort(name, port)} { // only n2 dials
-		c.Nodes[i] = clitest.StartProcess(t, c.Env, append(withFlag(c.Args[i], "--join-routes", join), "--nats-config", users)...)
+		c.Nodes[i] = clitest.StartProcess(t, c.Env, withFlag(c.Args[i], "--join-routes", join)...)
 	}
-	conn := clitest.ConnectSoon(t, "nats://app:secret@"+c.NATS[1])
-	awaitRoute := func(subject string) {
-		if _, err := conn.SubscribeSync(subject); err != nil {
-			t.Fatal(err)
-		}
-		wait.Eventually(t, "the route carries the subscription to "+subject, func() bool { return link.Saw(subject) })
-	}
-	awaitRoute("before.outage")
+	const subscription = "_watch.beacon" // the node's own, because it admits no clients yet
+	wait.Eventually(t, "the route carries a subscription", func() bool { return link.Saw(subscription) })
 	dns.silence()
 	link.Cut()
-	awaitRoute("during.outage")
+	before := link.Count(subscription)
+	wait.Eventually(t, "a new route carries it", func() bool { return link.Count(subscription) > before })
 }
 
 // TestExternalNATSFailoverWithoutDNS: a node whose NATS server fails together with DNS moves to

@@ -129,7 +129,7 @@ func TestUpgradeSparesTheNode(t *testing.T) {
 	m := boot(t)
 	m.copy(os.Getenv("RELEASED"), "released.deb")
 	m.copy(os.Getenv("AFTER"), "new.deb")
-	m.must("dpkg-deb -R released.deb old && sed -i 's/^Version:.*/Version: 0.20.0/' old/DEBIAN/control && dpkg-deb -Znone -b old old.deb")
+	m.must("dpkg-deb -R released.deb old && sed -i 's/^Version:.*/Version: 0.21.0/' old/DEBIAN/control && dpkg-deb -Znone -b old old.deb")
 	m.must("dpkg -i old.deb")
 
 	// The service is valid only with its own arguments, variables and directory.
@@ -151,7 +151,7 @@ RuntimeDirectory=watchcast
 	before := m.must(pid)
 
 	if out := m.must("dpkg -i new.deb"); !strings.Contains(out, "stop all nodes") {
-		t.Errorf("an upgrade from 0.20 does not print the remedy: %s", out)
+		t.Errorf("an upgrade from 0.21 does not print the remedy: %s", out)
 	}
 	m.says("systemctl list-jobs --no-legend watchcast-restart.service; systemctl show -P ExecMainStartTimestampMonotonic watchcast-restart", "0")
 	m.says(pid, before)

@@ -65,6 +65,7 @@ func New(source fanout.Source, prefix string, o nats.MirrorOptions) *Provider {
 	if cache, err := filepath.Abs(o.Cache); o.Cache != "" && err == nil { // the application may change its directory before Init
 		o.Cache = cache
 	}
+	o.Identity = nil // or the mirror would open the values; see holdsSealed
 	return &Provider{source: source, prefix: prefix, options: o, events: make(chan openfeature.Event)}
 }
 

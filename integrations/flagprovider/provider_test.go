@@ -146,6 +146,11 @@ func TestFirstEvaluationAfterAFreezeIsStale(t *testing.T) {
 	})
 }
 
+// anyIdentity opens every value.
+type anyIdentity struct{}
+
+func (anyIdentity) Open(string, []byte) ([]byte, error) { return []byte("secret"), nil }
+
 func TestSealedValueYieldsTheDefault(t *testing.T) {
 	const sealed = "watchcast-sealed:YWdlLWVuY3J5cHRpb24ub3JnL3Yx"
 	bus := newBus(t)
@@ -154,7 +159,7 @@ func TestSealedValueYieldsTheDefault(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p := flagprovider.New(bus, "flags", nats.MirrorOptions{})
+	p := flagprovider.New(bus, "flags", nats.MirrorOptions{Identity: anyIdentity{}})
 	if err := p.Init(openfeature.EvaluationContext{}); err != nil {
 		t.Fatal(err)
 	}

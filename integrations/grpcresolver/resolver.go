@@ -181,7 +181,7 @@ func (s *service) follow(ctx context.Context, checkCache bool) *fanout.State {
 	if m == nil {
 		return nil
 	}
-	expiries, stop := followExpiries(m.Mirror)
+	expiries, stop := followExpiries(m.Mirror) // apply needs the changes before it has accepted them
 	defer stop()
 	defer m.Close()
 	s.mu.Lock()
@@ -207,7 +207,7 @@ func (s *service) follow(ctx context.Context, checkCache bool) *fanout.State {
 	// Only its text marks this reason, because the module must also build with the last release.
 	for why := range m.Mirror.Staleness(ctx) {
 		if why != nil && strings.Contains(why.Error(), "another cluster") {
-			if other := s.otherCluster(ctx, m); other != nil {
+			if other := s.otherCluster(ctx, m.Mirror); other != nil {
 				return other
 			}
 		}
@@ -269,7 +269,7 @@ func (s *service) awaitConnection(ctx context.Context, state resolver.State, gra
 // data directory. Backends get new keys with each deployment, however, so the channel could dial
 // dead addresses indefinitely. If the directory is wrong, the channel now gets the same backends as
 // a new one, and the right ones once their cluster is back.
-func (s *service) otherCluster(ctx context.Context, kept *nats.ReportingMirror) *fanout.State {
+func (s *service) otherCluster(ctx context.Context, kept *fanout.Mirror) *fanout.State {
 	live, err := s.source.Mirror(ctx, s.name+".>")
 	if err != nil {
 		return nil // the other mirror logs it

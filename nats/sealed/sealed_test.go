@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/integrations/koanfprovider"
+	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/sealed"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -202,6 +204,41 @@ func TestApplyNeverGetsCiphertextUnasked(t *testing.T) {
 	must(nats.OpenMirror(ctx, bus, "app.>", apply, options(nats.KeepSealed))).Close()
 	if got != string(value) {
 		t.Errorf("with KeepSealed, apply got %q", got)
+	}
+}
+
+// TestReadsAreOpenedWithoutApply: an identity is enough, also with layers and at a start from the file.
+func TestReadsAreOpenedWithoutApply(t *testing.T) {
+	key, id, _ := newIdentity(t)
+	other, _, _ := newIdentity(t)
+	bus, ctx := newBus(t), wait.Bounded(t)
+	must(bus.Put("shared.password", seal(key, "shared.password\nold-horse")))
+	o := options(id)
+	o.Cache = filepath.Join(t.TempDir(), "cache")
+	m := must(nats.OpenMirror(ctx, bus, []string{"shared.>", "app.>"}, nil, o))
+	next, stop := iter.Pull(m.Changes(ctx))
+	defer stop()
+	next()
+	if err := m.Wait(ctx, must(bus.Put("app.password", seal(key, "app.password\n"+password)))); err != nil {
+		t.Fatal(err)
+	}
+	if changes, _ := next(); len(changes) != 1 || string(changes[0].Value) != password || string(changes[0].PrevValue) != "old-horse" {
+		t.Errorf("Changes yielded %v, want both passwords in clear text", changes)
+	}
+	if m.Wait(ctx, must(bus.Put("app.password", seal(other, "app.password\nx")))) == nil {
+		t.Error("Wait succeeded for a value that cannot be opened")
+	}
+	m.Close()
+	if file := must(os.ReadFile(o.Cache)); bytes.Contains(file, []byte("-horse")) || !bytes.Contains(file, []byte("watchcast-sealed:")) {
+		t.Errorf("the cache file is %s, want only ciphertext", file)
+	}
+	restarted := must(nats.OpenMirror(ctx, bus, []string{"shared.>", "app.>"}, nil, o))
+	defer restarted.Close()
+	for _, m := range []*nats.ReportingMirror{m, restarted} {
+		var config struct{ Password string }
+		if err := m.State().Decode("", &config); err != nil || config.Password != password {
+			t.Errorf("the password is %q, and the error is %v", config.Password, err)
+		}
 	}
 }
 

@@ -19,8 +19,8 @@ var (
 	// "Half-broken nodes" in docs/limits.md. A Go client notices silence itself.
 	watchLimit  = limit{"lag of a Go watch", history.Complete, 5 * time.Second}
 	mirrorLimit = limit{"lag of a mirror", history.Mirrored, 5 * time.Second}
-	// A follow loop notices silence by the timeout of its request.
-	followLimit = limit{"lag of a follow loop", history.Complete, 5 * time.Second}
+	// At worst, a follow loop notices silence by the timeout of its request.
+	followLimit = limit{"lag of a follow loop", history.Complete, followTimeout + 2*time.Second}
 	// If no event reveals a loss, a beacon does, and a Go client acts on that at most once in 4 s.
 	lostEventLimit = limit{"lag of a Go client after a lost event", history.Complete, 5500 * time.Millisecond}
 	// A plain subscriber must wait for the next event, which even the rarest writers send by then.
@@ -39,6 +39,7 @@ type promises struct {
 	writes     limit // until an application's write succeeds
 	inProcess  limit // for which an in-process watcher lacks a change without being stale
 	http       limit // likewise for an HTTP watch
+	follow     limit // likewise for a follow loop, unless its own node is silent
 	plain      limit // for which a plain subscriber is neither served nor disconnected
 	stale      limit // for which a Go client's watch or mirror is stale
 	everyEvent bool  // a plain subscriber that stays connected misses nothing
@@ -59,6 +60,7 @@ func promisesUnder(faults ...fault) promises {
 		writes:     limit{"wait for a write" + under, history.Available, recovery},
 		inProcess:  limit{"lag of an in-process watcher" + under, history.Complete, recovery},
 		http:       limit{"lag of an HTTP watch" + under, history.Complete, recovery},
+		follow:     limit{"lag of a follow loop" + under, history.Complete, recovery},
 		plain:      limit{"lag of a plain subscriber" + under, history.Complete, plain},
 		stale:      limit{"staleness of a Go watch" + under, history.Recovers, 30*time.Second + recovery}, // "Failover" in docs/go-client.md
 		everyEvent: len(faults) == 1 && faults[0].is(lossless),

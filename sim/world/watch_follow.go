@@ -3,8 +3,10 @@ package main
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	natsgo "github.com/nats-io/nats.go"
@@ -15,7 +17,7 @@ import (
 	"github.com/watchcast/watchcast/sim/history"
 )
 
-const followWait, followTimeout = 2 * time.Second, 3 * time.Second
+const followWait, followTimeout = 5 * time.Second, 10 * time.Second
 
 // followLoop keeps a copy of the keys with nats.go alone, by repeating the follow request of
 // docs/nats.md.
@@ -29,6 +31,7 @@ type followLoop struct {
 	reached func(revision uint64) error // each whole state
 
 	keys     keySet
+	server   string // the node that its last request was sent to
 	position string
 	revision uint64        // of the last change or whole state
 	listing  bool          // no whole state has followed the last reset
@@ -79,26 +82,57 @@ func (l *ledger) followInLoop(a *app) {
 // run sends requests forever. One application's go to any node, and the others' to the leader.
 func (f *followLoop) run(a *app, missing func() *history.Change) {
 	conn := must(natsgo.Connect(natsURLs(a.index), natsgo.DontRandomize(),
-		natsgo.PingInterval(5*time.Second), natsgo.MaxPingsOutstanding(2), natsgo.MaxReconnects(-1)))
-	monitor(watcher{name: f.name, pattern: f.pattern, limit: &followLimit, missing: missing, stale: func() error { return f.stale }})
+		natsgo.PingInterval(5*time.Second), natsgo.MaxReconnects(-1), natsgo.ReconnectBufSize(-1)))
+	f.monitor(missing)
 	subject := [...]string{"kv.since", "kv.stale.since", "kv.since"}[a.index]
-	for {
+	for pause := time.Duration(0); ; time.Sleep(pause) {
 		header := natsgo.Header{"Kv-Follow": {followWait.String()}, "Kv-Position": {f.position}}
 		if f.withPrev {
 			header.Set("Kv-Prev", "true")
 		}
-		reply, err := conn.RequestMsg(&natsgo.Msg{Subject: subject, Header: header, Data: []byte(f.pattern)}, followTimeout)
-		if err == nil {
-			err = protocol.AnswerError(reply)
-		}
+		reply, err := f.request(conn, &natsgo.Msg{Subject: subject, Header: header, Data: []byte(f.pattern)})
 		observe(f.name, err)
 		if err != nil {
-			f.stale = err
-			time.Sleep(about(500 * time.Millisecond))
-		} else if err := f.handle(reply); err != nil {
+			f.stale, pause = err, min(max(pause*3/2, 50*time.Millisecond), time.Second)
+			continue
+		}
+		if err := f.handle(reply); err != nil {
 			check(f.name, fmt.Errorf("%w (in the reply to position %q)", err, header.Get("Kv-Position")))
 		}
+		pause = 0
 	}
+}
+
+// request gives up at a disconnect, which loses the reply.
+func (f *followLoop) request(conn *natsgo.Conn, m *natsgo.Msg) (*natsgo.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, followTimeout)
+	defer cancel()
+	conn.SetDisconnectErrHandler(func(*natsgo.Conn, error) { cancel() })
+	f.server = conn.ConnectedServerName()
+	reply, err := conn.RequestMsgWithContext(ctx, m)
+	if err != nil {
+		return nil, err
+	}
+	return reply, protocol.AnswerError(reply)
+}
+
+// monitor checks that the loop hears of each change, or gets an error: always within its timeout, and
+// sooner if its own node can reply for the others.
+func (f *followLoop) monitor(missing func() *history.Change) {
+	w := watcher{name: f.name, pattern: f.pattern, limit: &followLimit, missing: missing, stale: func() error { return f.stale }}
+	monitor(w)
+	w.limit, w.missing = &promised.follow, func() *history.Change {
+		if slices.ContainsFunc(members, f.isSilencedAt) {
+			return nil
+		}
+		return missing()
+	}
+	monitor(w)
+}
+
+// isSilencedAt reports whether m is the loop's own node, and may have left it to its timeout.
+func (f *followLoop) isSilencedAt(m *member) bool {
+	return m.name == f.server && (m.silences > 0 || time.Since(m.silentUntil) < followLimit.most)
 }
 
 func (f *followLoop) handle(reply *natsgo.Msg) error {

@@ -49,7 +49,7 @@ func TestRejectedRestoreUploadsNothing(t *testing.T) {
 			sent <- n
 		}
 	}()
-	_, err = (&restoreFlags{File: file, httpFlags: httpFlags{HTTP: l.Addr().String()}}).run(t.Context())
+	_, err = (&restoreFlags{File: file, httpFlags: httpFlags{HTTP: l.Addr().String()}}).run(t.Context(), nil)
 	if n, ok := <-sent; err == nil || !strings.Contains(err.Error(), "rejected the request: not leader") || n > 0 || !ok {
 		t.Errorf("sent %d bytes of the backup, with error %v; want none sent and the node's rejection", n, err)
 	}

@@ -34,6 +34,8 @@ func TestClientsAndTopExitCodes(t *testing.T) {
 	defer w.Stop()
 	const fleet = `{"omitted":3,"undercounted":["n2"],"clients":[{"node":"*","via":"NATS","name":"api on *","hosts":600,"connections":601,
 		"requests_per_second":2,"bytes_in_per_second":3,"bytes_out_per_second":4,"waiting_bytes":5,"watches":9,"patterns":[{"match":"a","watches":7}]}]}`
+	const loops = `{"clients":[],"omitted_loops":4,"loops":[{"node":"n1","address":"10.0.0.1","user":"shop","name":"cart","match":"shop.>","loops":2,
+		"last_request_seconds":75,"state":"behind","lag_seconds":61.52},{"node":"n2","library":"c 3.4","match":"k","loops":1,"state":"reset"}]}`
 	var commands sync.WaitGroup // so that the samples overlap
 	for _, c := range []struct {
 		url, args string
@@ -48,6 +50,7 @@ func TestClientsAndTopExitCodes(t *testing.T) {
 		{responding(200, fleet), "clients", cli.OK, "* NATS 600 hosts - api on * 601 2.0 3 B 4 B 5 B a (7), 2 more and 3 more; --json"},
 		{responding(200, fleet), "clients", cli.OK, "rates of short connections are too low"},
 		{responding(200, `{"clients":[],"missing":[{"node":"n3","reason":"no response"}]}`), "clients k", cli.Failed, "n3 may be missing: no response"},
+		{responding(200, loops), "clients", cli.OK, "n1 10.0.0.1 shop cart 1m15s ago 1m1.5s shop.> (2) n2 - - c 3.4 0s ago reset k and 4 more follow loops"},
 		{responding(200, `{}`), "clients k", cli.Failed, "unexpected response"},
 		{responding(200, `{"clients":[null]}`), "clients k", cli.Failed, "unexpected response"},
 		{responding(429, `{"error":"busy"}`), "clients k", cli.Failed, "busy"},

@@ -104,7 +104,7 @@ func TestRestartGetsItsTurnInAFullStore(t *testing.T) {
 // wobbly fakes the parts of node n1 of three that taking a turn needs.
 type wobbly struct {
 	down, lost, silent bool // n3 goes down when n1 has its turn; the first response to a write is lost; there are no metrics
-	old                bool // it runs a release before 0.21
+	old                bool // it runs a release before 0.22
 
 	mu     sync.Mutex
 	holder string // value of the key
@@ -125,10 +125,12 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			{ID: "n1", Voter: true, Contact: &node.Contact{}}, {ID: "n2", Voter: true, Leader: true}, {ID: "n3", Voter: true, Contact: contact}}})
 	case r.URL.Path == "/metrics" && n.silent:
 		w.WriteHeader(http.StatusInternalServerError)
-	case r.URL.Path == "/metrics" && n.old:
-		io.WriteString(w, "# HELP watchcast_users_differ 1 while another member has other users or rights.\n")
 	case r.URL.Path == "/metrics":
-		io.WriteString(w, "# HELP "+releaseMetric+"\n")
+		io.WriteString(w, "# HELP watchcast_users_differ\n")
+	case r.URL.Path == releaseMarkPath && n.old:
+		io.WriteString(w, "prev_revision: {type: integer}\n")
+	case r.URL.Path == releaseMarkPath:
+		io.WriteString(w, releaseMark+": {type: boolean}\n")
 	case r.Method == http.MethodDelete:
 		n.holder = ""
 	case r.Method == http.MethodGet:
@@ -276,7 +278,7 @@ func TestRestartSparesANodeThatCannotStart(t *testing.T) {
 	}
 	awaitMetric := func(want bool) {
 		wait.Eventually(t, "the node notices its users file", func() bool {
-			metrics, err := httpFlags{HTTP: n.HTTPAddr(), User: "admin", Password: "secret"}.metrics(t.Context())
+			metrics, err := httpFlags{HTTP: n.HTTPAddr(), User: "admin", Password: "secret"}.getText(t.Context(), "/metrics")
 			return err == nil && reloadFailing.Match(metrics) == want
 		})
 	}

@@ -14,9 +14,11 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 )
 
-const restoreDescription = `Replaces the entire state of a running cluster with a backup of this or another cluster. Without --only, the node at --http must be the leader. The cluster keeps its ID, its value size limit, and its live keys with a TTL, such as locks. Revisions keep increasing, and watchers are notified that they must resync.
+const restoreDescription = `Replaces the entire state of a running cluster with a backup of this or another cluster. Without --only, the node at --http must be the leader. The cluster keeps its ID, its value size limit, and its live keys with a TTL, such as locks. Revisions keep increasing, and watchers are notified that they must resync. At a terminal, it first says what it would discard, and asks.
 
-With --only, it restores just the matching keys, as ordinary writes in one revision. Watchers see the changes, and other keys are untouched. A pattern skips keys that have a TTL, now or in the backup. A key that you name keeps its original expiry time, and is skipped if that has passed. The command writes to the local node, or to the one at --http. Pass --http off to write to the cluster in NATS_URL or WATCHCAST_SERVER instead, as put does. That cluster is also the fallback for its own backups if no local node responds, unless you set --http, --config, --http-token-file or --http-tls-cert.
+With --only, it restores just the matching keys, as ordinary writes in one revision. Watchers see the changes, and other keys are untouched. A pattern skips keys that have a TTL, now or in the backup. A key that you name keeps its original expiry time, and is rejected if that has passed. The cluster's clock decides that, or else the time in a scheduled backup's name; without either, the key is also rejected.
+
+With --only, the command writes to the local node, or to the one at --http. Pass --http off to write to the cluster in NATS_URL or WATCHCAST_SERVER instead, as put does. That cluster is also the fallback for its own backups if no local node responds, unless you set --http, --config, --http-token-file or --http-tls-cert.
 
 To bootstrap a new cluster from a backup, start its first node with --from-backup FILE instead.
 
@@ -27,10 +29,11 @@ To bootstrap a new cluster from a backup, start its first node with --from-backu
 
 --http can also be set with WATCHCAST_HTTP.
 
-Exit codes: 0 restored; 1 failed; 2 usage error, too large for one revision, or clear text for a sealed key; 3 no key in the backup matches --only, or the named one has expired; 4 a key changed during the restore.`
+Exit codes: 0 restored; 1 failed or declined; 2 usage error, too large for one revision, clear text for a sealed key, or the named key's expiry time is unknown; 3 no key in the backup matches --only, or the named one has expired; 4 a key changed during the restore.`
 
 type restoreFlags struct {
 	File      string `arg:"" placeholder:"FILE" help:"Backup file."`
+	Yes       bool   `short:"y" env:"-" help:"Do not ask before replacing the whole store."`
 	onlyFlags `embed:""`
 	httpFlags `embed:""`
 
@@ -62,7 +65,7 @@ func (p Program) restore(ctx context.Context, args []string, stdout, stderr io.W
 	if f.Only != nil {
 		return f.restoreOnly(ctx, p.of("restore"), stdout, stderr)
 	}
-	r, err := f.run(ctx)
+	r, err := f.run(ctx, terminalOf(stdout, stderr))
 	if err != nil {
 		fmt.Fprintln(stderr, p.of("restore")+":", cli.OneLine(err))
 		return cli.Failed
@@ -70,20 +73,27 @@ func (p Program) restore(ctx context.Context, args []string, stdout, stderr io.W
 	fmt.Fprintf(stdout, "restored %d keys of cluster %s at revision %d into cluster %s, which is at revision %d now\n",
 		r.Keys, r.BackupCluster, r.BackupRevision, r.Cluster, r.Revision)
 	if r.Skipped > 0 {
-		fmt.Fprintf(stdout, "skipped %d keys that had a TTL, or whose name a live key with a TTL has; to restore one, use --only KEY\n", r.Skipped)
+		fmt.Fprintf(stdout, "skipped %d keys that had a TTL, or whose name a live key with a TTL has; read one with get --backup, and put it if it is still valid\n", r.Skipped)
 	}
 	return cli.OK
 }
 
-func (f *restoreFlags) run(ctx context.Context) (r restored, err error) {
+// run restores the whole store. It first asks on screen, unless that is nil.
+func (f *restoreFlags) run(ctx context.Context, screen io.Writer) (r restored, err error) {
 	file, err := openBackup(f.File)
 	if err != nil {
 		return r, fmt.Errorf("cannot read the backup: %w", err)
 	}
 	defer file.Close()
 	// The node also checks the backup. Checking it here avoids uploading a bad one.
-	if _, err := fsm.CheckBackup(file); err != nil {
+	backup, err := fsm.CheckBackup(file)
+	if err != nil {
 		return r, notRestorable(f.File, err)
+	}
+	if screen != nil && !f.Yes {
+		if err := f.confirm(ctx, screen, backup); err != nil {
+			return r, err
+		}
 	}
 	size, err := file.Seek(0, io.SeekCurrent)
 	if err != nil {

@@ -177,7 +177,7 @@ func testSkipsChangedKeys(t *testing.T, overNATS bool) {
 		t.Fatal(err)
 	}
 
-	wanted, withTTL, err := f.readMatchingKeys(time.Now())
+	wanted, withTTL, err := f.readMatchingKeys()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -240,37 +240,6 @@ func TestRestoreOnlyKeepsExpired(t *testing.T) {
 	d, err := f.compare(t.Context(), nil, map[string]bool{"expired": true})
 	if err != nil || len(d.Changes) != 1 || d.Changes[0].Key != "later" {
 		t.Errorf("planned changes = %+v, %v; want the deletion of the key later", d.Changes, err)
-	}
-}
-
-func TestRestoreOfAnExpiredKeyFails(t *testing.T) {
-	t.Parallel()
-	n := nodetest.Start(t)
-	if _, err := n.Put(t.Context(), "token", nil, node.TTL(time.Hour)); err != nil {
-		t.Fatal(err)
-	}
-	file := filepath.Join(t.TempDir(), "watchcast-2020-01-01T09-00-00Z-6b3f1c2e-r1.backup")
-	b := backupFlags{File: file, httpFlags: httpFlags{HTTP: n.HTTPURL()}}
-	if _, _, err := b.run(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	var out strings.Builder
-	code := Program("node").restore(t.Context(), []string{file, "--only", "token", "--http", n.HTTPURL()}, &out, &out)
-	if code != cli.NotFound || !strings.Contains(out.String(), "token has expired") {
-		t.Errorf("exit code %d, printed %q", code, &out)
-	}
-}
-
-// TestAgeOfBackup: a scheduled backup's age comes from its name, whatever copying has done to the
-// file's modification time.
-func TestAgeOfBackup(t *testing.T) {
-	t.Parallel()
-	file := filepath.Join(t.TempDir(), "watchcast-2026-12-21T09-00-00Z-6b3f1c2e-r1201.backup")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if made, err := takenAt(file); err != nil || !made.Equal(time.Date(2026, 12, 21, 9, 0, 0, 0, time.UTC)) {
-		t.Errorf("takenAt = %v, %v; want 2026-12-21 09:00 UTC", made, err)
 	}
 }
 

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
-	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/base/timing"
+	"github.com/watchcast/watchcast/internal/client/lockkey"
 	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/kv/deploykey"
 	"github.com/watchcast/watchcast/nats"
@@ -66,7 +66,7 @@ func (f *lockFilter) advance(s *fanout.State) {
 		switch pattern, key := f.scope.Patterns[hooks.Layer(e)], s.StoredKey(e.Key); {
 		case deploykey.IsUnwantedRecord(pattern, key):
 			f.locks[key] = e
-		case keyfile.IsUnwantedLock(pattern, key, anyTTL):
+		case lockkey.IsUnwantedLock(pattern, key, anyTTL):
 			f.unknown[key] = e
 		}
 	}

@@ -16,24 +16,28 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/atomicfile"
 	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/client/lockkey"
 	"github.com/watchcast/watchcast/internal/kv/deploykey"
 	"github.com/watchcast/watchcast/internal/kv/typed"
 	"github.com/watchcast/watchcast/nats"
 )
 
-const exportText = `Writes the keys that match a pattern to a file. Names omit the part of the pattern before its first wildcard. Values keep their types, and the keys of locks are omitted. New files are readable only by you.
+const exportText = `Writes the keys that match a pattern to a file. Names omit the part of the pattern before its first wildcard. Values keep their types. New files are readable only by you.
 
     watchcast export 'app.>'                # JSON on standard output; app.db.host is {"db": {"host": …}}
     watchcast export 'app.>' app.yaml       # or .json, .toml, .env, .properties
     watchcast export 'app.>' conf/          # a directory with one file per key
     watchcast import app.yaml --prefix app  # restores them
 
-Exit codes: 0 done; 1 failed; 2 usage error; 3 no key matches.`
+A pattern skips and names the keys that have a TTL, such as held ones, unless you pass --with-ttl. It includes the keys of locks only if it spells out their token lock, as 'jobs.*.lock.*' does.
+
+Exit codes: 0 done; 1 failed; 2 usage error; 3 no key matches, or all were skipped.`
 
 type exportFlags struct {
 	Format  string `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name, or json)."`
 	Force   bool   `env:"-" help:"Overwrite an existing file, or the key files in a directory."`
 	Stale   bool   `help:"Read from any node, even while there is no leader."`
+	WithTTL bool   `name:"with-ttl" env:"-" help:"Also export the keys that have a TTL, with the time that they have left."`
 	Pattern string `arg:"" help:"Keys to export; * and > are NATS wildcards."`
 	To      string `arg:"" name:"file" optional:"" help:"File, or directory with a trailing slash (default: standard output)."`
 	keyfile.OutputFlags
@@ -62,11 +66,12 @@ func Export(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return connect.ExitCode(name, connect.UsageErrorf("%s", connect.ErrorText(err)), stderr)
 	}
 	return f.send(ctx, name, stderr, func(c *nats.Client) error {
-		entries, revision, err := f.read(ctx, c, newProgress(stderr))
+		reporter := connect.NewReporter(name, stderr)
+		entries, revision, err := f.read(ctx, c, reporter)
 		if err != nil {
 			return err
 		}
-		if err := f.write(stdout, connect.NewReporter(name, stderr), format, entries); err != nil {
+		if err := f.write(stdout, reporter, format, entries); err != nil {
 			return err
 		}
 		if f.To != "" {
@@ -126,19 +131,29 @@ func formatOf(flag string, json bool, file string) (keyfile.Format, error) {
 	return keyfile.FormatOf(file)
 }
 
-func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (entries []keyfile.Entry, revision uint64, err error) {
+// read returns the entries to export, and reports the keys that it skips.
+func (f *exportFlags) read(ctx context.Context, c *nats.Client, reporter *connect.Reporter) (entries []keyfile.Entry, revision uint64, err error) {
 	list, err := c.List(ctx, f.Pattern, append(readOptions(f.Stale), nats.Internal(private.Key{}).WithTTLs())...)
 	if err != nil {
 		return nil, 0, err
 	}
 	defer list.Close()
+	p := newProgress(reporter.Output)
 	defer p.end()
-	size := 0
+	size, wantsTTL := 0, f.WithTTL || connect.IsKey(f.Pattern)
+	var locks, withTTL []string
 	for e, err := range list.All() {
 		if err != nil {
 			return nil, 0, err
 		}
-		if keyfile.IsUnwantedLock(f.Pattern, e.Key, e.TTL) || deploykey.IsUnwantedRecord(f.Pattern, e.Key) {
+		switch {
+		case deploykey.IsUnwantedRecord(f.Pattern, e.Key):
+			continue
+		case lockkey.IsUnwantedLock(f.Pattern, e.Key, e.TTL):
+			locks = append(locks, e.Key)
+			continue
+		case e.TTL != 0 && !wantsTTL && !lockkey.IsLock(e.Key, e.TTL): // the pattern has asked for such a lock
+			withTTL = append(withTTL, e.Key)
 			continue
 		}
 		size += len(e.Key) + len(e.Value)
@@ -147,6 +162,14 @@ func (f *exportFlags) read(ctx context.Context, c *nats.Client, p *progress) (en
 		}
 		entries = append(entries, keyfile.Entry{Key: keyfile.Short(f.Pattern, e.Key), Value: e.Value, TTL: e.TTL, Form: e.Form, Stored: e.Key})
 		p.show("%d keys read", len(entries))
+	}
+	p.end()
+	reportLocks(reporter, locks)
+	if len(withTTL) > 0 {
+		reporter.Printf("skipping %s with a TTL: %s; to export such keys, pass --with-ttl", count(len(withTTL), "key"), someKeys(withTTL))
+	}
+	if len(entries) == 0 && len(locks)+len(withTTL) > 0 {
+		return nil, 0, &nats.Error{Code: nats.CodeNotFound, Description: fmt.Sprintf("no other key matches %s; nothing was written", f.Pattern)}
 	}
 	if len(entries) == 0 {
 		return nil, 0, &nats.Error{Code: nats.CodeNotFound, Description: fmt.Sprintf("no key matches %s; nothing was written%s", f.Pattern, connect.PrefixHint(f.Pattern))}

@@ -95,7 +95,7 @@ func TestStaleExportIncludesTTLs(t *testing.T) {
 	url := clitest.StartNode(t).NATSURL()
 	terminal{t, []string{"-s", url}}.run(cli.OK, "put", "svc.web", "here", "--ttl", "1h")
 	var stdout, stderr strings.Builder
-	code := Export(t.Context(), []string{"svc.>", "-s", url, "--timeout", "30s", "--stale"}, &stdout, &stderr)
+	code := Export(t.Context(), []string{"svc.>", "-s", url, "--timeout", "30s", "--stale", "--with-ttl"}, &stdout, &stderr)
 	if code != cli.OK || stderr.Len() > 0 || !strings.Contains(stdout.String(), "$ttl") {
 		t.Errorf("exit code %d, stdout %q, stderr %q; want the TTL, and no warning", code, &stdout, &stderr)
 	}

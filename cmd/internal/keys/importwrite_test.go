@@ -115,7 +115,7 @@ func TestUndoOfAnImportSkipsKeysWithATTL(t *testing.T) {
 	t.Parallel()
 	n, term, _ := deployed(t, 3)
 	old := strings.TrimSpace(term.run(cli.OK, "put", "app.k0003", "notice", "--ttl", "1h"))
-	deploy := []string{"import", configFile(t, 4, "new"), "--prefix=app"}
+	deploy := []string{"import", configFile(t, 4, "new"), "--prefix=app", "--with-ttl"}
 	term.want(term.run(cli.OK, append(deploy, "--dry-run")...), `~ app.k0003  notice → new  \(removes its TTL\)\n`)
 	term.want(term.run(cli.OK, append(deploy, "--dry-run", "--json")...), `"old_ttl":"`)
 	out := term.run(cli.OK, deploy...)

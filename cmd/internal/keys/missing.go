@@ -11,6 +11,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/client/lockkey"
 	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/internal/kv/typed"
 	"github.com/watchcast/watchcast/nats"
@@ -64,7 +65,7 @@ func (d *Differences) dropReshaped(ctx context.Context, s *connect.Session, root
 		}
 	}
 	return d.lookAround(ctx, s, slices.Collect(maps.Keys(under)), patterns, func(stored nats.Change) {
-		if _, ok := wanted[stored.Key]; ok || keyfile.IsLock(stored.Key, stored.TTL) {
+		if _, ok := wanted[stored.Key]; ok || lockkey.IsLock(stored.Key, stored.TTL) {
 			return
 		}
 		if isValue(stored.Value, stored.Type) {

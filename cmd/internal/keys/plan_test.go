@@ -98,7 +98,7 @@ func TestImportKeepsAWriteAfterItsComparison(t *testing.T) {
 	}
 	defer c.Close()
 	for _, state := range []string{"absent", "present"} {
-		d, err := compare(t.Context(), c, map[string]keyfile.Entry{"app.a": {Key: "app.a", Value: []byte("planned")}}, "", newProgress(io.Discard))
+		d, err := compare(t.Context(), c, map[string]keyfile.Entry{"app.a": {Key: "app.a", Value: []byte("planned")}}, "", skipTTL, newProgress(io.Discard))
 		if err == nil {
 			err = d.requireUnchanged(t.Context(), c, d.revision)
 		}

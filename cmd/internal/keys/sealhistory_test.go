@@ -43,7 +43,7 @@ func TestSealingNamesClearTextInTheHistory(t *testing.T) {
 			}
 			out := term.run(cli.OK, map[string][]string{
 				"put":    {"put", key, "secret", "--seal", recipients},
-				"import": {"import", clitest.TempFile(t, "a.yaml", fmt.Sprintf("db: {password: %q}", sealed)), "--prefix", prefix},
+				"import": {"import", clitest.TempFile(t, "a.yaml", fmt.Sprintf("db: {password: %q}", sealed)), "--prefix", prefix, "--with-ttl"},
 				"deploy": {"deploy", filepath.Dir(clitest.TempFile(t, "db.yaml", fmt.Sprintf("password: %q", sealed))), "--prefix", prefix},
 			}[command]...)
 			if strings.Contains(out, "may still hold the clear text of "+key) != c.wantHint {

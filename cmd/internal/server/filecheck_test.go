@@ -50,6 +50,20 @@ func TestCheckFile(t *testing.T) {
 	}
 }
 
+// An upgrade must leave a node running if its successor would reject passwords in clear text.
+func TestCheckFileRejectsClearText(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "certs")
+	clitest.MustRun(t, nil, cli.OK, "certs", dir, "--peers=n1=127.0.0.1")
+	for setting, passes := range map[string]bool{"": false, "allow_non_tls: true": true} {
+		users := clitest.TempFile(t, "users.conf", "authorization { users = [{user: app, password: secret}] }\n"+setting)
+		err := checkFile(clitest.TempFile(t, "watchcast.yaml", fmt.Sprintf("nats: 0.0.0.0\ncerts: %s\nnats-config: %s", filepath.Join(dir, "n1"), users)))
+		if (err == nil) != passes || err != nil && !strings.Contains(err.Error(), "allow_non_tls") {
+			t.Errorf("with %q: %v", setting, err)
+		}
+	}
+}
+
 // TestCheckIgnoresTheAdminsNodes: --check works in a shell in which WATCHCAST_HTTP is set for the
 // admin commands. A listen address there still overrides the file.
 func TestCheckIgnoresTheAdminsNodes(t *testing.T) {

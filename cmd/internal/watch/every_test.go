@@ -8,6 +8,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/internal/kv/clusterid"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
@@ -130,5 +131,27 @@ func TestEveryPrintsPreviousValues(t *testing.T) {
 	}
 	if code := Watch(t.Context(), []string{"k", "--prev"}, io.Discard, io.Discard); code != cli.Usage {
 		t.Errorf("--prev without --every exits with %d, want a usage error", code)
+	}
+}
+
+// TestStartWaitsInAnOutage: these flags need a reply before the watch can start.
+func TestStartWaitsInAnOutage(t *testing.T) {
+	t.Parallel()
+	broker, _ := natstest.StartBroker(t)
+	var all []*clitest.Command
+	for _, flags := range []string{"--every", "--every --new", "--new"} {
+		all = append(all, clitest.Start(t, Watch, broker.ClientURL(), strings.Fields("job.> "+flags)...))
+	}
+	for _, s := range all {
+		s.AwaitStderr("waiting for a node")
+	}
+	all[2].Stop()
+	n := nodetest.Start(t, func(c *node.Config) { c.NATS, c.NATSURL = "", broker.ClientURL() })
+	for _, s := range all[:2] {
+		s.AwaitStderr("changes follow")
+	}
+	putBatch(t, n, "job.a")
+	for _, s := range all[:2] {
+		s.Await("the change", func() bool { return strings.Contains(s.Stdout.String(), "job.a") })
 	}
 }

@@ -17,10 +17,12 @@ const maxPatterns = 4 // per client
 
 // Listing is the body of /v1/clients.
 type Listing struct {
-	Clients      []*Client `json:"clients"`                // busiest first
-	Omitted      int       `json:"omitted,omitempty"`      // rows after the first screen
-	Missing      []Missing `json:"missing,omitempty"`      // if empty, every connected client was seen
-	Undercounted []string  `json:"undercounted,omitempty"` // nodes at which the rates of short connections are too low
+	Clients      []*Client `json:"clients"`                 // busiest first
+	Omitted      int       `json:"omitted,omitempty"`       // rows after the first screen
+	Missing      []Missing `json:"missing,omitempty"`       // if empty, every connected client was seen
+	Undercounted []string  `json:"undercounted,omitempty"`  // nodes at which the rates of short connections are too low
+	Loops        []Loop    `json:"loops,omitempty"`         // furthest behind first; their clients are also in Clients
+	OmittedLoops int       `json:"omitted_loops,omitempty"` // rows after the first screen
 }
 
 // Missing is why some clients of a node may not be listed.
@@ -37,6 +39,11 @@ type Identity struct {
 	User    string `json:"user,omitempty"`
 	Name    string `json:"name,omitempty"`
 	Library string `json:"library,omitempty"`
+}
+
+func (id Identity) printable() Identity {
+	id.User, id.Name, id.Library = printable(id.User), printable(id.Name), printable(id.Library)
+	return id
 }
 
 // Client is all connections with one identity at one node, or a group of such clients.
@@ -95,7 +102,7 @@ type Tally map[Identity]*Client
 
 // Of returns the client with an identity, and adds it if it is new.
 func (t Tally) Of(id Identity) *Client {
-	id.User, id.Name, id.Library = printable(id.User), printable(id.Name), printable(id.Library)
+	id = id.printable()
 	if t[id] == nil {
 		t[id] = &Client{Identity: id}
 	}

@@ -155,7 +155,8 @@ func (s Source) Mirror(ctx context.Context) (*Mirror, *Snapshot, error) {
 	if m.fallback != nil {
 		m.unconfirmed = m.State()
 	}
-	first, stale := m.Keys(), m.Stale()
+	first, _ := m.TakeKeys()
+	stale := m.Stale()
 	close(m.ready)
 	running, stop := context.WithCancel(context.Background())
 	go m.monitor(running, first, stale) // Close does not wait for it, because the logger may block, or close the mirror
@@ -172,8 +173,17 @@ func (s Source) Mirror(ctx context.Context) (*Mirror, *Snapshot, error) {
 }
 
 // Keys returns the keys that the mirror shows.
-func (m *Mirror) Keys() *Snapshot {
-	if s := m.State(); s != m.unconfirmed {
+func (m *Mirror) Keys() *Snapshot { return m.keysOf(m.State()) }
+
+// TakeKeys is like Keys, for a single caller. It also returns a revision that none of the changes
+// since the previous call, or since the first keys, precedes. That is 0 if there were none.
+func (m *Mirror) TakeKeys() (keys *Snapshot, firstChange uint64) {
+	s, firstChange := hooks.TakeState(m.Mirror)
+	return m.keysOf(s), firstChange
+}
+
+func (m *Mirror) keysOf(s *fanout.State) *Snapshot {
+	if s != m.unconfirmed {
 		return m.snapshot(s)
 	}
 	return m.fallback

@@ -11,7 +11,7 @@ import (
 
 // Version is the version under which this source is released. The Python and JavaScript packages
 // also carry it.
-const Version = "0.22.0"
+const Version = "0.23.0"
 
 // ClientName returns the name under which watchcast clients lists a program. It includes the host,
 // because a proxy hides the address. The name is printable, as an HTTP header must be, even if the

@@ -1,6 +1,6 @@
-// Package sealing opens the sealed values of a state just before they are used, so that mirrors,
-// cache files and reports never hold them in clear text. It leaves decryption to an [Identity], so
-// that only the programs that have one link age.
+// Package sealing opens the sealed values of a state just before they are used, so that cache
+// files and reports never hold them in clear text. It leaves decryption to an [Identity], so that
+// only the programs that have one link age.
 package sealing
 
 import (

@@ -69,6 +69,10 @@ const maxTreeNode = 64
 // room that is wasted if no more follow.
 const longRun = maxTreeNode / 4
 
+// leafGrowth is how many items a leaf makes room for at a time. Keys that arrive out of order leave
+// many leaves half full, and no quota counts the unused room.
+const leafGrowth = maxTreeNode / 8
+
 // find returns the index of key among the items, or where it would be inserted, and whether it
 // exists.
 func (n *treeNode[V]) find(key string) (int, bool) {
@@ -227,9 +231,14 @@ func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, ri
 			if n.run == longRun { // it will probably continue, so the items before the new one stay
 				at, n.run = max(at, i), 0
 			}
-			r := &treeNode[V]{owner: t.owner, items: append(make([]treeItem[V], 0, maxTreeNode+1), n.items[at:]...)}
-			clear(n.items[at:])
-			n.items = n.items[:at]
+			r := &treeNode[V]{owner: t.owner}
+			if at > maxTreeNode-leafGrowth { // ascending inserts have filled this leaf, and will fill the next
+				r.items = append(make([]treeItem[V], 0, maxTreeNode+1), n.items[at:]...)
+				clear(n.items[at:])
+				n.items = n.items[:at]
+			} else {
+				n.items, r.items = slices.Clone(n.items[:at]), slices.Clone(n.items[at:])
+			}
 			right = childOf(r.items[0].key, r)
 		}
 		return old, right
@@ -258,13 +267,12 @@ func (t *Tree[V]) insert(n *treeNode[V], item treeItem[V], last bool) (old V, ri
 	return old, right
 }
 
-// withRoom returns s with room for one more element. Unlike append, it does not allocate more than
-// a node can use.
+// withRoom returns s with room for one more element. Unlike append, it adds only about leafGrowth.
 func withRoom[E any](s []E) []E {
 	if len(s) < cap(s) {
 		return s
 	}
-	return append(make([]E, 0, min(2*len(s)+1, maxTreeNode+1)), s...)
+	return append(slices.Grow([]E(nil), min(2*len(s)+1, len(s)+leafGrowth, maxTreeNode+1)), s...)
 }
 
 // splitAt returns where to split a node of n elements, of which the one at index i is new. If that

@@ -7,13 +7,12 @@
 // No request has to wait until the store has finished an earlier one. Each request that arrives
 // gets exactly one reply, an error if the service stops first. This package does not resend
 // requests or replies that the network loses. Clients retry, and add an ID to writes so that each
-// takes effect only once.
+// takes effect only once. A read that panics gets CodeInternal, and affects no other.
 //
 // A list is sent in chunks, as fast as the client acknowledges them. All chunks show the state at
 // one revision. An interrupted list can be resumed after the last key that the client received.
 //
-// A follow request waits until there is something after its position, and gets one message. A client
-// that sends it in a loop gets every change once and in order, or a reset.
+// Follow requests are parsed here, and served by package follow.
 //
 // # Goroutines
 //
@@ -21,6 +20,5 @@
 // [MaxListings] that are being sent, and about 20 times as many that wait for a silent client. A
 // Replica also has one for each open list, one for each read that waits for a revision, up to
 // [MaxAwaiting], and one for each queued list, up to 8,192. Both also have one for each history
-// that waits for its turn in the [Pace]. Follow requests that are alike share one. Stop waits for
-// all of them.
+// that waits for its turn in the [Pace]. Stop waits for all of them.
 package service

@@ -55,3 +55,11 @@ func (p *Pace) Occupy() (release func()) {
 
 // Readers returns how many readers wait for a turn or hold one.
 func (p *Pace) Readers() int { return int(p.readers.Load()) }
+
+// Reserved returns how many slots and places in queues the reads hold.
+func (s *Service) Reserved() int { return s.listings.reservations() + int(s.histories.Load()) }
+
+// Reserved returns how many slots and places in queues the reads hold.
+func (r *Replica) Reserved() int { return r.listings.reservations() + len(r.slots) + len(r.queue) }
+
+func (l *listings) reservations() int { return l.slots.count() + len(l.trials) + len(l.scanning) }

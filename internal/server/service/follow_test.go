@@ -23,8 +23,8 @@ func TestFollowRequestsAreBoundedByMemory(t *testing.T) {
 		}
 		return m.Header.Get(micro.ErrorCodeHeader)
 	}
-	if code := codeFor(strings.Repeat("a.b.>\n", 1000)); code != "429" {
-		t.Errorf("a request beyond the share of memory got %q, want 429", code)
+	if code := codeFor(strings.Repeat("a.b.>\n", 1000)); code != "413" {
+		t.Errorf("a request beyond the share of memory got %q, want 413", code)
 	}
 	for i := range 1000 {
 		if code := codeFor(fmt.Sprint("k", i)); code != "" {

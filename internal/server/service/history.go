@@ -37,6 +37,7 @@ func (h headers) lookup(key string) (q lookup, err error) {
 // serveLookup replies to a get request from the local state. A history is a bulk read, so it waits
 // for a turn.
 func (r *responder) serveLookup(ctx context.Context, c caller, q lookup) {
+	defer r.failOnPanic(c)
 	var e protocol.Entry
 	var err error
 	switch {
@@ -61,14 +62,13 @@ func (r *responder) sendHistory(ctx context.Context, c caller, key string) error
 	if err != nil {
 		return err
 	}
-	release, err := r.pace.Take(ctx)
-	if err != nil {
-		return r.errStopped
-	}
 	// JSON needs up to 6 bytes for each byte of a value, and half of the message is left for the
 	// other fields.
-	data, err := protocol.EncodeHistory(key, versions, int(min(protocol.InlineBytes, r.conn.MaxPayload()/12)))
-	release()
+	inline := int(min(protocol.InlineBytes, r.conn.MaxPayload()/12))
+	var data []byte
+	if r.pace.Do(ctx, func() { data, err = protocol.EncodeHistory(key, versions, inline) }) != nil {
+		return r.errStopped
+	}
 	if err == nil && errors.Is(r.send(c, nil, data), nats.ErrMaxPayload) {
 		return errHistoryTooLarge(len(data))
 	}

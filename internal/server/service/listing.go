@@ -57,6 +57,8 @@ type listings struct {
 	oversized  oversized
 	catchUps   atomic.Int32 // see inTransit
 
+	confirmed atomic.Pointer[time.Time] // see confirmForReplay
+
 	prefix string // of acknowledgement subjects: kv.ack.<service instance ID>.
 
 	mu   sync.Mutex
@@ -82,7 +84,7 @@ func newListings(r *responder, o Options) *listings {
 // and before adding endpoints.
 func (l *listings) subscribe() error {
 	l.prefix = l.subjects.KV + ".ack." + l.directory.identity.ID + "."
-	_, err := l.listen(l.prefix+"*.*", "", l.acknowledge)
+	_, err := l.listen(l.prefix+"*.*", "", l.recovering(l.acknowledge))
 	return err
 }
 
@@ -158,6 +160,7 @@ func (l *listings) serveAdmitted(ctx context.Context, q *listingRequest) {
 // serve opens a list and sends it, or replies with an error. It returns when the reply is complete
 // or ctx is done.
 func (l *listings) serve(ctx context.Context, q *listingRequest) {
+	defer l.failOnPanic(q.caller)
 	err := l.send(ctx, q)
 	if err == nil || errors.Is(err, errEnough) {
 		return
@@ -170,6 +173,7 @@ func (l *listings) serve(ctx context.Context, q *listingRequest) {
 
 // replyWithRevision sends the state's revision, as a single chunk without entries.
 func (l *listings) replyWithRevision(c caller) {
+	defer l.failOnPanic(c)
 	revision, err := l.store.Revision()
 	if err != nil {
 		l.fail(c, err)
@@ -225,7 +229,7 @@ func (l *listings) send(ctx context.Context, q *listingRequest) error {
 	if q.replay {
 		next, stop := iter.Pull(replayChunks(l.store, q, state.Revision, chunkLimit(l.conn.MaxPayload())))
 		defer stop()
-		reply.chunks = pulledChunks(next)
+		reply.chunks, reply.replay = pulledChunks(next), true
 	}
 	defer reply.chunks.release()
 	l.mu.Lock()
@@ -268,6 +272,7 @@ type listing struct {
 	caller  caller
 	id      string
 	catchUp bool // it has the changes since a revision
+	replay  bool // it has every one of them
 	plain   bool // the client has not asked for binary chunks, as Go clients do
 	cancel  context.CancelCauseFunc
 
@@ -503,7 +508,7 @@ func (c *chunker) encode() chunk {
 				return chunk{paused: true}
 			}
 			if c.entry.TTL > 0 {
-				c.entry.TTL = shownTTL(c.entry.TTL)
+				c.entry.TTL = protocol.ShownTTL(c.entry.TTL)
 			}
 			if c.noValues {
 				c.entry.Value = nil

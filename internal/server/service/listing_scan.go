@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/base/timing"
+	"github.com/watchcast/watchcast/internal/server/panics"
 	"github.com/watchcast/watchcast/internal/server/scan"
 )
 
@@ -23,6 +24,11 @@ const (
 // encode returns the next chunk. It returns a pause instead if the client must acknowledge earlier
 // chunks first.
 func (reply *listing) encode(ctx context.Context) (chunk, error) {
+	if reply.replay {
+		if err := reply.owner.confirmForReplay(ctx); err != nil {
+			return chunk{}, err
+		}
+	}
 	turns := reply.owner.scans.Turns()
 	defer turns.End()
 	for !turns.Long() {
@@ -56,6 +62,7 @@ func (reply *listing) encodeLong(ctx context.Context, turns *scan.Turns) (chunk,
 	defer turns.End()
 	wg.Go(func() {
 		defer stop()
+		defer panics.Recover(reply.cancel)
 		reply.keepAlive(wanted)
 	})
 	for turns.Next(wanted) == nil {

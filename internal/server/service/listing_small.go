@@ -3,6 +3,7 @@ package service
 import (
 	"context"
 
+	"github.com/watchcast/watchcast/internal/server/panics"
 	"github.com/watchcast/watchcast/internal/server/scan"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
@@ -35,8 +36,12 @@ func (l *listings) admitTrial(q *listingRequest) bool {
 
 // replyIfSmall sends the reply to q if it is small or an error, and reports whether it has. It
 // frees the place in l.trials.
-func (l *listings) replyIfSmall(ctx context.Context, q *listingRequest) bool {
+func (l *listings) replyIfSmall(ctx context.Context, q *listingRequest) (replied bool) {
 	defer func() { <-l.trials }()
+	defer panics.Recover(func(err error) {
+		l.fail(q.caller, err)
+		replied = true
+	})
 	state, err := q.open(l)
 	if err != nil {
 		l.fail(q.caller, err)
@@ -52,13 +57,12 @@ func (l *listings) replyIfSmall(ctx context.Context, q *listingRequest) bool {
 		return c, ok
 	}}
 	defer chunks.release()
-	release, err := l.pace.small.Take(ctx)
-	if err != nil {
+	// The turn ends before sending, or a blocked NATS connection would hold up HTTP lists.
+	var only chunk
+	if l.pace.small.Do(ctx, func() { only = chunks.encode() }) != nil {
 		l.fail(q.caller, l.errStopped)
 		return true
 	}
-	only := chunks.encode()
-	release() // before sending, or a blocked NATS connection would hold up HTTP lists
 	if only.paused || only.more {
 		return false
 	}

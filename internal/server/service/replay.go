@@ -1,11 +1,31 @@
 package service
 
 import (
+	"context"
 	"iter"
+	"time"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/server/follow"
+	"github.com/watchcast/watchcast/internal/server/panics"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
+
+// confirmForReplay precedes each chunk of a replay. A node that lags, is partitioned or has just
+// restarted can have a value but not yet its purge. It can block, so the caller must not have a turn.
+func (l *listings) confirmForReplay(ctx context.Context) error {
+	began := time.Now()
+	if last := l.confirmed.Load(); last != nil && began.Sub(*last) < follow.ProofLifetime {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, AwaitTime)
+	defer cancel()
+	if err := l.store.Linearize(ctx); err != nil {
+		return &protocol.Error{Code: protocol.CodeUnavailable, Description: "this node cannot confirm that it is current, so it may have missed a purge; retry"}
+	}
+	l.confirmed.Store(&began)
+	return nil
+}
 
 // replayChunks yields the reply to a request with [protocol.HeaderReplay], up to a revision. It
 // holds one chunk at a time.
@@ -44,14 +64,16 @@ func replayChunks(store Store, q *listingRequest, through uint64, limit int) ite
 			out.data, out.lastKey, out.lastRevision = longer, e.Key, e.Revision
 			return nil
 		}
-		err := store.Replay(q.filter, *q.since, through, pause, func(e *fanout.Event) error {
+		visit := func(e *fanout.Event) error {
 			if q.prev && protocol.Previous(e) != nil {
 				if err := addEntry(protocol.Previous(e)); err != nil {
 					return err
 				}
 			}
 			return addEntry(e)
-		})
+		}
+		// iter.Pull would pass a panic on, but without its stack.
+		err := panics.Catch(func() error { return store.Replay(q.filter, *q.since, through, pause, visit) })
 		if stopped == nil {
 			out.more, out.forms, out.err = false, forms.Take(), err
 			yield(&out)

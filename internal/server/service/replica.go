@@ -11,6 +11,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/micro"
 
+	"github.com/watchcast/watchcast/internal/server/follow"
+	"github.com/watchcast/watchcast/internal/server/panics"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
@@ -46,7 +48,7 @@ type Replica struct {
 	wg     sync.WaitGroup
 
 	listings *listings
-	follows  *follows
+	polls    *follow.Server
 
 	mu      sync.RWMutex // held for reading while a request is accepted, so that Stop waits for all that were
 	stopped bool
@@ -61,7 +63,7 @@ func StartReplica(store Store, o Options) (*Replica, error) {
 	}
 	r := &Replica{responder: answers, slots: make(chan struct{}, MaxAwaiting), queue: make(chan struct{}, maxQueued)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
-	r.listings, r.follows = newListings(&r.responder, o), newFollows(&r.responder, o, false)
+	r.listings, r.polls = newListings(&r.responder, o), r.newFollowServer(o, false)
 	r.listings.cache = new(listCache)
 	if err := r.subscribe(); err != nil {
 		r.Stop()
@@ -78,13 +80,13 @@ func (r *Replica) subscribe() error {
 	if err := r.listings.subscribe(); err != nil {
 		return err
 	}
-	if err := r.keyEndpoint(staleGet, r.get); err != nil {
+	if err := r.keyEndpoint(staleGet, r.recovering(r.get)); err != nil {
 		return err
 	}
-	if err := r.scopedEndpoint("stale.list", r.list); err != nil {
+	if err := r.scopedEndpoint("stale.list", r.recovering(r.list)); err != nil {
 		return err
 	}
-	if err := r.scopedEndpoint("stale.since", r.since); err != nil {
+	if err := r.scopedEndpoint("stale.since", r.recovering(r.since)); err != nil {
 		return err
 	}
 	return r.conn.Flush()
@@ -99,7 +101,7 @@ func (r *Replica) Stop() {
 	r.stopped = true
 	r.mu.Unlock()
 	r.cancel()
-	r.follows.stop()
+	r.polls.Stop()
 	r.wg.Wait()
 	r.listings.dropKept()
 	r.listings.cache.clear()
@@ -157,7 +159,8 @@ func admitWaiting(slots chan<- struct{}) error {
 	}
 }
 
-var errLeaving = &protocol.Error{Code: protocol.CodeUnavailable, Description: "this node is shutting down; retry"}
+// A replica stops when its node shuts down, but also when that has fallen behind or was removed.
+var errLeaving = &protocol.Error{Code: protocol.CodeUnavailable, Description: "this node no longer serves stale reads; retry, as another node may"}
 
 func (r *Replica) await(c caller, q lookup, least minimum) {
 	if err := r.awaitState(r.ctx, least); err != nil {
@@ -180,9 +183,9 @@ func (r *Replica) awaitState(ctx context.Context, least minimum) error {
 	var err error
 	if least.current {
 		late = fmt.Sprintf("this node could not determine the current revision within %v; retry", AwaitTime)
-		err = r.store.Linearize(ctx)
+		err = panics.Catch(func() error { return r.store.Linearize(ctx) })
 	} else {
-		err = r.store.Await(ctx, least.revision)
+		err = panics.Catch(func() error { return r.store.Await(ctx, least.revision) })
 	}
 	switch {
 	case err == nil:
@@ -199,7 +202,7 @@ func (r *Replica) list(req *nats.Msg) { r.listing(req, "stale.list", true) }
 
 func (r *Replica) since(req *nats.Msg) {
 	if isFollow(req) {
-		r.follows.accept(req, "stale.since")
+		r.follow(r.polls, req, "stale.since")
 	} else {
 		r.listing(req, "stale.since", false)
 	}

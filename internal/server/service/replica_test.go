@@ -171,7 +171,7 @@ func TestReplicaStopInterruptsWaitingReads(t *testing.T) {
 		getAt(t, k.Client, in, 0, "9")
 		natstest.Receive(t, k.Ctx, "the read waits", b.Waiting)
 		r.Stop()
-		if _, got := k.Next(in); got.Code != protocol.CodeUnavailable || !strings.Contains(got.Text, "shutting down") {
+		if _, got := k.Next(in); got.Code != protocol.CodeUnavailable || !strings.Contains(got.Text, "no longer serves") {
 			return time.Since(sent), fmt.Errorf("the read got %+v, want a 503 that mentions the shutdown", got)
 		}
 		return time.Since(sent), nil

@@ -432,66 +432,14 @@ func (r *responder) parseListing(req *nats.Msg, op string, list bool, known ...s
 	return q, nil
 }
 
-// parseFollow parses a follow request, apart from what [pollKey.query] parses once for all that are
-// alike. It also returns how long the request may wait.
-func (r *responder) parseFollow(req *nats.Msg, op string) (key pollKey, wait time.Duration, err error) {
-	if req.Reply == "" {
-		return key, 0, errNoReply
-	}
-	h, err := headersOf(req, protocol.HeaderFollow, protocol.HeaderFrom, protocol.HeaderWithPrev)
-	if err != nil {
-		return key, 0, err
-	}
-	if h[protocol.HeaderFollow] == nil {
-		return key, 0, &protocol.Error{Code: protocol.CodeBadRequest, Description: "header " + protocol.HeaderFrom + " needs " + protocol.HeaderFollow + "; add a time such as 5s"}
-	}
-	err = cmp.Or(
-		h.read(protocol.HeaderFollow, "time above 0 and up to 1m, such as 5s", func(value string) (ok bool) {
-			wait, ok = protocol.ParseTTL(value)
-			return ok && wait <= protocol.MaxFollow
-		}),
-		h.read(protocol.HeaderFrom, wantedPosition, func(value string) bool {
-			key.position = value
-			return true
-		}),
-	)
-	if err != nil {
-		return key, 0, err
-	}
-	if key.prev, err = h.flag(protocol.HeaderWithPrev); err != nil {
-		return key, 0, err
-	}
-	patterns, err := r.patternsOf(req, op)
-	key.patterns = strings.Join(patterns, "\n")
-	return key, wait, err
-}
-
-const wantedPosition = "position, from " + protocol.HeaderPosition + " of the last reply, or omit it to start over"
-
-func (k pollKey) query() (q followQuery, err error) {
-	q.prev = k.prev
-	if q.filter, err = fanout.UnionFilter(strings.Split(k.patterns, "\n")...); err != nil {
-		return q, protocol.KeyError(err)
-	}
-	if k.position == "" {
-		return q, nil
-	}
-	from, ok := protocol.ParseFollowPosition(k.position)
-	if !ok {
-		return q, &protocol.Error{Code: protocol.CodeBadRequest, Description: fmt.Sprintf("header %s is %.100q; send one %s", protocol.HeaderFrom, k.position, wantedPosition)}
-	}
-	q.from = &from
-	return q, nil
-}
-
 // patternsOf returns the patterns of a request for an operation such as stale.list.
 func (r *responder) patternsOf(req *nats.Msg, op string) ([]string, error) {
 	scope := strings.TrimPrefix(strings.TrimPrefix(req.Subject, r.subjects.KV+"."+op), ".")
-	return patternsInScope(scope, string(req.Data))
+	return PatternsInScope(scope, string(req.Data))
 }
 
-// patternsInScope returns the patterns of a request, which has one per line; see patternInScope.
-func patternsInScope(scope, payload string) ([]string, error) {
+// PatternsInScope returns the patterns of a request, which has one per line; see patternInScope.
+func PatternsInScope(scope, payload string) ([]string, error) {
 	patterns := strings.Split(strings.TrimSuffix(payload, "\n"), "\n")
 	if len(patterns) > protocol.MaxPatterns {
 		return nil, &protocol.Error{Code: protocol.CodeTooLarge, Description: fmt.Sprintf("the request has %d patterns; the limit is %d; send several requests", len(patterns), protocol.MaxPatterns)}

@@ -57,6 +57,9 @@ type Store interface {
 	// to another that the state has reached. It calls pause every millisecond or so. It stops with
 	// the error of pause or visit, or with CodeGone if the next event is no longer known.
 	Replay(filter fanout.Filter, after, through uint64, pause func() error, visit func(*fanout.Event) error) error
+	// EventsAfter returns how many events of any key follow a revision, or the largest int if that is
+	// unknown. It must be cheap.
+	EventsAfter(revision uint64) int
 	// Watch is [fanout.Registry.Watch] for the new events of this node.
 	Watch(ctx context.Context, pattern string, opts ...fanout.WatchOption) (*fanout.Watcher, error)
 

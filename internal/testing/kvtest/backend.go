@@ -181,5 +181,8 @@ func (b *Backend) Replay(fanout.Filter, uint64, uint64, func() error, func(*fano
 	return &protocol.Error{Code: protocol.CodeBadRequest, Description: "this store cannot replay changes"}
 }
 
+// EventsAfter returns 0, because a Backend has no events.
+func (*Backend) EventsAfter(uint64) int { return 0 }
+
 // Clock implements [service.Store]. A Backend has no clock, and ignores windows.
 func (*Backend) Clock() (protocol.Reading, bool) { return protocol.Reading{}, false }

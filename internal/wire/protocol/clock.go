@@ -25,6 +25,13 @@ func (c *Clock) Observe(header string) {
 	}
 }
 
+// Last returns the latest reading, which is zero if there is none.
+func (c *Clock) Last() Reading {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.reading
+}
+
 // A write of more than largeWrite bytes needs a reading that is younger than recentReading.
 const (
 	largeWrite    = 64 << 10

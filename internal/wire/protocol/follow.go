@@ -16,9 +16,12 @@ import (
 const (
 	// HeaderFollow is how long the request may wait for something to send, up to [MaxFollow].
 	HeaderFollow = "Kv-Follow"
-	// HeaderFrom is the [HeaderPosition] of the last reply. Without it, the reply starts with the
-	// current values.
-	HeaderFrom = "Kv-Position"
+	// HeaderFollowPosition is the [HeaderPosition] of the last reply. Without it, the reply starts with
+	// the current values.
+	HeaderFollowPosition = "Kv-Position"
+	// HeaderMaxBytes is how many bytes of entries the reply may hold, instead of [ChunkBytes]. It lacks
+	// the prefix of the other request headers, so that a node that does not know it ignores it.
+	HeaderMaxBytes = "Watch-Max-Bytes"
 	// HeaderWithPrev, with the value "true", asks for previous values; see [Previous]. A replay in the
 	// encoding [Binary] accepts it too.
 	HeaderWithPrev = "Kv-Prev"
@@ -31,6 +34,9 @@ const (
 
 // MaxFollow is the longest time in [HeaderFollow].
 const MaxFollow = time.Minute
+
+// MaxFollowBytes is the most that [HeaderMaxBytes] obtains, whatever the NATS server accepts.
+const MaxFollowBytes = 1 << 20
 
 // FollowPosition is what a client of follow requests has received. Any node can continue from it.
 //
@@ -72,7 +78,16 @@ func ParseFollowPosition(text string) (p FollowPosition, ok bool) {
 	}
 	var err error
 	p.Position, err = clusterid.ParsePosition(ordinary)
-	return p, err == nil && (ordinary == text || len(p.After) <= fanout.MaxKeyBytes && p.String() == text)
+	return p, err == nil && (ordinary == text || p.isConsistent() && p.String() == text)
+}
+
+// isConsistent reports whether a node could have sent this combination of fields. Readers rely on
+// that: a checksum, for example, implies an incomplete listing.
+func (p FollowPosition) isConsistent() bool {
+	if p.Checksum != 0 {
+		return len(p.After) == shortKeyBytes && p.Checksum&1 == 1
+	}
+	return len(p.After) <= fanout.MaxKeyBytes
 }
 
 // shortKeyBytes leaves room for a position beside the longest escaped key and the largest value.

@@ -117,3 +117,9 @@ func ParseTTL(text string) (ttl time.Duration, ok bool) {
 	ttl, err := time.ParseDuration(text)
 	return ttl, err == nil && ttl > 0
 }
+
+// ShownTTL rounds a remaining TTL for a reply. It is at least 1 ms, because 0 would mean that the
+// key does not expire.
+func ShownTTL(left time.Duration) time.Duration {
+	return max(left.Round(time.Millisecond), time.Millisecond)
+}

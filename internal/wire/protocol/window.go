@@ -2,6 +2,7 @@ package protocol
 
 import (
 	"fmt"
+	"hash/fnv"
 	"math"
 	"strconv"
 	"strings"
@@ -27,6 +28,15 @@ type Reading struct {
 	// eras are not comparable.
 	Era  string
 	Time time.Duration // sent in whole milliseconds, rounded down
+}
+
+// EraPrefix returns how the eras of all terms in a cluster and epoch start. Their times continue one
+// another. It is short, because each write and reply carries the era, and must not change, because
+// commands use it to date a backup.
+func EraPrefix(cluster string, epoch uint64) string {
+	hash := fnv.New64a()
+	fmt.Fprint(hash, cluster, " ", epoch)
+	return strconv.FormatUint(hash.Sum64(), 36) + "-"
 }
 
 // String returns the value of [HeaderClock].

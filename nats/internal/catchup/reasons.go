@@ -25,6 +25,7 @@ const (
 	RevisionAwaited  // a reader of the mirror waits for a revision that no event has brought
 	EventMissing     // an event links to a change that the watch lacks
 	OtherKeysChanged // the same, or a batch is incomplete, but those changes need not match the pattern
+	PreviousUnknown  // an event lacks the previous value that the consumer wants
 	ChangeMissing    // a verification has found a change
 	MessageDropped   // the buffer of nats.go was full
 	BacklogFull      // an event was dropped; the resync waits until the consumer has emptied the backlog
@@ -56,6 +57,7 @@ var reasons = [...]struct {
 	RevisionAwaited:  {kind: FetchChanges, text: "a reader waits for a revision"},
 	EventMissing:     {kind: FetchEvents, text: "an earlier change under the prefix may not have arrived"},
 	OtherKeysChanged: {kind: FetchEvents, text: "other keys have changed, which may match the pattern"},
+	PreviousUnknown:  {kind: FetchEvents, text: "a previous value is not known"},
 	ChangeMissing:    {kind: FetchEvents, text: "the last change did not arrive"},
 	MessageDropped:   {kind: FetchChanges, text: "the client library dropped an event because its buffer was full"},
 	BacklogFull:      {kind: FetchChanges, text: "the consumer was too slow"},
@@ -76,6 +78,9 @@ var reasons = [...]struct {
 }
 
 func (r Reason) String() string { return reasons[r].text }
+
+// IsRoutine reports whether r can come up at each change, although no event was lost.
+func (r Reason) IsRoutine() bool { return r == OtherKeysChanged || r == PreviousUnknown }
 
 // EndsSilence reports whether beacons have resumed, or will on the new connection, so that the
 // resync may make the watch fresh.

@@ -49,8 +49,8 @@ var (
 )
 
 // resyncAll resyncs watches with as few requests as possible. It returns an error if some of them
-// must retry, and whether one of them has asked only because of OtherKeysChanged.
-func (r *Resyncer) resyncAll(ctx context.Context, slot Slot, watches []Watch) (broad bool, err error) {
+// must retry, and the routine reason for which one of them has asked, if any.
+func (r *Resyncer) resyncAll(ctx context.Context, slot Slot, watches []Watch) (routine Reason, err error) {
 	var raw, lists, changes []Member
 	for _, w := range watches {
 		p, due := w.Begin(slot)
@@ -61,10 +61,12 @@ func (r *Resyncer) resyncAll(ctx context.Context, slot Slot, watches []Watch) (b
 		if t.Reason != NoReason && !t.First {
 			r.logger.Debug("watch catches up", "pattern", w.Pattern(), "cause", t.Reason.String())
 		}
-		broad = broad || t.Reason == OtherKeysChanged
+		if t.Reason.IsRoutine() {
+			routine = t.Reason
+		}
 		switch t.Kind {
 		case FetchEvents:
-			return broad, p.Replay(ctx)
+			return routine, p.Replay(ctx)
 		case FetchProof:
 			raw = append(raw, p)
 		case FetchList:
@@ -73,7 +75,7 @@ func (r *Resyncer) resyncAll(ctx context.Context, slot Slot, watches []Watch) (b
 			changes = append(changes, p)
 		}
 	}
-	return broad, cmp.Or(r.resyncAlike(ctx, raw), r.resyncAlike(ctx, lists), r.resyncAlike(ctx, changes))
+	return routine, cmp.Or(r.resyncAlike(ctx, raw), r.resyncAlike(ctx, lists), r.resyncAlike(ctx, changes))
 }
 
 // resyncAlike resyncs watches that need the same kind of request: raw, list or since.

@@ -25,9 +25,12 @@ type Resyncer struct {
 	wakeup chan struct{} // one slot: waiting is not empty
 
 	mu      sync.Mutex
-	waiting []Watch       // may have to resync, and can share a request
-	ended   bool          // no more resyncs start
-	fastest time.Duration // of the resyncs for OtherKeysChanged
+	waiting []Watch // may have to resync, and can share a request
+	ended   bool    // no more resyncs start
+
+	// Of the routine resyncs.
+	fastest, last time.Duration
+	lastEnd       time.Time
 }
 
 // MaxLists limits how many of a client's watches receive their own list at a time. Each list may
@@ -58,6 +61,13 @@ const (
 	usualJitter = 5 * time.Millisecond
 	yieldFactor = 100
 	maxYield    = 800 * time.Millisecond
+	// A delay counts only if the request before it, within this time, was delayed too. A node confirms
+	// once a second that it is current, which delays one request if the leader is far away.
+	yieldMemory = 2 * time.Second
+
+	// A watch that lacks a previous value has a change waiting, so its pause is shorter while the nodes
+	// reply promptly. It grows with their delay, and reaches minResyncPause at usualJitter.
+	minPreviousPause = 5 * time.Millisecond
 )
 
 // maxShared limits the shared requests in flight. Watches that arrive at the limit share the next
@@ -124,11 +134,11 @@ func (r *Resyncer) resync(ctx context.Context, turns chan struct{}, watches []Wa
 	if turns == r.lists {
 		slot.lists = turns
 	}
-	broad, err := r.resyncAll(ctx, slot, watches)
+	routine, err := r.resyncAll(ctx, slot, watches)
 	<-turns
 	pause := minResyncPause
-	if broad && err == nil {
-		pause = r.yieldAfter(time.Since(began))
+	if routine != NoReason && err == nil {
+		pause = r.yieldAfter(routine, time.Since(began))
 	}
 	if err != nil && ctx.Err() == nil {
 		pause = failedResyncPause
@@ -151,12 +161,20 @@ func (r *Resyncer) resync(ctx context.Context, turns chan struct{}, watches []Wa
 	}
 }
 
-// yieldAfter returns the pause after a resync for OtherKeysChanged that took this long.
-func (r *Resyncer) yieldAfter(took time.Duration) time.Duration {
+// yieldAfter returns the pause after a routine resync that took this long.
+func (r *Resyncer) yieldAfter(reason Reason, took time.Duration) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.fastest = min(cmp.Or(r.fastest, took), took)
-	return min(max(yieldFactor*(took-r.fastest-usualJitter), minResyncPause), maxYield)
+	var delay time.Duration
+	if time.Since(r.lastEnd) < yieldMemory+took {
+		delay = min(took, r.last) - r.fastest
+	}
+	r.last, r.lastEnd = took, time.Now()
+	if reason == PreviousUnknown && delay < usualJitter {
+		return max(delay*(minResyncPause/usualJitter), minPreviousPause)
+	}
+	return min(max(yieldFactor*(delay-usualJitter), minResyncPause), maxYield)
 }
 
 // resyncTimeout limits the wait for the first chunk of a reply, if no other watch is waiting.

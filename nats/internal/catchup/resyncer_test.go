@@ -35,18 +35,26 @@ func TestEndedWatchStopsWaitingForASlot(t *testing.T) {
 }
 
 // TestBroadWatchesYield: they pause longer when their requests are delayed, but not because the nodes
-// are far away, or because of jitter.
+// are far away, because of jitter, or after a single slow request. So do watches that lack previous
+// values, but they hardly pause while the nodes are idle.
 func TestBroadWatchesYield(t *testing.T) {
-	var r Resyncer
-	for _, step := range []struct{ took, pause time.Duration }{
-		{40 * time.Millisecond, minResyncPause},
-		{44 * time.Millisecond, minResyncPause},
-		{48 * time.Millisecond, 300 * time.Millisecond},
-		{time.Second, maxYield},
-		{40 * time.Millisecond, minResyncPause},
-	} {
-		if got := r.yieldAfter(step.took); got != step.pause {
-			t.Errorf("after a request of %v, the pause is %v; want %v", step.took, got, step.pause)
+	const ms = time.Millisecond
+	synctest.Test(t, func(t *testing.T) {
+		var broad, prev Resyncer
+		for i, step := range []struct{ idle, took, broad, prev time.Duration }{
+			{0, 40 * ms, minResyncPause, minPreviousPause},
+			{0, 42 * ms, minResyncPause, minPreviousPause},
+			{0, 44 * ms, minResyncPause, 20 * ms},
+			{0, 48 * ms, minResyncPause, 40 * ms},
+			{0, 3000 * ms, 300 * ms, 300 * ms},
+			{maxYield * 3 / 2, 3000 * ms, maxYield, maxYield},
+			{yieldMemory, 80 * ms, minResyncPause, minPreviousPause},
+			{0, 40 * ms, minResyncPause, minPreviousPause},
+		} {
+			time.Sleep(step.idle + step.took)
+			if b, p := broad.yieldAfter(OtherKeysChanged, step.took), prev.yieldAfter(PreviousUnknown, step.took); b != step.broad || p != step.prev {
+				t.Errorf("step %d: the pauses are %v and %v, want %v and %v", i, b, p, step.broad, step.prev)
+			}
 		}
-	}
+	})
 }

@@ -22,7 +22,7 @@ func TestUnsupportedNATSConfigIsRejected(t *testing.T) {
 		mentions   []string
 	}{
 		{"no configuration", `authorization {`, []string{"clients.conf"}},
-		{"unknown setting", clustertest.OneUser + `tsl {}`, []string{`"tsl"`, "only authorization, tls, websocket and cluster.tls"}},
+		{"unknown setting", clustertest.OneUser + `tsl {}`, []string{`"tsl"`, "only authorization, tls, allow_non_tls, websocket and cluster.tls"}},
 		{"port", clustertest.OneUser + `port: 4333`, []string{`"port"`, "use --nats"}},
 		{"listen", `listen: "0.0.0.0:4333"`, []string{`"listen"`, "use --nats"}},
 		{"name", `server_name: b1`, []string{`"server_name"`, "use --id"}},

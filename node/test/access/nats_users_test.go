@@ -14,7 +14,6 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
-	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
@@ -210,18 +209,19 @@ func TestSecureRoutes(t *testing.T) {
 	t.Parallel()
 	authority := clustertest.NewAuthority(t)
 	var nodes []*node.Node
-	first := freeport.Address(t)
-	for i, files := range []node.RaftTLS{authority.Issue(), authority.Issue(), clustertest.NewAuthority(t).Issue()} {
-		config := clustertest.Single(t)
-		config.ID = fmt.Sprintf("n%d", i+1)
-		config.Routes, config.ClusterSecret = freeport.Address(t), "long enough"
-		if i == 0 {
-			config.Routes = first
-		} else {
-			config.JoinRoutes = []string{first}
+	for _, config := range clustertest.ClusterConfigs(t, 3) {
+		files := authority.Issue()
+		if config.ID == "n3" {
+			files = clustertest.NewAuthority(t).Issue()
 		}
 		config.NATSConfig = clustertest.NATSConfigFile(t, "cluster { "+clustertest.TLSBlock(files, true)+" }")
-		nodes = append(nodes, clustertest.StartReady(t, config))
+		nodes = append(nodes, clustertest.Start(t, config))
+	}
+	for _, n := range nodes {
+		clustertest.WaitReady(t, n)
+	}
+	for _, n := range nodes[:2] { // the first beacon may disconnect subscribers
+		wait.Eventually(t, n.ID()+" hears the leader", clustertest.Inside(n).Publishing.HearsLeader)
 	}
 	near, strange := spy(t, nodes[1], "word", ""), spy(t, nodes[2], "word", "")
 	conn := clustertest.Connect(t, nodes[0].NATSURL())

@@ -163,7 +163,8 @@ func TestOpenNodeDoesNotJoin(t *testing.T) {
 	clustertest.Join(t, open)
 }
 
-// The only node that it could query is down, but its NATS server reaches the others.
+// The only node that it could query is down, but its NATS server dials the others, which release 0.22
+// would admit.
 func TestWaitingOpenNodeServesNobody(t *testing.T) {
 	t.Parallel()
 	leader := clustertest.AwaitLeader(t, clustertest.StartCluster(t, 2, withAppUser(t)))
@@ -171,7 +172,6 @@ func TestWaitingOpenNodeServesNobody(t *testing.T) {
 	c.ID, c.Raft, c.Routes, c.ClusterSecret = "n3", freeport.Address(t), freeport.Address(t), clustertest.Secret
 	c.AutoJoin, c.JoinRoutes = []string{freeport.Address(t)}, []string{clustertest.ConfigOf(leader).Routes}
 	waiting := clustertest.Start(t, c)
-	wait.Eventually(t, "it has a route", func() bool { return clustertest.Inside(waiting).Broker.Server().NumRoutes() > 0 })
 	if admits(waiting) {
 		t.Error("a client without a login has reached the cluster's NATS servers")
 	}

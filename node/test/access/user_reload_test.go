@@ -51,16 +51,22 @@ func TestUserReload(t *testing.T) {
 	t.Parallel()
 	log := &clustertest.Log{}
 	config, other := clustertest.Single(t), clustertest.Single(t)
+	config.Raft, other.Raft = freeport.Address(t), freeport.Address(t)
+	other.Join, other.Nonvoter = config.Raft, true
 	config.Logger = slog.New(slog.NewTextHandler(log, nil))
 	config.Routes, other.Routes, other.ID = freeport.Address(t), freeport.Address(t), "n2"
 	config.ClusterSecret, other.ClusterSecret = "long enough", "long enough"
-	other.JoinRoutes, other.Subjects = []string{config.Routes}, nats.Subjects{Watch: "others", KV: "theirs"}
-	// Otherwise a client whose handshake times out would try the other node, which does not know
-	// these users.
+	other.JoinRoutes = []string{config.Routes}
+	// Otherwise a client whose handshake times out would try the other node, which keeps these users.
 	config.NoAdvertise, other.NoAdvertise = true, true
 	config.NATSConfig = clustertest.NATSConfigFile(t, usersText(
 		`{user: stays, password: secret, permissions: {publish: ">", subscribe: ">"}}`,
 		`{user: goes, password: secret}`, `{user: changes, password: secret}`, `{user: shrinks, password: secret}`))
+	users, err := os.ReadFile(config.NATSConfig)
+	if err != nil {
+		t.Fatal(err)
+	}
+	other.NATSConfig = clustertest.NATSConfigFile(t, string(users))
 	n := clustertest.StartReady(t, config)
 	clustertest.Start(t, other)
 	wait.Eventually(t, "the route is established", func() bool { return len(clustertest.Inside(n).Broker.Routes()) == 1 })

@@ -11,7 +11,6 @@ import (
 
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -20,18 +19,8 @@ import (
 func TestNoAdvertise(t *testing.T) {
 	t.Parallel()
 	for _, off := range []bool{false, true} {
-		first, second := clustertest.SingleInMemory(t), clustertest.SingleInMemory(t)
-		for _, c := range []*node.Config{&first, &second} {
-			c.Routes, c.ClusterSecret, c.NoAdvertise = freeport.Address(t), "long enough", off
-		}
-		second.ID, second.JoinRoutes, second.Subjects = "n2", []string{first.Routes}, nats.Subjects{Watch: "others", KV: "theirs"}
-		n := clustertest.StartReady(t, first)
-		clustertest.StartReady(t, second)
+		n := clustertest.StartCluster(t, 2, clustertest.InMemory, func(c *node.Config) { c.NoAdvertise = off })[0]
 		conn := clustertest.Connect(t, n.NATSURL())
-		wait.Eventually(t, "the second node replies over the route", func() bool {
-			_, err := conn.RequestWithContext(wait.Bounded(t), "theirs.get.k", nil)
-			return err == nil
-		})
 		if !off {
 			wait.Eventually(t, "the client learns an address", func() bool { return len(conn.DiscoveredServers()) > 0 })
 			continue

@@ -15,27 +15,26 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestOtherClusterIsAProblem: a cluster with the same secret returns to an address that the first one
-// still dials. Both report it for as long as it lasts, and keep serving.
+// TestOtherClusterIsAProblem: a cluster returns to the external NATS server and the subjects that
+// another one now uses. Both report it for as long as it lasts, and keep serving.
 func TestOtherClusterIsAProblem(t *testing.T) {
 	t.Parallel()
-	start := func(id, routes string, join ...string) *node.Node {
+	server := clustertest.ExternalBroker(t)
+	config := func(id string) node.Config {
 		c := clustertest.SingleWithHTTP(t)
-		c.ID, c.Raft, c.Routes, c.JoinRoutes, c.ClusterSecret = id, freeport.Address(t), routes, join, "one secret for both clusters"
-		return clustertest.StartReady(t, c)
+		c.ID, c.NATS, c.NATSURL = id, "", server.ConnectedUrl()
+		return c
 	}
-	retired := freeport.Address(t)
-	staging := start("staging", retired)
-	clustertest.Stop(t, staging)
-	production := start("production", freeport.Address(t), retired)
+	stopped := stoppedNode(t, config("staging"))
+	production := clustertest.StartReady(t, config("production"))
 	term := production.Status().Term
-	staging = clustertest.Restart(t, staging)
+	staging := clustertest.Start(t, stopped)
 
 	const metric = `watchcast_other_cluster\{.*\}`
 	for n, other := range map[*node.Node]*node.Node{production: staging, staging: production} {
 		wait.Eventually(t, n.ID()+" reports the other cluster, and is ready", func() bool {
 			problem, parts := n.Status().Problem, clustertest.Inside(n)
-			return strings.Contains(problem, "its own cluster secret") && strings.Contains(problem, other.ID()) &&
+			return strings.Contains(problem, "different subjects") && strings.Contains(problem, other.ID()) &&
 				clustertest.Metric(t, n, metric) == 1 && parts.Unready() == "" && parts.Verdict().Serving
 		})
 	}
@@ -71,7 +70,6 @@ func TestNewcomerYieldsToAnotherCluster(t *testing.T) {
 	t.Parallel()
 	server := clustertest.ExternalBroker(t)
 	external := clustertest.StartReady(t, clustertest.OnBroker(t, server))
-	embedded := clustertest.StartCluster(t, 1)[0]
 	moved := func(c node.Config) node.Config {
 		c.NATS, c.NATSURL = "", server.ConnectedUrl()
 		return c
@@ -87,13 +85,6 @@ func TestNewcomerYieldsToAnotherCluster(t *testing.T) {
 			c.Subjects.Watch, c.Subjects.KV = "staging.watch", "staging.kv"
 			c = stoppedNode(t, c)
 			c.Subjects.Watch, c.Subjects.KV = "", ""
-			return c
-		},
-		"over routes": func(t *testing.T) node.Config {
-			c := clustertest.Single(t)
-			c.Routes, c.ClusterSecret = freeport.Address(t), clustertest.Secret
-			c = stoppedNode(t, c)
-			c.JoinRoutes = []string{embedded.RoutesAddr()}
 			return c
 		},
 		"joining over HTTP": func(t *testing.T) node.Config {
@@ -114,10 +105,7 @@ func TestNewcomerYieldsToAnotherCluster(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c, other := prepare(t), external
-			if c.NATSURL == "" {
-				other = embedded
-			}
+			c := prepare(t)
 			untilHeard(&c)
 			for range 2 { // a rejected start does not count as having served
 				n, err := node.Start(wait.Bounded(t), c)
@@ -125,7 +113,7 @@ func TestNewcomerYieldsToAnotherCluster(t *testing.T) {
 					wait.Receive(t, "the node stops", n.Failed())
 					err = n.Err()
 				}
-				errstest.OneLine(t, errors.Join(err, n.Close()), node.ErrListen, "led by "+other.ID(), "--nats-url", "--kv-root")
+				errstest.OneLine(t, errors.Join(err, n.Close()), node.ErrListen, "led by "+external.ID(), "--nats-url", "--kv-root")
 			}
 		})
 	}

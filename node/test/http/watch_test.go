@@ -101,6 +101,9 @@ func TestWatchOverHTTPEnds(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer resp.Body.Close()
+				if resp.Close == c.http2 { // a proxy would otherwise send its next request on the closed connection
+					t.Errorf("the response announces the end of its connection: %v, want %v", resp.Close, !c.http2)
+				}
 				bodies[i] = resp.Body
 			}
 			bodies[0].Close()

@@ -14,6 +14,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
@@ -36,18 +37,21 @@ func publishBacklog(t *testing.T, s sender, n *node.Node) (waiting int) {
 	return waiting
 }
 
-// writers returns a put through each interface. The put must be called from a new goroutine.
+// writers returns a put through each interface. The put must be called from a new goroutine. None is
+// repeated: a retry that crosses the reply takes a revision, although it changes nothing.
 func writers(t *testing.T, publisher sender, n *node.Node) map[string]func(key string) error {
-	client := clientOf(t, n)
+	over := func(s sender) func(string) error {
+		return func(key string) error {
+			reply, err := s.conn.Request("kv.put."+key, []byte("acknowledged"), wait.Timeout)
+			if err != nil {
+				return err
+			}
+			return protocol.AnswerError(reply)
+		}
+	}
 	return map[string]func(string) error{
-		"the publisher's connection": func(key string) error {
-			_, err := publisher.conn.Request("kv.put."+key, []byte("acknowledged"), wait.Timeout)
-			return err
-		},
-		"another connection": func(key string) error {
-			_, err := client.Put(wait.Bounded(t), key, []byte("acknowledged"))
-			return err
-		},
+		"the publisher's connection": over(publisher),
+		"another connection":         over(newSender(t, n)),
 		"HTTP": func(key string) error {
 			if got := clustertest.Do(t, http.MethodPut, n.HTTPURL()+"/v1/kv/"+key, "acknowledged"); got.Code != http.StatusOK {
 				return fmt.Errorf("%d %s", got.Code, got.Body)

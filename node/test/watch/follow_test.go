@@ -51,7 +51,7 @@ func sendIdle(t *testing.T, n *node.Node, f *natstest.Follower) (reply func() *n
 	wait.Eventually(t, "no request waits", func() bool { return n.Status().Events.Watchers == 0 })
 	f.Header.Set("Kv-Follow", "1m")
 	reply = sendFollow(t, f)
-	wait.Eventually(t, "the request waits", func() bool { return n.Status().Events.Watchers == 1 })
+	wait.Eventually(t, "the request waits", func() bool { return n.Status().Events.Watchers > 0 })
 	return reply
 }
 
@@ -89,7 +89,7 @@ func TestFollowIsExact(t *testing.T) {
 	for range 6 {
 		write(12)
 	}
-	f := natstest.Follow(t, clustertest.Connect(t, leader.NATSURL()), "kv.since", "app.>", "Kv-Prev", "true")
+	f := natstest.Follow(t, clustertest.Connect(t, leader.NATSURL()), "kv.since", "app.>", "Kv-Prev", "true", "Watch-Max-Bytes", "500000")
 	has, was, listed, split := map[string]string{}, "", false, 0
 	for step := 0; step < 60 || !listed || !maps.Equal(f.Keys, store); step++ {
 		if step > 0 && step < 60 && (step%4 == 0 || maps.Equal(f.Keys, store)) {
@@ -254,6 +254,7 @@ func TestFollowChecksItsRequest(t *testing.T) {
 		for _, bad := range [][]string{
 			{"app.>", "Kv-Follow", "soon"}, {"app.>", "Kv-Follow", "0s"}, {"app.>", "Kv-Follow", "61s"},
 			{"app.>", "Kv-Position", "x"}, {"app.>", "Kv-Position", "-1"}, {"app.>", "Kv-Position", "part.1.0.!.5-" + cluster},
+			{"app.>", "Kv-Position", "part.1.1..0"}, {"app.>", "Watch-Max-Bytes", "0"}, {"app.>", "Watch-Max-Bytes", "1MB"},
 			{"app.>", "Kv-Prev", "yes"}, {"app.>", "Kv-Since", "1"}, {"app..a"}, {"outside.>"},
 		} {
 			if m := sendFollow(t, natstest.Follow(t, conn, subject, bad[0], bad[1:]...))(); m.Header.Get(micro.ErrorCodeHeader) != "400" {

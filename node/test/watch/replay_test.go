@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	natsgo "github.com/nats-io/nats.go"
 
@@ -199,4 +200,78 @@ func TestReplayForPlainClients(t *testing.T) {
 	for _, header := range []natsgo.Header{{}, {protocol.HeaderSince: since, protocol.HeaderHistory: yes}, {protocol.HeaderSince: since, protocol.HeaderTimeline: {"limit=1"}}} {
 		clustertest.WantCode(t, fmt.Sprint(header), protocol.AnswerError(request(header)), nats.CodeBadRequest)
 	}
+}
+
+// TestWatchFromWithPreviousValues: the watch asks a node for a value that it has not delivered lately,
+// and for a delete, which may be a purge.
+func TestWatchFromWithPreviousValues(t *testing.T) {
+	t.Parallel()
+	n := clustertest.StartReady(t, clustertest.SingleInMemory(t))
+	c := clustertest.NewClient(t, n.NATSURL(), noVerify)
+	w := startFrom(t, c, "a.>", clustertest.Put(t, n, "a.old", "0"), nats.WatchOptions{Prev: true})
+	wantNext(t, w, "synced")
+	large := strings.Repeat("x", 600_000)
+	for i, step := range []struct {
+		key, value, previous string
+		asks                 bool
+	}{
+		{"a.old", "1", `"0"`, true},
+		{"a.old", "", `"1"`, false},
+		{"a.old", "2", `""`, false},
+		{"a.new", "1", "none", false},
+		{"a.new", "purge", "purged", true},
+		{"a.new", "2", "none", false},
+		{"a.large", large, "none", false},
+		{"a.larger", large, "none", false},
+		{"a.old", "3", `"2"`, true},
+	} {
+		if step.value != "purge" {
+			clustertest.Put(t, n, step.key, step.value)
+		} else if _, err := c.Delete(wait.Bounded(t), step.key, nats.Purge()); err != nil {
+			t.Fatal(err)
+		}
+		u, err := w.Next(wait.Bounded(t))
+		for err == nil && u.Kind != nats.Changed {
+			u, err = w.Next(wait.Bounded(t))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := fmt.Sprintf("%q", u.Event.PrevValue)
+		if u.Event.PrevValue == nil {
+			got = map[bool]string{false: "none", true: "purged"}[u.Event.PrevPurged]
+		}
+		// A verification or the previous reply can overtake an event, so this cannot rule out a request.
+		if got != step.previous || step.asks && !u.Asked {
+			t.Fatalf("step %d: the previous value of %s is %.20s, asked: %t; want %s, asked: %t", i, u.Event.Key, got, u.Asked, step.previous, step.asks)
+		}
+	}
+}
+
+// TestPartitionedNodeReplaysNoPurgedValue: it has the value, but has missed the purge.
+func TestPartitionedNodeReplaysNoPurgedValue(t *testing.T) {
+	t.Parallel()
+	network := clustertest.StartTransparentNetwork(t, 3)
+	leader, others := clustertest.Split(t, network.Nodes)
+	apart, since := others[0], fmt.Sprint(leader.Revision())
+	clustertest.PutAtLeader(t, network.Nodes, "a.password", "secret")
+	rotated := clustertest.PutAtLeader(t, network.Nodes, "a.password", "rotated")
+	wait.Eventually(t, "the node has both values", func() bool { return apart.Revision() >= rotated })
+	network.Apart(apart).Hold(true, true)
+	wait.Release(t, network.Apart(apart).Heal)
+	if _, err := clustertest.NewClient(t, leader.NATSURL()).Delete(wait.Bounded(t), "a.password", nats.Purge()); err != nil {
+		t.Fatal(err)
+	}
+	clustertest.Stop(t, others[1])
+	clustertest.Stop(t, leader)
+
+	conn := clustertest.Connect(t, apart.NATSURL())
+	header := natsgo.Header{protocol.HeaderSince: {since}, protocol.HeaderReplay: {"true"}, protocol.HeaderMinRev: {fmt.Sprint(rotated)}}
+	wait.Eventually(t, "the node rejects the replay", func() bool {
+		m, err := conn.RequestMsg(&natsgo.Msg{Subject: "kv.stale.since.a", Header: header}, 10*time.Second)
+		if err == nil && strings.Contains(string(m.Data), "secret") {
+			t.Fatalf("the replay is %q", m.Data)
+		}
+		return err == nil && strings.Contains(fmt.Sprint(protocol.AnswerError(m)), "missed a purge")
+	})
 }

@@ -21,17 +21,20 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/internal/admin/census"
 	"github.com/watchcast/watchcast/internal/base/jsonline"
 	"github.com/watchcast/watchcast/internal/base/stall"
 	"github.com/watchcast/watchcast/internal/base/timing"
-	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/server/follow"
+	"github.com/watchcast/watchcast/internal/server/scan"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/cluster/membership"
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/http/httpapi"
 	"github.com/watchcast/watchcast/node/internal/http/kvapi"
 	"github.com/watchcast/watchcast/node/internal/nats/broker"
+	"github.com/watchcast/watchcast/node/internal/nats/loops"
 	"github.com/watchcast/watchcast/node/internal/raft/consensus"
 	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
@@ -56,7 +59,11 @@ type Lister struct {
 	Members   *membership.Members
 	Broker    *broker.Broker
 	Registry  *fanout.Registry
-	Followers *service.Followers
+	FollowHub *follow.Hub
+	Loops     *loops.Table
+	Machine   *fsm.FSM
+	Pace      scan.Pace   // for searches in Machine
+	IsBehind  func() bool // its state may lack changes that a loop lacks too
 	Web       *httpapi.Server
 	Sample    func() // runs instead of the wait between the two readings; for tests
 
@@ -71,6 +78,8 @@ type censusReport struct {
 	Servers      []string         `json:"servers"`           // the members and the routed NATS servers
 	Missing      string           `json:"missing,omitempty"` // why Clients may be incomplete
 	Undercounted bool             `json:"undercounted,omitempty"`
+	Loops        []census.Loop    `json:"loops,omitempty"`
+	ListsLoops   bool             `json:"lists_loops"` // 0.22 knows the loops that it serves, but not those of its own clients
 }
 
 // ServeClients responds with the clients of all members, or with those that watch some keys. It
@@ -90,6 +99,10 @@ func (l *Lister) ServeClients(w http.ResponseWriter, r *http.Request) {
 		if excess := len(listing.Clients) - census.ScreenRows; excess > 0 && group && match == "" { // never omit a key's watchers
 			listing.Clients, listing.Omitted = listing.Clients[:census.ScreenRows], excess
 		}
+		census.RankLoops(listing.Loops)
+		if excess := len(listing.Loops) - census.ScreenRows; excess > 0 && group { // Clients still counts their watches
+			listing.Loops, listing.OmittedLoops = listing.Loops[:census.ScreenRows], excess
+		}
 		return listing
 	})
 }
@@ -97,7 +110,8 @@ func (l *Lister) ServeClients(w http.ResponseWriter, r *http.Request) {
 // ServeReport responds to another member with this node's report.
 func (l *Lister) ServeReport(w http.ResponseWriter, r *http.Request) {
 	transport.LeaveLimit(r.Context())
-	l.respondWithCensus(w, func() any { return l.localCensus(r.Context(), r.URL.Query().Get("match")) })
+	query := r.URL.Query()
+	l.respondWithCensus(w, func() any { return l.localCensus(r.Context(), query.Get("match"), query.Has("loops")) })
 }
 
 // respondWithCensus responds with the result of take, unless too many are in memory. It does not
@@ -124,13 +138,14 @@ func (l *Lister) clusterCensus(ctx context.Context, match string) census.Listing
 	for i, s := range others {
 		wg.Go(func() { reports[1+i] = l.remoteCensus(ctx, s, match) })
 	}
-	reports[0] = l.localCensus(ctx, match)
+	reports[0] = l.localCensus(ctx, match, true)
 	wg.Wait()
 
 	listing := census.Listing{Clients: []*census.Client{}}
 	for i := 0; i < len(reports); i++ { // the loop adds the servers that were not queried
 		report := reports[i]
 		listing.Clients = append(listing.Clients, report.Clients...)
+		listing.Loops = append(listing.Loops, report.Loops...)
 		if report.Missing != "" {
 			listing.Missing = append(listing.Missing, census.Missing{Node: report.ID, Reason: report.Missing})
 		}
@@ -143,6 +158,11 @@ func (l *Lister) clusterCensus(ctx context.Context, match string) census.Listing
 			}
 		}
 	}
+	for _, report := range reports {
+		if report.Missing == "" && !report.ListsLoops {
+			listing.Missing = append(listing.Missing, census.Missing{Node: report.ID, Reason: "its release cannot list the follow loops of its clients; upgrade it"})
+		}
+	}
 	return listing
 }
 
@@ -151,7 +171,7 @@ func (l *Lister) remoteCensus(ctx context.Context, s raft.Server, match string) 
 	missing := func(reason string) censusReport { return censusReport{ID: string(s.ID), Missing: reason} }
 	ctx, cancel := context.WithTimeout(ctx, censusTimeout)
 	defer cancel()
-	request, _ := http.NewRequestWithContext(ctx, http.MethodGet, ReportPath+"?match="+url.QueryEscape(match), nil) // the URL is valid
+	request, _ := http.NewRequestWithContext(ctx, http.MethodGet, ReportPath+"?loops&match="+url.QueryEscape(match), nil) // the URL is valid
 	response, err := l.Consensus.Peers.Forward(request, string(s.Address))
 	if err != nil {
 		return missing(fmt.Sprintf("no response from %s", s.Address))
@@ -169,22 +189,26 @@ func (l *Lister) remoteCensus(ctx context.Context, s raft.Server, match string) 
 }
 
 // localCensus measures this node's clients. Unless match is empty, it returns only those that watch
-// some of its keys.
-func (l *Lister) localCensus(ctx context.Context, match string) censusReport {
+// some of its keys. Unless the caller lists loops, it cannot tell that some are missing, so the report
+// also counts those whose requests wait at this node, as it does with external NATS.
+func (l *Lister) localCensus(ctx context.Context, match string, callerListsLoops bool) censusReport {
 	wait := l.Sample
 	if wait == nil {
 		wait = func() { timing.Sleep(ctx, censusSample) }
 	}
 	tally, pattern, began := census.Tally{}, cmp.Or(match, ">"), time.Now()
-	finishNATS, finishFollows := l.Broker.Sample(pattern), l.Followers.Sample()
+	finishNATS := l.Broker.Sample(pattern)
 	if l.Web != nil {
 		l.Web.Sample(tally, wait)
 	} else {
 		wait()
 	}
 	sample := time.Since(began)
-	report := censusReport{ID: l.ID, Cluster: l.Members.ClusterID(), Undercounted: finishNATS(tally)}
-	l.countWatchers(tally, pattern, finishFollows())
+	followLoops, hasAllLoops := l.Loops.List(time.Now()) // first, so that the sample includes their connections
+	conns, undercounted := finishNATS(tally)
+	report := censusReport{ID: l.ID, Cluster: l.Members.ClusterID(), Undercounted: undercounted, ListsLoops: true}
+	l.countWatchers(tally, pattern, !callerListsLoops || l.Broker.Server() == nil)
+	report.Loops = l.withLags(ctx, l.countLoops(tally, pattern, followLoops, conns, began))
 	report.Clients = slices.DeleteFunc(tally.Finish(l.ID, sample), func(c *census.Client) bool { return match != "" && c.Watches == 0 })
 	report.Servers = slices.AppendSeq(l.Members.IDs(), maps.Keys(l.Broker.Routes()))
 	switch {
@@ -192,14 +216,16 @@ func (l *Lister) localCensus(ctx context.Context, match string) censusReport {
 		report.Missing = "it is not a member of a cluster, so it may not know the other nodes; use a member"
 	case l.Broker.Server() == nil:
 		report.Missing = "it uses external NATS, whose clients only those servers can list"
+	case !hasAllLoops:
+		report.Missing = "it could not record all follow loops of the last ten minutes; spread them over more connections or nodes"
 	}
 	return report
 }
 
-// countWatchers adds the follow loops and the HTTP and in-process watchers that overlap match. The
-// registry cannot tell its watchers apart, so the in-process ones are those that nobody else accounts
-// for.
-func (l *Lister) countWatchers(tally census.Tally, match string, follows service.FollowSample) {
+// countWatchers adds the HTTP and in-process watchers that overlap match, and optionally the waiting
+// follow requests. The registry cannot tell its watchers apart, so the in-process ones are those that
+// nobody else accounts for.
+func (l *Lister) countWatchers(tally census.Tally, match string, withRequests bool) {
 	type watchers struct{ count, pending int }
 	add := func(id census.Identity, patterns string, w watchers) {
 		for pattern := range strings.SplitSeq(patterns, " ") { // each counts as a watch, as over NATS
@@ -224,11 +250,11 @@ func (l *Lister) countWatchers(tally census.Tally, match string, follows service
 			inProcess[pattern] = watchers{inProcess[pattern].count - 1, inProcess[pattern].pending - int(w.Pending)}
 		})
 	}
-	for patterns, loops := range follows.Loops { // a request does not say which connection has sent it
-		add(census.Identity{Via: "NATS", Name: "follow loops"}, strings.ReplaceAll(patterns, "\n", " "), watchers{count: loops})
-	}
-	for _, watcher := range follows.Watchers {
+	for _, watcher := range l.FollowHub.Watchers() {
 		pattern := watchedPattern(watcher.Stats())
+		if withRequests {
+			add(unattributed, pattern, watchers{count: 1})
+		}
 		inProcess[pattern] = watchers{inProcess[pattern].count - 1, inProcess[pattern].pending}
 	}
 	for pattern, w := range inProcess {

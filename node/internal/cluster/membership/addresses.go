@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -137,6 +138,16 @@ func (m *Members) findOther(ctx context.Context, p transport.Process) string {
 		m.log.Debug("cannot notify a member that a copy of its data directory is in use", "member", p.Node, "error", err)
 	}
 	return at
+}
+
+// isRunning implements [transport.IsRunning]. A process that knows of its removal no longer uses its
+// ID.
+func (m *Members) isRunning(ctx context.Context, p transport.Process) bool {
+	registered, _ := transport.CutAddress(m.AddressOf(p.Node))
+	return slices.ContainsFunc(slices.Compact([]string{registered, p.At}), func(at string) bool {
+		var there Introduction
+		return at != "" && m.consensus.Peers.Get(ctx, at, IdentityPath, &there) == nil && there.Run == p.Run && !there.Left
+	})
 }
 
 // NoteCopy logs that another node rejected a process that runs on a copy of this node's data

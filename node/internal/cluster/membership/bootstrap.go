@@ -44,6 +44,7 @@ func (m *Members) bootstrap(ctx context.Context) {
 		if len(m.options.AutoJoin) > 0 {
 			s := m.survey(ctx)
 			if s.mustJoin(m.consensus.Auth.Self.Get()) {
+				m.stopListening(nil)
 				m.autoJoin(ctx)
 				return
 			}
@@ -61,6 +62,7 @@ func (m *Members) bootstrap(ctx context.Context) {
 			d = decision{NeedsOperator: true, Why: why}
 		}
 		if d.InitialMembers != nil {
+			m.stopListening(serversOf(d.InitialMembers, answers))
 			m.createCluster(d.InitialMembers)
 			return
 		}
@@ -92,15 +94,15 @@ func (m *Members) bootstrap(ctx context.Context) {
 // is heard on the same NATS servers.
 func (m *Members) listenFirst(ctx context.Context) {
 	heard := func() bool { return m.OtherLeader.Load() != nil || m.consensus.Auth.Caller.Load() != nil }
-	m.listenOnNATS(ctx, m.options.ListenFirst, heard)
+	listen(ctx, m.options.ListenFirst, heard)
+	m.listenOnNewRoute(ctx, heard)
 }
 
-// listenOnNATS is [listen] for a beacon. Once there is a route to a leader's server, its beacon
-// arrives within three fifths of d, so a late route extends the wait.
-func (m *Members) listenOnNATS(ctx context.Context, d time.Duration, heard func() bool) {
-	listen(ctx, d, heard)
+// listenOnNewRoute is [listen] for a beacon over the newest route. Once there is a route to a
+// leader's server, its beacon arrives within three fifths of Options.AwaitBeacons.
+func (m *Members) listenOnNewRoute(ctx context.Context, heard func() bool) {
 	if newest := m.host.NewestRoute(); !newest.IsZero() {
-		listen(ctx, time.Until(newest.Add(d*3/5)), heard)
+		listen(ctx, time.Until(newest.Add(m.options.AwaitBeacons*3/5)), heard)
 	}
 }
 
@@ -127,6 +129,16 @@ func (m *Members) queryInitialMembers(ctx context.Context) (answers map[string]I
 	}
 	wg.Wait()
 	return answers, failed
+}
+
+// serversOf returns the IDs of the initial members' NATS servers, given their data directories.
+func serversOf(directories map[string]string, answers map[string]Introduction) (ids []string) {
+	for id, peer := range answers {
+		if peer.Directory == directories[id] {
+			ids = append(ids, peer.Server)
+		}
+	}
+	return ids
 }
 
 func (m *Members) createCluster(initial map[string]string) {

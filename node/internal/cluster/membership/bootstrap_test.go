@@ -42,7 +42,7 @@ func TestListenFirstWaitsForLateRoute(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
 			p := &consensus.Participant{Auth: new(transport.PeerAuth)}
-			n := New(Options{Consensus: p, ListenFirst: first}, routed{start: start, after: c.route}, nil, nil)
+			n := New(Options{Consensus: p, ListenFirst: first, AwaitBeacons: first}, routed{start: start, after: c.route}, nil, nil)
 			n.listenFirst(context.Background())
 			if got := time.Since(start); got != c.want {
 				t.Errorf("with a route after %v, the node listened for %v; want %v", c.route, got, c.want)

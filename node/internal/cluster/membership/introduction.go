@@ -5,6 +5,7 @@ import (
 	"maps"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/node/internal/raft/datadir"
 	"github.com/watchcast/watchcast/node/internal/raft/transport"
 )
@@ -33,6 +34,7 @@ type Introduction struct {
 	InitialMembers map[string]string `json:"founders,omitempty"`
 	Members        []string          `json:"members,omitempty"` // IDs of the members that the node knows
 	Routes         string            `json:"routes,omitempty"`  // route address of its NATS server; empty if it has none
+	Server         string            `json:"server,omitempty"`  // ID of its embedded NATS server
 
 	// Format is the latest log format that the node supports; see [Formats].
 	Format int `json:"format,omitempty"`
@@ -83,6 +85,7 @@ func (m *Members) Introduce() Introduction {
 		InitialMembers: m.consensus.Auth.Self.InitialMembers(),
 		Members:        ids,
 		Routes:         m.host.RoutesAddress(),
+		Server:         m.host.ServerID(),
 		Format:         m.options.Formats.Latest,
 		Run:            m.consensus.Auth.Run,
 		Joined:         directories,
@@ -130,6 +133,7 @@ func (m *Members) followRoutes(ctx context.Context) {
 	recorded := m.options.Dir.Routes()
 	for {
 		_, changed := m.Roster.Get()
+		timing.Wake(m.natsServers.wanted) // a route may break when the Raft port is unreachable too
 		running, found := m.queryRoutes(ctx), make(map[string]string)
 		for _, s := range m.servers() {
 			at, responded := running[string(s.ID)]

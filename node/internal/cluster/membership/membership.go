@@ -73,6 +73,8 @@ type Host interface {
 	ProblemOf(member string) string // what that member reports as wrong, or ""
 	LacksRoutes() bool              // the node's NATS server has no routes to the other nodes' servers
 	NewestRoute() time.Time         // when the newest route was established; zero if there is none
+	ServerID() string               // of the embedded NATS server; empty with external NATS
+	CloseRoutesOf(servers []string) // by the IDs of the other NATS servers
 	RoutesAddress() string          // route address of the node's NATS server; empty if it has none
 }
 
@@ -85,6 +87,7 @@ type Members struct {
 	consensus *consensus.Participant
 
 	Roster        *roster
+	natsServers   *natsServers
 	changes       consensus.Turn // serializes changes
 	uncommitted   consensus.Turn // held until Raft returns a change's result, even if the caller has given up
 	Joining       atomic.Bool    // this node's join is not complete
@@ -111,6 +114,7 @@ func New(o Options, host Host, log *slog.Logger, life *lifecycle.Life) *Members 
 		life:        life,
 		consensus:   o.Consensus,
 		Roster:      newRoster(),
+		natsServers: newNATSServers(),
 		changes:     consensus.NewTurn(),
 		uncommitted: consensus.NewTurn(),
 	}
@@ -120,6 +124,7 @@ func New(o Options, host Host, log *slog.Logger, life *lifecycle.Life) *Members 
 // background.
 func (m *Members) Start() {
 	m.consensus.Auth.SetFindOther(m.findOther)
+	m.consensus.Auth.SetIsRunning(m.isRunning)
 	m.Joining.Store(m.consensus.Joining)
 	if m.ClusterID() != "" {
 		m.recordServed(m.options.Places)
@@ -128,6 +133,7 @@ func (m *Members) Start() {
 	}
 	if m.consensus.Bootstrapping {
 		m.Bootstrapping.Store(&Bootstrap{Peers: slices.Sorted(maps.Keys(m.options.Peers))})
+		m.natsServers.startListening()
 		listening := "bootstrapping the cluster"
 		m.Waiting.Store(&listening)
 		m.life.Spawn("bootstrap", m.bootstrap)
@@ -147,6 +153,7 @@ func (m *Members) Run() {
 		m.life.Spawn("addresses", m.maintainAddresses)
 		m.life.Spawn("names", m.resolveMembers)
 		m.life.Spawn("routes", m.followRoutes)
+		m.life.Spawn("NATS servers", m.followNATSServers)
 	}
 }
 

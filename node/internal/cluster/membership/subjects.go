@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"sync/atomic"
+	"time"
 
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/errs"
@@ -18,6 +19,9 @@ import (
 
 // ownBeaconTime is how long a newcomer waits for its own cluster after it has heard another.
 const ownBeaconTime = protocol.BeaconPeriod * 5 / 2
+
+// routeTime is how long a NATS server that has just started gets to dial the running ones.
+const routeTime = 500 * time.Millisecond
 
 // CheckSubjects returns an error that wraps [errs.ErrListen] if this node must not serve a cluster
 // on its NATS servers. It must be called before the node replies to requests with that cluster's
@@ -39,9 +43,15 @@ func (m *Members) CheckSubjects(ctx context.Context, cluster string) error {
 		return err
 	}
 	defer stop()
-	m.listenOnNATS(ctx, m.options.AwaitBeacons, func() bool { return own.Load() || other.Load() != nil })
+	heard := func() bool { return own.Load() || other.Load() != nil }
+	wait := m.options.AwaitBeacons
+	if m.host.ServerID() != "" { // only a server of release 0.22 admits a route now, so wait just for that
+		wait = min(wait, routeTime)
+	}
+	listen(ctx, wait, heard)
+	m.listenOnNewRoute(ctx, heard)
 	if other.Load() != nil {
-		m.listenOnNATS(ctx, ownBeaconTime, own.Load)
+		listen(ctx, ownBeaconTime, own.Load)
 	}
 	if b := other.Load(); b != nil && !own.Load() && ctx.Err() == nil {
 		return fmt.Errorf("%w for requests: another cluster (%s, led by %s) uses the same subjects on these NATS servers, where this node has never served; "+

@@ -22,15 +22,28 @@ const (
 
 // Expire proposes a command that removes expired keys whenever one is due, and writes the cluster's
 // time to the log once per TickPeriod. Each command removes a bounded number of keys, and the next
-// follows immediately. Expire runs until ctx is done.
+// follows immediately. After a stall, it first gives the keys' owners time to renew; see [grace].
+// Expire runs until ctx is done.
 func (t *Term) Expire(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+	var g grace
+	var probed time.Time
 	for ctx.Err() == nil {
 		first, changed := t.o.Machine.NextExpiry()
+		now := t.Time()
+		g.observe(first, now)
 		var due <-chan time.Time
 		if first != 0 { // some key has a TTL
-			wait := min(first, t.o.Machine.Time()+t.o.Tick) - t.Time()
+			wait := min(first, t.o.Machine.Time()+t.o.Tick) - now
+			if first <= now && g.postpones(t.o.Machine.LastDue(now)) {
+				wait = stallPoll
+				if time.Since(probed) >= t.o.Tick {
+					t.probeLog()
+					probed = time.Now()
+					continue
+				}
+			}
 			if wait <= 0 {
 				err := t.recordTime()
 				if errors.Is(err, errs.ErrRestoring) {
@@ -41,7 +54,7 @@ func (t *Term) Expire(ctx context.Context) {
 				}
 				continue
 			}
-			timer.Reset(wait)
+			timer.Reset(min(wait, stallPoll))
 			due = timer.C
 		}
 		select {
@@ -53,15 +66,22 @@ func (t *Term) Expire(ctx context.Context) {
 	}
 }
 
+// probeLog commits an entry that changes nothing, so that a hung disk shows as a stall even while no
+// time can be recorded. Only its duration matters.
+func (t *Term) probeLog() {
+	_ = t.Apply(fsm.Command{Op: fsm.CommandUpgrade, Format: t.o.Machine.Format()})
+}
+
 // recordTime writes the cluster's time to the log. This also removes expired keys.
 func (t *Term) recordTime() error {
 	return t.Apply(fsm.Command{Op: fsm.CommandExpire})
 }
 
 // CheckpointClock writes the cluster's time to the log before this node gives up leadership.
-// Without that, keys would live up to a TickPeriod longer.
+// Without that, keys would live up to a TickPeriod longer. It leaves keys that are due to
+// [Term.Expire], which may be waiting for their owners.
 func (t *Term) CheckpointClock() {
-	if first, _ := t.o.Machine.NextExpiry(); first == 0 {
+	if first, _ := t.o.Machine.NextExpiry(); first == 0 || first <= t.Time() {
 		return
 	}
 	if err := t.recordTime(); err != nil {

@@ -2,6 +2,7 @@ package reads
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -64,7 +65,9 @@ func (r *Reads) catchUpWithLeader() (err error) {
 	}
 	req.Header.Set(witnessHeader, r.o.Consensus.Witness().String())
 	resp, err := r.o.AskLeader(req)
-	if err != nil {
+	if errors.Is(err, errs.ErrNotLeader) { // it knows none, or that has just changed
+		return errs.ErrNoLeader
+	} else if err != nil {
 		return fmt.Errorf("%w: %w", errs.ErrNoLeader, err)
 	}
 	resp.Body.Close()

@@ -1,13 +1,10 @@
 package httpapi
 
 import (
-	"bufio"
 	"context"
-	"io"
 	"maps"
 	"net"
 	"net/http"
-	"net/http/httputil"
 	"sync"
 	"time"
 )
@@ -110,53 +107,3 @@ func (d *detachedResponses) shutdown(ctx context.Context) {
 	})()
 	d.running.Wait()
 }
-
-// chunkedBody is the body of a detached response. It holds a buffer only until the next flush. The
-// buffer is as small as that of net/http, so that stuck clients do not each hold a copy of a value.
-type chunkedBody struct {
-	conn   net.Conn
-	buffer *bufio.Writer // nil after a flush; after a failed one, it stays and repeats the error
-}
-
-var bodyBuffers = sync.Pool{New: func() any { return bufio.NewWriter(nil) }}
-
-// What [http.ResponseController] finds by type assertions.
-var _ interface {
-	FlushError() error
-	SetWriteDeadline(time.Time) error
-} = (*chunkedBody)(nil)
-
-func (b *chunkedBody) buffered() *bufio.Writer {
-	if b.buffer == nil {
-		b.buffer = bodyBuffers.Get().(*bufio.Writer)
-		b.buffer.Reset(b.conn)
-	}
-	return b.buffer
-}
-
-func (b *chunkedBody) Write(p []byte) (int, error) {
-	return httputil.NewChunkedWriter(b.buffered()).Write(p)
-}
-
-func (b *chunkedBody) FlushError() error {
-	if err := b.buffered().Flush(); err != nil {
-		return err
-	}
-	b.buffer.Reset(nil)
-	bodyBuffers.Put(b.buffer)
-	b.buffer = nil
-	return nil
-}
-
-// finish sends the last chunk. It fails if an earlier write has failed.
-func (b *chunkedBody) finish() error {
-	_ = b.SetWriteDeadline(time.Now().Add(socketStall)) // the flush reports any error
-	_, _ = io.WriteString(b.buffered(), "0\r\n\r\n")
-	return b.FlushError()
-}
-
-func (b *chunkedBody) SetWriteDeadline(t time.Time) error { return b.conn.SetWriteDeadline(t) }
-
-// The header has been sent.
-func (*chunkedBody) Header() http.Header { return http.Header{} }
-func (*chunkedBody) WriteHeader(int)     {}

@@ -74,6 +74,13 @@ func (c *limitedConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
+// writeAll writes several slices, with one system call if the socket has room for them.
+func (c *limitedConn) writeAll(parts *net.Buffers) (int64, error) {
+	n, err := parts.WriteTo(c.Conn)
+	c.sent.Add(n)
+	return n, err
+}
+
 func (c *limitedConn) Close() error {
 	c.once.Do(func() {
 		c.limit.meter.settle(c, c.sender.Load())

@@ -273,6 +273,8 @@ paths:
                   omitted: {type: integer, description: The number of further rows}
                   missing: {type: array, items: {type: object, properties: {node: {type: string}, reason: {type: string}}}}
                   undercounted: {type: array, items: {type: string}, description: Nodes at which the rates of short NATS connections are too low}
+                  loops: {type: array, items: {$ref: "#/components/schemas/Loop"}, description: "The follow loops of those clients, furthest behind first. With group, the first 20"}
+                  omitted_loops: {type: integer, description: The number of further loops}
         default: {$ref: "#/components/responses/error"}
   /v1/usage:
     get:
@@ -489,6 +491,21 @@ components:
         waiting_changes: {type: integer, description: The backlog of HTTP and in-process watchers}
         watches: {type: integer}
         patterns: {type: array, description: The four with the most watches, items: {type: object, properties: {match: {type: string}, watches: {type: integer}}}}
+    Loop:
+      type: object
+      description: A follow loop, or the loops on one connection that have the same subject and patterns
+      properties:
+        node: {type: string, description: The node that it is connected to}
+        via: {type: string, enum: [NATS]}
+        address: {type: string}
+        user: {type: string}
+        name: {type: string}
+        library: {type: string}
+        match: {type: string, description: "Its patterns that overlap the requested one, separated by spaces"}
+        loops: {type: integer, description: An estimate of the number of identical loops}
+        last_request_seconds: {type: number, description: The time since its last request}
+        state: {type: string, enum: [current, behind, listing, reset, unknown], description: "listing: it lacks some current values. reset: it must start over. unknown: the node could not read its changes in time"}
+        lag_seconds: {type: number, description: "The age of the oldest matching change after its position; 0 unless the state is behind or listing"}
     Usage:
       type: object
       properties:

@@ -74,7 +74,7 @@ func Admin(o Options, b Backend, add func(*http.ServeMux), compare http.HandlerF
 	add(mux)
 	mux.HandleFunc("GET /v1/compare", compare)
 	all := routes(mux, "Node.AdminHandler serves only /healthz, /readyz, /v1/status, /v1/members and /v1/compare")
-	authorized, err := s.requireAuth(all)
+	authorized, err := s.requireAuth(Recovering(all, o.Logger))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// The application's port may be public even if the node has no logins. A client cannot read
 		// keys here, but could confirm a guessed value with a hash.

@@ -153,7 +153,7 @@ func (s *Server) serverFor(handler http.Handler) *http.Server {
 		timeout = handshakeTime
 	}
 	return &http.Server{
-		Handler: s.countRequests(forEventSource(s.withCORS(s.limit.rejectLate(BodyInTime(handler))))),
+		Handler: s.countRequests(forEventSource(Recovering(s.withCORS(s.limit.rejectLate(BodyInTime(handler))), s.options.Logger))),
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
 			return context.WithValue(ctx, connKey{}, connOf(conn))
 		},

@@ -145,7 +145,7 @@ func New(node Node, pace *service.Pace, forward Forward, maxStreams int, closing
 		forward: forward,
 		closing: closing,
 		log:     log,
-		streams: streams{limit: int64(maxStreams), scans: scan.NewQueue(pace), senders: newSenders()},
+		streams: streams{limit: int64(maxStreams), scans: scan.NewQueue(pace), senders: newSenders(), feeds: feeds{least: minFeed, all: make(map[feedKey]*feed)}},
 
 		usageScans: make(chan struct{}, maxUsageScans),
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
+	"github.com/watchcast/watchcast/node/internal/access/rights"
 )
 
 // fake is a node and its store in one. Tests embed it, and override what they need.
@@ -46,6 +47,10 @@ type changes struct {
 	last     atomic.Pointer[fanout.Event] // set by put; the only entry in a snapshot
 	alone    atomic.Bool                  // there is no leader
 	pause    func(fanout.Filter) bool     // reports whether a snapshot pauses; may be nil
+	users    rights.Users
+	offers   atomic.Int64 // deliveries to watchers
+
+	stopDispatcher func()
 }
 
 func (c *changes) Watch(ctx context.Context, pattern string, o ...fanout.WatchOption) (*fanout.Watcher, error) {
@@ -91,24 +96,37 @@ func serve(t *testing.T, maxStreams int) (*changes, *Handler, *pipes) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dispatcher, err := fanout.NewDispatcher(ring, store.registry, fanout.DispatcherOptions{Spin: -1})
+	dispatcher, err := fanout.NewDispatcher(ring, store.registry, fanout.DispatcherOptions{
+		Spin:    -1,
+		Observe: func(d fanout.Delivery) { store.offers.Add(int64(d.Offers)) },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { dispatcher.Run(ctx) })
+	t.Cleanup(wg.Wait)
+	store.stopDispatcher = cancel
+	h, l := store.serve(t.Context(), t, maxStreams)
+	return store, h, l
+}
+
+// serve starts a further Handler. A request is from the user in its header User.
+func (c *changes) serve(closing context.Context, t *testing.T, maxStreams int) (*Handler, *pipes) {
 	forward := func(*http.Request) (*http.Response, error) { return nil, ErrElsewhere }
-	h := New(serving{store}, service.NewPace(), forward, maxStreams, ctx, slog.New(slog.DiscardHandler))
+	h := New(serving{c}, service.NewPace(), forward, maxStreams, closing, slog.New(slog.DiscardHandler))
 	l := &pipes{conns: make(chan net.Conn), closed: make(chan struct{})}
-	server := &http.Server{Handler: h}
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		h.ServeHTTP(w, r.WithContext(rights.With(r.Context(), c.users.Find(r.Header.Get("User")))))
+	})}
+	var wg sync.WaitGroup
 	wg.Go(func() { server.Serve(l) })
 	t.Cleanup(func() {
-		cancel()
 		server.Close()
 		wg.Wait()
 	})
-	return store, h, l
+	return h, l
 }
 
 // pipes is a listener for in-process connections. They have no buffers: a write blocks until the

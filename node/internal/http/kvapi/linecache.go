@@ -105,6 +105,11 @@ func (c *lineCache) borrow(e *fanout.Event, p pieces) *wholeLine {
 	if l == nil {
 		return nil
 	}
+	defer func() {
+		if l.text == nil { // also after a panic
+			l.release()
+		}
+	}()
 	l.once.Do(func() {
 		parts, size := [][]byte{[]byte("data: ")}, 0
 		for p.left() {
@@ -118,7 +123,6 @@ func (c *lineCache) borrow(e *fanout.Event, p pieces) *wholeLine {
 		l.text = slices.Concat(parts...)
 	})
 	if l.text == nil {
-		l.release()
 		return nil
 	}
 	return l

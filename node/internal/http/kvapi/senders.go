@@ -1,13 +1,12 @@
 package kvapi
 
 import (
-	"errors"
-	"fmt"
 	"runtime"
-	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/server/panics"
 )
 
 const (
@@ -45,6 +44,8 @@ type job struct {
 	failed  func(error)                      // called in a new goroutine, with the error of step
 	wakeups atomic.Int64                     // not 0 while the job is queued or running, or once it has failed
 	next    *job
+
+	goesFirst bool // it is queued ahead of the others
 }
 
 // wake ensures that step is called again. It does not block.
@@ -57,7 +58,7 @@ func (j *job) wake() {
 func (j *job) run() {
 	seen := j.wakeups.Load()
 	var drained bool
-	err := catchPanic(func() (err error) {
+	err := panics.Catch(func() (err error) { // net/http recovers only in handlers
 		drained, err = j.step()
 		return err
 	})
@@ -68,28 +69,17 @@ func (j *job) run() {
 	}
 }
 
-// errPanic marks the error of a stream that has panicked.
-var errPanic = errors.New("a stream panicked")
-
-// catchPanic returns a panic of f as an error, because net/http recovers only in handlers.
-func catchPanic(f func() error) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("%w: %v\n%s", errPanic, p, debug.Stack())
-		}
-	}()
-	return f()
-}
-
 func (s *senders) push(j *job) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.first == nil {
-		s.first = j
-	} else {
-		s.last.next = j
+	switch {
+	case s.first == nil:
+		s.first, s.last = j, j
+	case j.goesFirst:
+		s.first, j.next = j, s.first
+	default:
+		s.last.next, s.last = j, j
 	}
-	s.last = j
 	if s.running < s.limit {
 		s.running++
 		go s.send()

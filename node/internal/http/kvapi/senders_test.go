@@ -116,6 +116,15 @@ func TestManyStuckStreamsDelayOthersLittle(t *testing.T) {
 	})
 }
 
+// settledHeap returns the size of the heap once every stream has had its turn.
+func settledHeap() int64 {
+	time.Sleep(time.Second)
+	runtime.GC()
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int64(stats.HeapAlloc)
+}
+
 // TestStuckStreamsShareAValue: streams whose clients have stopped reading do not each hold a copy
 // of a large value.
 func TestStuckStreamsShareAValue(t *testing.T) {
@@ -125,16 +134,9 @@ func TestStuckStreamsShareAValue(t *testing.T) {
 		for range stuck {
 			l.watch(t, "match=a")
 		}
-		heap := func() int64 {
-			time.Sleep(time.Second) // until every stream has had its turn
-			runtime.GC()
-			var stats runtime.MemStats
-			runtime.ReadMemStats(&stats)
-			return int64(stats.HeapAlloc)
-		}
-		before := heap()
+		before := settledHeap()
 		store.put("a", strings.Repeat("x", size))
-		if each := (heap() - before) / stuck; each > size/4 {
+		if each := (settledHeap() - before) / stuck; each > size/4 {
 			t.Errorf("each stuck stream holds %d bytes for a value of %d; want them to share it", each, size)
 		}
 	})

@@ -9,6 +9,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/base/stall"
+	"github.com/watchcast/watchcast/internal/server/panics"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/access/rights"
 )
@@ -22,12 +23,14 @@ type session struct {
 	patterns []string
 	initial  bool   // the client has asked for the current values
 	address  string // of the client
+	user     *rights.User
 
-	ctx     context.Context
-	watcher *fanout.Watcher
-	track   func(*fanout.Watcher) (stopped func()) // may be nil
-	untrack func()                                 // may be nil
-	end     func(complete bool)                    // ends the response
+	ctx       context.Context
+	watcher   *fanout.Watcher
+	track     func(*fanout.Watcher) (stopped func()) // may be nil
+	untrack   func()                                 // may be nil
+	leaveFeed func()                                 // may be nil
+	end       func(complete bool)                    // ends the response
 }
 
 // errInterrupted is a 503, because an EventSource gives up permanently after any other error.
@@ -71,6 +74,11 @@ func (s *session) serve(w http.ResponseWriter, r *http.Request, after uint64, fo
 		h.reject(w, err)
 		return
 	}
+	// A detached response closes its connection, so no client may pool that. In HTTP/2, the header
+	// would shut down a connection that other requests share.
+	if h.Detach != nil && r.ProtoMajor == 1 && r.Method != http.MethodHead {
+		w.Header().Set("Connection", "close")
+	}
 	writeStreamHeader(w)
 	if r.Method == http.MethodHead {
 		s.watcher.Stop()
@@ -79,7 +87,7 @@ func (s *session) serve(w http.ResponseWriter, r *http.Request, after uint64, fo
 	if h.Watching != nil {
 		s.track = h.Watching(r)
 	}
-	err = catchPanic(func() error {
+	err = panics.Catch(func() error {
 		s.announceTimes()
 		if err := s.reportStaleness(0); err != nil {
 			return err
@@ -90,6 +98,7 @@ func (s *session) serve(w http.ResponseWriter, r *http.Request, after uint64, fo
 	if h.Detach != nil && err == nil {
 		if rest, end := h.Detach(w, r, cancel); rest != nil {
 			detached, s.out = true, stall.NewWriter(rest, stallTimeout)
+			s.detached = true
 			s.end = func(complete bool) {
 				release()
 				end(complete)
@@ -139,6 +148,9 @@ func (s *session) proceed(err error) {
 		s.stop(err)
 		return
 	}
+	if !s.wantsPrev {
+		s.leaveFeed = s.enterFeed()
+	}
 	s.sendLive(s.ctx, s.watcher, s.stop)
 }
 
@@ -147,6 +159,10 @@ func (s *session) proceed(err error) {
 func (s *session) stop(err error) {
 	h := s.handler
 	s.watcher.Stop()
+	if s.leaveFeed != nil {
+		s.leaveFeed()
+		s.leaveFeed = nil
+	}
 	if s.untrack != nil {
 		s.untrack()
 	}
@@ -155,11 +171,10 @@ func (s *session) stop(err error) {
 			"address", s.address, "match", strings.Join(s.patterns, " "), "after", stallTimeout)
 	}
 	switch {
-	case errors.Is(err, errPanic):
-		h.log.Error("interrupted an HTTP watch", "address", s.address, "error", err)
+	case panics.Log(h.log, err, "address", s.address):
 		s.end(false)
 	case errors.Is(err, errReset):
-		s.proceed(catchPanic(s.restart))
+		s.proceed(panics.Catch(s.restart))
 	default:
 		s.end(true)
 	}

@@ -34,7 +34,9 @@ const (
 // stream is one watch over HTTP, as server-sent events.
 type stream struct {
 	*streams
-	out        *stall.Writer
+	out        *stall.Writer // nil in the stream that encodes for a feed
+	feed       *feed         // of a live stream; may be nil
+	detached   bool          // out is the result of Handler.Detach
 	node       Node
 	began      time.Time         // of the request; see Node.Gone
 	cluster    string            // for event IDs
@@ -132,6 +134,10 @@ func (s *stream) sendChunk(ctx context.Context, w *fanout.Watcher) (drained bool
 			return false, err
 		}
 	}
+	relay := s.sharedRelay()
+	if relay != nil {
+		relay.Prepare(w)
+	}
 	before := s.writes
 	for range chunkEvents {
 		e, ok := w.TryNext()
@@ -145,6 +151,11 @@ func (s *stream) sendChunk(ctx context.Context, w *fanout.Watcher) (drained bool
 		}
 		if !ok {
 			closed := w.Err()
+			if relay != nil {
+				if more, err := s.addRelayed(ctx, relay, w); more || err != nil {
+					return false, cmp.Or(err, s.send())
+				}
+			}
 			if closed == nil { // a watcher that ends drops its buffer, perhaps with the rest of the batch
 				s.endBatch()
 				s.addTime()
@@ -153,7 +164,7 @@ func (s *stream) sendChunk(ctx context.Context, w *fanout.Watcher) (drained bool
 		}
 		if e.Op == fanout.Reset { // after a purge, it can replace the rest of a batch
 			s.batch = 0
-		} else if e.Revision != s.batch {
+		} else if e.Revision != s.batch || e.Op == fanout.Progress {
 			s.endBatch()
 		}
 		if err := s.take(ctx, e); err != nil || s.writes != before {
@@ -306,7 +317,7 @@ func (s *stream) endEvent(revision uint64) error {
 		s.addID(revision)
 	}
 	s.write("\n")
-	if len(*s.text) < sendBytes {
+	if len(*s.text) < sendBytes || s.out == nil {
 		return nil
 	}
 	return s.send()
@@ -353,9 +364,13 @@ func (s *stream) send() error {
 	if s.text == nil {
 		return nil
 	}
+	if cap(*s.text) > 2*sendBytes {
+		s.largeSends.Add(1)
+		defer s.largeSends.Add(-1)
+	}
 	_, err := s.out.Write(*s.text)
 	*s.text = (*s.text)[:0]
-	if cap(*s.text) <= 4*sendBytes { // otherwise it held a large value
+	if cap(*s.text) <= 2*largeSendBytes { // otherwise it held a large value
 		buffers.Put(s.text)
 	}
 	s.noteStall()
@@ -370,7 +385,7 @@ func (s *stream) send() error {
 // noteStall follows each write. The timeout of an HTTP/2 connection can start one keepalive before
 // this stream's write blocks.
 func (s *stream) noteStall() {
-	if time.Since(s.lastWrite) > stallTimeout-2*keepAlive {
+	if !s.detached && time.Since(s.lastWrite) > stallTimeout-2*keepAlive {
 		s.unblocked = time.Now()
 	}
 }
@@ -443,6 +458,9 @@ type streams struct {
 	open    atomic.Int64
 	senders senders     // for live events, which never queue behind bulk reads
 	scans   *scan.Queue // for lists, and for streams that are catching up
+
+	feeds      feeds
+	largeSends atomic.Int32 // in progress; see maxLargeSends
 
 	lines     lineCache
 	prevLines lineCache // with previous values; apart, so that the two kinds do not evict each other

@@ -22,11 +22,23 @@ func timeOf(t *testing.T, event string) time.Duration {
 	return time.Duration(seconds * float64(time.Second))
 }
 
+// aloneAndInFeed runs a test for a lone stream, and for one that joins a relay.
+func aloneAndInFeed(t *testing.T, test func(*testing.T, *changes, *pipes)) {
+	for name, least := range map[string]int{"alone": minFeed, "in a feed": 1} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				store, h, l := serve(t, 1)
+				h.streams.feeds.least = least
+				test(t, store, l)
+			})
+		})
+	}
+}
+
 // TestTimesCostNoEvent: the times of an idle stream are part of its keepalives, and a busy one has
 // at most one per second.
 func TestTimesCostNoEvent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		store, _, l := serve(t, 1)
+	aloneAndInFeed(t, func(t *testing.T, store *changes, l *pipes) {
 		began := time.Now()
 		conn, r := l.watch(t, "match=a", acceptTimes)
 		conn.SetReadDeadline(time.Now().Add(time.Hour))
@@ -62,9 +74,8 @@ func TestTimesCostNoEvent(t *testing.T) {
 // TestTimeFollowsTheBacklog: a stream has no time while changes are waiting in the node, and one as
 // soon as they are sent.
 func TestTimeFollowsTheBacklog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	aloneAndInFeed(t, func(t *testing.T, store *changes, l *pipes) {
 		const changes = 10
-		store, _, l := serve(t, 1)
 		began := time.Now()
 		conn, r := l.watch(t, "match=a", acceptTimes)
 		conn.SetReadDeadline(time.Now().Add(time.Hour))

@@ -100,7 +100,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	if initial {
 		s.afterReset = errReset
 	}
-	session := &session{stream: s, handler: h, patterns: patterns, initial: initial, address: r.RemoteAddr}
+	session := &session{stream: s, handler: h, patterns: patterns, initial: initial, user: user, address: r.RemoteAddr}
 	session.serve(w, r, after, foreign)
 }
 
@@ -182,6 +182,7 @@ func (h *Handler) follow(ctx context.Context, patterns []string, initial bool, a
 	}
 	if after != 0 {
 		turns := h.streams.scans.Turns() // a search for changes that the ring lacks is paced like a list
+		defer turns.End()                // after a panic
 		pace := fanout.Internal(private.Key{}).WithPace(func() error { return turns.Next(ctx) })
 		w, err = h.node.Watch(ctx, patterns[0], append(opts, pace, fanout.FromRevision(after+1))...)
 		turns.End()

@@ -95,7 +95,7 @@ func (b *Broker) SlowClients() uint64 {
 	if b.Server() == nil {
 		return 0
 	}
-	return b.disconnected.Load() + b.Server().NumSlowConsumersClients()
+	return b.disconnected.Load() + b.groups().SlowClients() + b.Server().NumSlowConsumersClients()
 }
 
 // slowBytes is the backlog above which [Broker.Waiting] lists a client. A healthy client has less.

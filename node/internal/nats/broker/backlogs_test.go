@@ -22,7 +22,7 @@ const large = 8 << 20
 
 // slowServer runs an embedded server without users, whose own limits for slow clients are more
 // lenient than the node's.
-func slowServer(t *testing.T) *Broker {
+func slowServer(t *testing.T, change ...func(*server.Options)) *Broker {
 	t.Helper()
 	o := Options{
 		ID:       "n1",
@@ -34,6 +34,9 @@ func slowServer(t *testing.T) *Broker {
 		t.Fatal(err)
 	}
 	settings.Nkeys, settings.NoAuthUser, settings.NoLog, settings.WriteDeadline = nil, "", true, wait.Timeout
+	for _, f := range change {
+		f(settings)
+	}
 	s, err := server.NewServer(settings)
 	if err != nil {
 		t.Fatal(err)

@@ -4,15 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
+	"github.com/watchcast/watchcast/nats"
 )
 
 // scriptedLeader receives the requests of a broker's clients, and reports the load that a test sets.
@@ -25,7 +29,11 @@ type scriptedLeader struct {
 }
 
 func startScriptedLeader(t *testing.T) *scriptedLeader {
-	l := &scriptedLeader{Broker: startWithRoutes(t, ""), t: t}
+	return scriptLeader(t, startWithRoutes(t, ""))
+}
+
+func scriptLeader(t *testing.T, b *Broker) *scriptedLeader {
+	l := &scriptedLeader{Broker: b, t: t}
 	l.load.Store(new(service.Load))
 	var err error
 	if l.requests, err = l.Service.SubscribeSync("kv.>"); err != nil {
@@ -63,14 +71,8 @@ func (l *scriptedLeader) awaitHeld(want int) (weight int64) {
 	wait.Eventually(l.t, fmt.Sprint(want, " publishers are held"), func() bool {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		held := 0
-		for _, f := range k.publishes.flows {
-			if f.waiting && !k.hasRoom(&k.publishes, f) {
-				held++
-			}
-		}
-		weight = k.publishes.weight
-		return held == want
+		weight = k.publishes.weight + k.publishes.free
+		return len(k.publishes.held) == want
 	})
 	return weight
 }
@@ -113,6 +115,115 @@ func TestBrakeHoldsPublishersWhileTheirLaneIsLong(t *testing.T) {
 	l.awaitArrived((publishers+2)*each + 1)
 }
 
+// publishFromEach connects clients that each publish some values, and does not wait for them.
+func (l *scriptedLeader) publishFromEach(clients, count, size int, subject string) {
+	value := make([]byte, size)
+	for range clients {
+		conn := natstest.Dial(l.t, l.URL())
+		go func() {
+			for range count {
+				conn.Publish(subject, value) // after an error, a write does not arrive
+			}
+		}()
+	}
+}
+
+// What each client may always send does not add up, whether that is one large write or a few small ones.
+func TestBrakeHoldsManyClients(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		subject              string
+		clients, count, size int
+		free                 int64
+	}{
+		{"kv.put.k", 20, 1, 1_000_000, 0},
+		{"kv.batch", 50, 2, 20_000, 0},
+		{"kv.put.k", 300, 3, 14_000, nodeFreeWeight + freeWeight},
+	} {
+		t.Run(fmt.Sprint(c.size, " bytes"), func(t *testing.T) {
+			b, err := Start(wait.Bounded(t), Options{
+				ID: "n1", Subjects: nats.Subjects{Watch: "watch", KV: "kv"}, Logger: slog.New(slog.DiscardHandler),
+				Embedded: Embedded{Listen: "127.0.0.1:0", MaxPayload: 1 << 20, MaxClients: 400},
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(b.Close)
+			l := scriptLeader(t, b)
+			l.load.Store(&service.Load{HoldPublishes: true, Slow: []string{service.Publishers}})
+			l.brake.confirm(service.Load{Slow: []string{aliasOf(service.Publishers)}}) // as after an earlier question
+			l.publishFromEach(1, 1, int(narrowWindow.node), "kv.put.k")
+			l.awaitArrived(1)
+			l.publishFromEach(c.clients, c.count, c.size, c.subject)
+			if passed := l.awaitHeld(c.clients) - narrowWindow.node - writeWeight; passed > c.free+int64(server.LEN_CR_LF) {
+				t.Errorf("writes with a weight of %d have passed a full window; want at most %d", passed, c.free)
+			}
+			l.load.Store(new(service.Load))
+			l.awaitArrived(1 + c.clients*c.count)
+		})
+	}
+}
+
+// The leader's lane has room for a window from every node, however many there are.
+func TestNodesShareTheWindowForPublishes(t *testing.T) {
+	t.Parallel()
+	const nodes, clients, size = 6, 3, 100_000
+	l := startScriptedLeader(t)
+	for i := 2; i <= nodes; i++ {
+		if err := startNamedWithRoutes(t, fmt.Sprint("n", i), "").dialRoutes([]string{l.RoutesAddr()}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	wait.Eventually(t, "the routes are up", func() bool { return len(l.Routes()) == nodes-1 })
+	l.load.Store(&service.Load{HoldPublishes: true})
+	l.publishFromEach(clients, 100, size, "kv.put.k")
+	if passed := l.awaitHeld(clients); passed > clusterPublishes/nodes+2*size {
+		t.Errorf("writes with a weight of %d have passed; the node's share is %d", passed, clusterPublishes/nodes)
+	}
+	l.load.Store(new(service.Load))
+	l.awaitArrived(clients * 100)
+}
+
+// A publish counts as dropped if no leader subscribes to it, or if the leader changes while it is held.
+func TestPublishesWithoutALeaderAreCounted(t *testing.T) {
+	t.Parallel()
+	l := startScriptedLeader(t) // its own subscription is as wide as a client's can be, and serves nothing
+	conn := natstest.Dial(t, l.URL())
+	want := func(when string, count int64) {
+		t.Helper()
+		natstest.Flush(t, wait.Bounded(t), conn)
+		if got := l.UnservedWrites(); got != count {
+			t.Fatalf("%s, %d writes count as dropped, want %d", when, got, count)
+		}
+	}
+	lead := func() *natsgo.Subscription {
+		sub, err := l.Service.SubscribeSync("kv.put.>")
+		if err != nil {
+			t.Fatal(err)
+		}
+		natstest.Flush(t, wait.Bounded(t), l.Service)
+		return sub
+	}
+	sendMany(t, conn, 3, "kv.put.k", "")
+	sendMany(t, conn, 1, "kv.put.k", "inbox.1") // its sender is notified
+	sendMany(t, conn, 1, "kv.get.k", "")
+	want("without a leader", 3)
+
+	first := lead()
+	sendMany(t, conn, 3, "kv.put.k", "")
+	want("with a leader", 3)
+
+	l.load.Store(&service.Load{HoldPublishes: true})
+	sendMany(t, conn, 5000, "kv.put.k", "")
+	l.awaitHeld(1)
+	if err := first.Unsubscribe(); err != nil {
+		t.Fatal(err)
+	}
+	lead()
+	l.load.Store(new(service.Load))
+	want("after a leader change", 4)
+}
+
 // Everybody's requests wait behind those that the leader has yet to sort.
 func TestBrakeLimitsTheUnsortedRequests(t *testing.T) {
 	t.Parallel()
@@ -123,7 +234,7 @@ func TestBrakeLimitsTheUnsortedRequests(t *testing.T) {
 		l.brake.confirm(service.Load{Slow: []string{aliasOf("flood.")}}) // as after an earlier question
 		sendMany(t, natstest.Dial(t, l.URL()), count, "kv.put.k", reply)
 		l.awaitArrived(count)
-		if got, limit := l.largest.Load(), window.client/writeWeight+1; got == 0 || got > limit {
+		if got, limit := l.largest.Load(), (window.client+2*freeWeight)/writeWeight+1; got == 0 || got > limit {
 			t.Errorf("%d requests with the reply subject %s arrived between two questions; want 1 to %d", got, reply, limit)
 		}
 	}
@@ -146,12 +257,27 @@ func TestBrakeIgnoresReads(t *testing.T) {
 	}
 }
 
-func TestBrakeHoldsNobodyWithoutALeader(t *testing.T) {
+func TestBrakeReleasesClientsWithoutALeader(t *testing.T) {
 	t.Parallel()
 	conn := natstest.Dial(t, startWithRoutes(t, "").URL())
 	sendMany(t, conn, 20_000, "kv.put.k", "")
 	if _, err := conn.Request("kv.put.k", nil, wait.Timeout); !errors.Is(err, natsgo.ErrNoResponders) {
 		t.Errorf("a put after a flood returned %v, want %v", err, natsgo.ErrNoResponders)
+	}
+}
+
+// TestBrakeHoldsPublishesInAShortOutage: released while the route to the leader is closed, all of them
+// would be lost.
+func TestBrakeHoldsPublishesInAShortOutage(t *testing.T) {
+	t.Parallel()
+	k, start := new(brake), time.Now()
+	for _, c := range []struct {
+		at   time.Duration
+		held bool
+	}{{0, true}, {4 * time.Second, true}, {6 * time.Second, false}, {10 * time.Second, false}, {time.Hour, true}} {
+		if got := k.outage(start.Add(c.at)).HoldPublishes; got != c.held {
+			t.Errorf("%v after the first unanswered question, publishes are held: %v", c.at, got)
+		}
 	}
 }
 

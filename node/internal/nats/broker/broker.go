@@ -26,6 +26,7 @@ import (
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/nats/loops"
 )
 
 // The embedded server's built-in users. The keys of publisherUser and serviceUser are generated at
@@ -50,6 +51,7 @@ type Options struct {
 	Embedded Embedded
 	External External // replaces Embedded if it has a URL
 	Logger   *slog.Logger
+	Loops    *loops.Table // sees the follow requests of the embedded server's clients; may be nil
 
 	// Silence is how long an external server may be silent before the node tries another one, if
 	// that is longer than [natslink.DefaultLimit].
@@ -88,6 +90,7 @@ type Broker struct {
 	publisherState, serviceState connState
 
 	brake *brake
+	gate  atomic.Pointer[routeGate] // nil without routes
 
 	externalTLS *reload.Value[externalTLS] // nil without [External.TLS]
 
@@ -322,7 +325,9 @@ func (b *Broker) Routes() map[string]uint64 {
 		return routes
 	}
 	for _, r := range z.Routes {
-		routes[r.RemoteName] = current.routeBase + r.Rid
+		if isAdmitted(r) {
+			routes[r.RemoteName] = current.routeBase + r.Rid
+		}
 	}
 	return routes
 }
@@ -334,7 +339,7 @@ func (b *Broker) NewestRoute() (newest time.Time) {
 	}
 	if z, err := b.Server().Routez(nil); err == nil {
 		for _, r := range z.Routes {
-			if r.Start.After(newest) {
+			if isAdmitted(r) && r.Start.After(newest) {
 				newest = r.Start
 			}
 		}

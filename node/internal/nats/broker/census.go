@@ -9,17 +9,23 @@ import (
 	"github.com/watchcast/watchcast/internal/admin/census"
 )
 
+// Sampled is a connection that was open during a sample.
+type Sampled struct {
+	census.Identity
+	Open bool // also at its end
+}
+
 // Sample starts to measure the embedded server's clients. finish adds them to a tally, with their
-// watches that overlap match. It reports whether so many connections have closed in the meantime
-// that the server has forgotten some.
-func (b *Broker) Sample(match string) (finish func(census.Tally) (undercounted bool)) {
+// watches that overlap match. It returns their connections by ID, and whether so many have closed in
+// the meantime that the server has forgotten some.
+func (b *Broker) Sample(match string) (finish func(census.Tally) (conns map[uint64]Sampled, undercounted bool)) {
 	type traffic struct{ messages, in, out int64 }
 	began, before := time.Now(), make(map[uint64]traffic)
 	for _, c := range listConnections(b, server.ConnzOptions{}) {
 		before[c.Cid] = traffic{c.InMsgs, c.InBytes, c.OutBytes}
 	}
-	return func(t census.Tally) bool {
-		closed := 0
+	return func(t census.Tally) (map[uint64]Sampled, bool) {
+		conns, closed := make(map[uint64]Sampled), 0
 		var previous uint64
 		// Closed connections reveal a script that connects for each request.
 		for _, c := range listConnections(b, server.ConnzOptions{State: server.ConnAll, Subscriptions: true, Username: true}) {
@@ -35,6 +41,7 @@ func (b *Broker) Sample(match string) (finish func(census.Tally) (undercounted b
 			previous = c.Cid
 			library := strings.TrimSpace(c.Lang + " " + c.Version)
 			client := t.Of(census.Identity{Via: "NATS", Address: c.IP, User: b.configuredUser(c.AuthorizedUser), Name: c.Name, Library: library})
+			conns[c.Cid] = Sampled{client.Identity, c.Stop == nil}
 			if old, seen := before[c.Cid]; seen || !c.Start.Before(began) {
 				client.Requests += float64(c.InMsgs - old.messages)
 				client.BytesIn += float64(c.InBytes - old.in)
@@ -49,7 +56,7 @@ func (b *Broker) Sample(match string) (finish func(census.Tally) (undercounted b
 				b.countWatches(client, c.Subs, match)
 			}
 		}
-		return closed >= maxClosedClients
+		return conns, closed >= maxClosedClients
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/rand"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -45,6 +46,8 @@ type Config struct {
 	lockedOut map[string]bool             // the users in flaws
 	stated    map[string]string           // see statedRights
 	gate      rights.Gate                 // see SetGate; nil in the versions that a reload reads
+	exposed   clientPorts                 // see ProtectPasswords; zero in the versions that a reload reads
+	clearText clientPorts                 // those for which the file allows it
 
 	blocks   map[string]*tlsBlock
 	reloaded map[string]*reload.Value[*tlsBlock] // the blocks that the running server reloads
@@ -93,7 +96,7 @@ func parseHTTPUsers(file string, s nats.Subjects) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range []string{"tls", "websocket", "cluster"} {
+	for _, name := range []string{"tls", allowNonTLS, "websocket", "cluster"} {
 		if len(lookup(c.settings, name)) > 0 {
 			return nil, fmt.Errorf("it sets %q, which does not apply to HTTP; keep only authorization", name)
 		}
@@ -158,6 +161,7 @@ func parseConfig(file string, s nats.Subjects) (*Config, error) {
 	if err := tighten(o, settings["authorization"], s); err != nil {
 		return nil, err
 	}
+	clearText := clientPorts{nats: o.AllowNonTLS, websocket: o.Websocket.NoTLS} // checkWebsocket overwrites NoTLS
 	if settings["websocket"] != nil {
 		if err := checkWebsocket(o); err != nil {
 			return nil, err
@@ -168,7 +172,7 @@ func parseConfig(file string, s nats.Subjects) (*Config, error) {
 		passwords[u.Username] = rights.NewPassword(u.Password)
 	}
 	c := &Config{
-		file: file, subjects: s, text: data, options: o, settings: settings, passwords: passwords, stated: stated,
+		file: file, subjects: s, text: data, options: o, settings: settings, passwords: passwords, stated: stated, clearText: clearText,
 		blocks: readTLSBlocks(o, settings), reloaded: make(map[string]*reload.Value[*tlsBlock]),
 	}
 	c.audit(written)
@@ -209,7 +213,7 @@ func rejectOtherSettings(tree map[string]any) error {
 	for _, key := range slices.Sorted(maps.Keys(tree)) {
 		value, variable := unwrap(tree[key])
 		switch name := strings.ToLower(key); {
-		case name == "authorization" || name == "tls" || name == "websocket":
+		case name == "authorization" || name == "tls" || name == allowNonTLS || name == "websocket":
 			if key != name {
 				return fmt.Errorf("it sets %q; write %s", key, name)
 			}
@@ -219,7 +223,7 @@ func rejectOtherSettings(tree map[string]any) error {
 		case replacedBy[name] != "":
 			return fmt.Errorf("it sets %q; remove it and use %s", key, replacedBy[name])
 		case !variable:
-			return fmt.Errorf("it sets %q; remove it: the embedded NATS server accepts only authorization, tls, websocket and cluster.tls. For other options, run an external NATS server and pass its URL as --nats-url", key)
+			return fmt.Errorf("it sets %q; remove it: the embedded NATS server accepts only authorization, tls, allow_non_tls, websocket and cluster.tls. For other options, run an external NATS server and pass its URL as --nats-url", key)
 		}
 	}
 	return nil
@@ -281,6 +285,8 @@ func checkSettings(o *server.Options, authorization bool) error {
 		return errors.New("authorization has no users; list them, or remove it to allow clients without credentials")
 	case o.TLSHandshakeFirst:
 		return errors.New("tls sets handshake_first, which the node's own connections do not support; remove it")
+	case o.AllowNonTLS && o.TLSConfig != nil && (o.TLSConfig.ClientAuth != tls.NoClientCert || len(o.TLSPinnedCerts) > 0):
+		return errors.New("tls requires client certificates, but allow_non_tls would admit clients without one; remove either")
 	}
 	for _, u := range o.Users {
 		// With verify_and_map the certificate is the credential.

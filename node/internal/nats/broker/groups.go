@@ -5,8 +5,11 @@ import (
 	"context"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
+
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/nats/delivery"
+	"github.com/watchcast/watchcast/node/internal/nats/private"
 )
 
 const (
@@ -20,11 +23,17 @@ const (
 // groups returns those of the embedded server. It is nil with another version of nats-server.
 func (b *Broker) groups() *delivery.Groups { return b.auth().groups }
 
-// regroup keeps the groups current until ctx is done.
+const groupsOffMessage = "groups of subscribers are off with this version of nats-server, so the fan-out is slower and clients take more memory; build with the supported version"
+
+// regroup keeps the groups current until ctx is done, or logs why there are none.
 func (b *Broker) regroup(ctx context.Context) {
+	if b.groups() == nil {
+		b.log.Warn(groupsOffMessage, "version", server.VERSION, "supported", private.Version)
+		return
+	}
 	e := &b.options.Embedded
 	least, period := cmp.Or(e.MinGroup, minGroup), cmp.Or(e.GroupPeriod, groupPeriod)
-	for examined := 0; b.groups() != nil && lifecycle.Tick(ctx, period+(time.Duration(examined)*perExamined).Truncate(period)); {
+	for examined := 0; lifecycle.Tick(ctx, period+(time.Duration(examined)*perExamined).Truncate(period)); {
 		b.groups().Share(b.backlogBudget.Load(), b.Server().NumClients())
 		examined = b.groups().Regroup(least)
 	}

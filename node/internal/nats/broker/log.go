@@ -75,9 +75,13 @@ func (l logger) isGuardRead(text string) bool {
 // which is still logged.
 var healthCheck = regexp.MustCompile(`TLS (route )?handshake error( from \S+)?: (EOF|(read|write) tcp \S+ ((read|write): (connection reset by peer|broken pipe)|wsa(recv|send): .+))\s*$`)
 
-// slowClient matches the format of the notice for a client that nats-server itself disconnects,
-// because it has stopped reading. The groups are its address, its name and the format of the
-// reason. TestStalledClientIsLogged pins it.
+// refusedRoute matches what either server logs when [routeGate] refuses a route, as it does in any
+// first start. The gate logs it if that persists.
+var refusedRoute = regexp.MustCompile(`^\S+ - rid:\d+ - .*` + notMember)
+
+// slowClient matches the format of the notice for a client that nats-server or a group
+// disconnects, because it has stopped reading. It captures its address, its name and the format of
+// the reason. TestStalledClientIsLogged pins it.
 var slowClient = regexp.MustCompile(`^(\S+) - [cwm]id\w*:\d+(?: - "(.*?)")?(?: - ".*")? - (Slow Consumer (?:%s|Detected): [^"]+)$`)
 
 func (l logger) write(level slog.Level, format string, v []any) {
@@ -88,7 +92,7 @@ func (l logger) write(level slog.Level, format string, v []any) {
 		level = slog.LevelWarn
 	}
 	text := fmt.Sprintf(format, v...)
-	if expectedRejection.MatchString(text) || l.isGuardRead(text) || healthCheck.MatchString(text) {
+	if expectedRejection.MatchString(text) || l.isGuardRead(text) || healthCheck.MatchString(text) || refusedRoute.MatchString(text) {
 		level = slog.LevelDebug
 	}
 	l.log.Log(logging.Kind(context.Background(), kind), level, text)

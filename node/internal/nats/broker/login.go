@@ -182,6 +182,9 @@ func (a *clientAuth) Check(c server.ClientAuthentication) bool {
 		users := a.users
 		a.mu.RUnlock()
 		user, err := a.identify(c, users)
+		if err == nil && !isOwnConnection(c) {
+			err = a.awaitOpened()
+		}
 		switch {
 		case errors.Is(err, errTooEarly) && a.awaitLogin(c): // check it again
 		case errors.Is(err, rights.ErrHeldBack):
@@ -271,7 +274,7 @@ func (a *clientAuth) register(c server.ClientAuthentication, user *server.User, 
 
 var (
 	errNoUser    = errors.New("the credentials match no user")
-	errNotOpened = errors.New("the node does not know yet whether its cluster has users")
+	errNotOpened = errors.New("the node is not a member yet")
 	errTooEarly  = errors.New("a reload has reached a client that is still connecting")
 )
 
@@ -315,7 +318,7 @@ func (a *clientAuth) identify(c server.ClientAuthentication, users *userTable) (
 		return &server.User{Permissions: u.Permissions}, a.review(nkey, "", nil)
 	}
 	if users.anonymous != nil && name == "" && password == "" && shown.Token == "" {
-		return &server.User{Permissions: users.anonymous.Permissions}, a.awaitOpened()
+		return &server.User{Permissions: users.anonymous.Permissions}, nil
 	}
 
 	var u *server.User
@@ -339,6 +342,12 @@ func (a *clientAuth) review(name, password string, own error) error {
 		return own
 	}
 	return a.gate.Review(a.alive, name, password, own)
+}
+
+// isOwnConnection reports whether a client has logged in as the node's own connections do.
+func isOwnConnection(c server.ClientAuthentication) bool {
+	address := c.RemoteAddress()
+	return address != nil && address.Network() == "pipe" && c.GetOpts().Nkey != ""
 }
 
 // openingTime is how long a login waits for [Embedded.Opened]. nats.go allows it 2 s.

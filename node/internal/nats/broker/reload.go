@@ -134,6 +134,9 @@ func (f *reloader) use(next *Config) error {
 	if natsOptions(next).TLSMap != natsOptions(f.started).TLSMap {
 		return errOtherMapping
 	}
+	if err := f.checkClearText(next); err != nil {
+		return err
+	}
 	sameUsers := reflect.DeepEqual(next.settings["authorization"], f.seen.settings["authorization"])
 	if !sameUsers && next.flaws != nil { // unchanged users stay locked out, as at startup
 		return errors.New(strings.Join(next.flaws, "\n"))
@@ -190,6 +193,9 @@ func (c *Config) needRestart(started *Config) (names []string) {
 	} else if !reflect.DeepEqual(lookup(c.settings["tls"], "ocsp_peer"), lookup(started.settings["tls"], "ocsp_peer")) {
 		names = append(names, "tls.ocsp_peer")
 	}
+	if started.SecuresClients() && c.clearText.nats != started.clearText.nats {
+		names = append(names, allowNonTLS)
+	}
 	return names
 }
 
@@ -220,12 +226,17 @@ const handshakeGrace = time.Second
 
 // cutHandshakes disconnects clients that are slow to finish their TLS handshake, until stop is
 // called. A reload waits for all handshakes and blocks new ones, so one silent connection would
-// delay every login by handshakeTimeout.
+// delay every login by handshakeTimeout. If TLS is optional, only a client that has done nothing yet
+// can be in its handshake.
 func (b *Broker) cutHandshakes() (stop func()) {
+	optional := b.options.Embedded.File != nil && b.options.Embedded.File.clearText.nats
 	ctx, stop := context.WithCancel(context.Background()) // Close also waits for the reload
 	b.tasks.Go(func() {
 		for lifecycle.Tick(ctx, handshakeGrace) {
-			disconnect(b, func(c *server.ConnInfo) bool { return c.Type == "nats" && c.Port != 0 && c.TLSVersion == "" })
+			disconnect(b, func(c *server.ConnInfo) bool {
+				isActive := c.Lang != "" || c.NumSubs > 0 || c.InMsgs > 0
+				return c.Type == "nats" && c.Port != 0 && c.TLSVersion == "" && !(optional && isActive)
+			})
 		}
 	})
 	return stop

@@ -2,12 +2,15 @@ package broker
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,6 +20,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/node/internal/nats/private"
 )
 
 // TestAddingARouteLeavesClientsAlone: with and without a config file, the reload disconnects no
@@ -128,6 +132,61 @@ func TestAddingARouteAdmitsNoSilentClient(t *testing.T) {
 	}
 	if got, err := lines.ReadString('\n'); err != io.EOF {
 		t.Errorf("the silent client read %q, %v; want it disconnected", got, err)
+	}
+}
+
+// TestRouteSendsNothingAfterHalfAMessage: a route is closed while its peer has stalled in the middle
+// of a message, and then the write times out. The peer would take any further bytes for the rest of
+// that message, and might store or deliver it.
+func TestRouteSendsNothingAfterHalfAMessage(t *testing.T) {
+	t.Parallel()
+	const size = 4 << 20 // more than the sockets hold
+	o := embeddedOptions(t, Embedded{
+		Listen: "127.0.0.1:0", Routes: "127.0.0.1:0", MaxPayload: size, MaxClients: 1, RoutePing: time.Hour,
+		Secrets: func() ([]string, error) { return nil, nil },
+	})
+	o.Cluster.WriteDeadline = time.Hour // the test lets it expire
+	s, err := server.NewServer(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Start()
+	defer s.Shutdown()
+	wait.Eventually(t, "the server accepts routes", func() bool { return s.ClusterAddr() != nil })
+	check := func(errs ...error) {
+		t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	peer, err := net.DialTCP("tcp", nil, s.ClusterAddr())
+	check(err)
+	defer peer.Close()
+	_, err = fmt.Fprintf(peer, `CONNECT {"user":%q,"name":"n2","cluster":%q}`+"\r\n"+`INFO {"server_id":"n2"}`+"\r\nRS+ $G k\r\n", routeUser, o.Cluster.Name)
+	check(err, peer.SetDeadline(time.Now().Add(wait.Timeout)))
+	wait.Eventually(t, "the peer has subscribed", func() bool { return s.GlobalAccount().SubscriptionInterest("k") })
+	socket := private.Routes(s)[0].Conn().(*net.TCPConn)
+	check(socket.SetWriteBuffer(64<<10), peer.SetReadBuffer(64<<10))
+
+	client, err := natsgo.Connect("", natsgo.InProcessServer(s), natsgo.Timeout(wait.Timeout))
+	check(err)
+	defer client.Close()
+	check(client.Publish("k", bytes.Repeat([]byte("a"), size)))
+	received := bufio.NewReader(peer)
+	for line := ""; !strings.HasPrefix(line, "RMSG $G k "); {
+		line, err = received.ReadString('\n')
+		check(err)
+	}
+	check(client.Publish("k", []byte("next")), client.FlushTimeout(wait.Timeout))
+
+	_, err = io.WriteString(peer, "-ERR 'Stale Connection'\r\n") // closes the route as unanswered pings do
+	check(err)
+	wait.Eventually(t, "the route is closed", func() bool { return s.NumRoutes() == 0 })
+	check(socket.SetWriteDeadline(time.Now()))
+	rest, err := io.ReadAll(received)
+	check(err)
+	if after := bytes.TrimLeft(rest, "a"); len(after) > 0 {
+		t.Errorf("the route sent %q after %d of a message's %d bytes", after, len(rest)-len(after), size)
 	}
 }
 

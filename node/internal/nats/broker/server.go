@@ -27,6 +27,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs"
 	"github.com/watchcast/watchcast/node/internal/listen"
 	"github.com/watchcast/watchcast/node/internal/nats/delivery"
+	"github.com/watchcast/watchcast/node/internal/nats/loops"
 	"github.com/watchcast/watchcast/node/internal/nats/private"
 )
 
@@ -40,11 +41,12 @@ type Embedded struct {
 	// Secrets returns the route passwords that this server accepts. It sends the first one itself.
 	Secrets     func() ([]string, error)
 	RoutesTLS   *tls.Config // for both ends of a route; if nil, File's TLS applies
+	Members     Members     // if nil, a secret or certificate suffices for a route
 	MaxPayload  int         // largest message, in bytes
 	MaxClients  int
 	NoAdvertise bool    // do not tell clients the addresses of the servers
 	File        *Config // users and certificates; may be nil
-	// Opened, if not nil, keeps out clients without credentials until it is closed. It needs Routes.
+	// Opened, if not nil, keeps out clients until it is closed. It needs Routes.
 	Opened      <-chan struct{}
 	RoutePing   time.Duration // ping interval on routes; 0 means routePing
 	ClientWrite time.Duration // write deadline for clients; 0 means clientWrite
@@ -173,9 +175,9 @@ func (b *Broker) tryServer() error {
 		return err
 	}
 	// A route that breaks during a DNS outage is then reestablished. A late answer applies only to the
-	// next dial. Only the secret or the certificate keeps a route from joining another cluster at a
-	// remembered address, as with the addresses that servers gossip.
+	// next dial. If another cluster has taken over a remembered address, its gate refuses the route.
 	private.SetRouteResolver(o, b.names)
+	b.installRouteGate(o)
 	auth, err := installClientAuth(b.alive, o, cmp.Or(e.File, &Config{options: new(server.Options)}))
 	if err != nil {
 		return err
@@ -201,8 +203,12 @@ func (b *Broker) runServer(o *server.Options, auth *clientAuth, created func()) 
 		return fmt.Errorf("node: set up the NATS server: %w", err)
 	}
 	auth.server, auth.groups = s, delivery.New(s, b.options.Subjects.PublishedByNodes())
+	offerServerID(o, s.ID())
 	created()
 	b.brake.attach(s)
+	if b.options.Loops != nil {
+		loops.Attach(b.options.Loops, s)
+	}
 	fatal := make(chan string, 1)
 	var skippedListener atomic.Bool
 	s.SetLoggerV2(logger{
@@ -281,6 +287,10 @@ func ServerOptions(s *Options, public map[string]string) (*server.Options, error
 	// [brake] has left in its socket.
 	o.DisableShortFirstPing = true
 	o.WriteDeadline, o.Cluster.WriteDeadline = cmp.Or(e.ClientWrite, clientWrite), routeWrite
+	// WORKAROUND(nats-io/nats-server): keep this while TestRouteSendsNothingAfterHalfAMessage fails
+	// without it. By default, if a write times out on a route that is already closing, the server drops
+	// the rest of that write, but still sends later messages, which the peer takes for that rest.
+	o.Cluster.WriteTimeout = server.WriteTimeoutPolicyClose
 	setUsers(o, e.File, users(s.Subjects, public), public[anonymousUser], s.Subjects)
 	var err error
 	if o.Host, o.Port, err = address(cmp.Or(e.Listen, noListener)); err != nil || e.Routes == "" {
@@ -370,8 +380,8 @@ func checkFree(field errs.Field, addr string) error {
 
 // routeAuth authenticates incoming routes. It implements [server.Authentication].
 //
-// With [Embedded.RoutesTLS], the certificate has already proved that the other server belongs to
-// this cluster, so its password is ignored.
+// With [Embedded.RoutesTLS], the certificate has already authenticated the other server, so its
+// password is ignored.
 type routeAuth struct {
 	first  []string // the secrets at startup; nats-server sends the first one for as long as it runs
 	now    *reload.Value[[]string]

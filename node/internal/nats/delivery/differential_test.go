@@ -56,6 +56,7 @@ var (
 
 func runScript(r *rig, seed uint64) *script {
 	s := &script{rig: r, random: rand.New(rand.NewPCG(seed, 0)), ids: make(map[*client]*[4]int), totals: make(map[*client]string)}
+	s.denySome(0)
 	for range 500 {
 		for len(s.open) < 5 {
 			c := r.connect(login{s.random.IntN(users), s.random.IntN(2) == 0, s.random.IntN(4) == 0})
@@ -98,7 +99,7 @@ func (s *script) step(c *client) {
 	case n < 70: // gets a reply from the server if it has headers
 		c.send("PUB nobody inbox 0\r\n")
 	case n < 72:
-		s.deny(s.random.IntN(users), s.pick(keys[:3]), s.pick([]string{"other", "watch.a.>", "watch.a.y queue"}))
+		s.denySome(s.random.IntN(users))
 	case n < 73:
 		s.deny(s.random.IntN(users), "other")
 	case n < 75:
@@ -114,6 +115,13 @@ func (s *script) step(c *client) {
 	default:
 		s.regroup()
 	}
+}
+
+// denySome gives a user deny rules, of which one is for queue groups, and may match a subject before
+// the others do.
+func (s *script) denySome(user int) {
+	forQueues := s.pick([]string{">", "watch.>", "watch.*.*", "*.a.>", "watch.a.y"}) + " " + s.pick([]string{"queue", "*.prod", "q0"})
+	s.deny(user, s.pick(keys[:3]), s.pick([]string{"other", "watch.a.>", "watch.*.y"}), forQueues)
 }
 
 // publish sends messages of up to a size in one go. Some are no events, like the replies that share a

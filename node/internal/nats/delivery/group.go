@@ -86,8 +86,8 @@ func (g *group) survey() (size int, ended bool) {
 // Those that no writer holds any longer are garbage.
 //
 // Adding a message to a backlog takes the client's lock, and several cache misses. So a writer that
-// holds the last message follows the stream: it also holds all later ones, and learns how many when
-// it stops following. That is exact, because before each message the stream ends the following of
+// holds the last message tails the stream: it also holds all later ones, and learns how many when
+// it stops. That is exact, because before each message the stream ends the tailing of
 // every client that has been disturbed, for example by a reply or by unsubscribing.
 type stream struct {
 	owner *Groups
@@ -103,10 +103,10 @@ type seat struct {
 	client private.Client // the writer's; it is copied here to save a cache miss
 	sub    private.Subscription
 
-	following atomic.Bool // changes under the client's lock, like has
-	has       int64       // the stream's count of messages when the following last ended
+	tailing atomic.Bool // changes under the client's lock, like has
+	has     int64       // the stream's count of messages when the client last stopped tailing
 
-	// Only the stream uses these, while the client follows.
+	// Only the stream uses these, while the client is tailing.
 	pending int64 // the client's backlog when it started to
 	fullAt  int64 // the stream's count of bytes at which the client holds a full write
 }
@@ -115,16 +115,16 @@ func (s *stream) deliver(published private.Message) {
 	m := s.end.Load()
 	for i := range s.seats {
 		seat := &s.seats[i]
-		if seat.following.Load() && (m.before.bytes >= seat.fullAt || !seat.sub.Undisturbed(seat.client, seat.pending)) {
+		if seat.tailing.Load() && (m.before.bytes >= seat.fullAt || !seat.sub.Undisturbed(seat.client, seat.pending)) {
 			seat.interrupt()
 		}
 	}
 	m.fill(published, s.form)
-	// A writer clears following before it loads the end. So if it still follows here, it gets m.
+	// A writer clears tailing before it loads the end. So if that is still set here, it gets m.
 	s.end.Store(m.next)
 	var receivers int64
 	for i := range s.seats {
-		if seat := &s.seats[i]; seat.following.Load() || seat.add(m, published.Subject) {
+		if seat := &s.seats[i]; seat.tailing.Load() || seat.add(m, published.Subject) {
 			receivers++
 		}
 	}
@@ -143,13 +143,13 @@ func (s *seat) add(m *message, subject string) (added bool) {
 	if s.has > m.before.messages {
 		return true
 	}
-	w.unfollow() // another stream
+	w.stopTailing() // another stream
 	full := owner.full.Load()
 	if w.heldBytes >= full {
 		s.client.Unlock()
 		w.queue.wait()
 		s.client.Lock()
-		w.unfollow()
+		w.stopTailing()
 	}
 	if !s.sub.Admits(subject) {
 		return false
@@ -157,22 +157,22 @@ func (s *seat) add(m *message, subject string) (added bool) {
 	s.count(span{m, m.next})
 	// A reload removes a deny filter for a moment, which only the lock hides.
 	if w.add(m) && s.sub.Undisturbed(s.client, *s.client.Pending()) {
-		w.following, s.pending, s.fullAt = s, *s.client.Pending(), m.next.before.bytes+full-w.heldBytes
-		s.following.Store(true)
+		w.tailing, s.pending, s.fullAt = s, *s.client.Pending(), m.next.before.bytes+full-w.heldBytes
+		s.tailing.Store(true)
 	}
 	return true
 }
 
-// interrupt ends the client's following of any stream.
+// interrupt stops the client from tailing any stream.
 func (s *seat) interrupt() {
 	s.client.Lock()
 	defer s.client.Unlock()
-	s.writer.unfollow()
+	s.writer.stopTailing()
 }
 
-// unfollow returns the messages from first on. The caller holds the client's lock.
-func (s *seat) unfollow(first *message) span {
-	s.following.Store(false)
+// stopTailing returns the messages from first on. The caller holds the client's lock.
+func (s *seat) stopTailing(first *message) span {
+	s.tailing.Store(false)
 	gained := span{first, s.stream.end.Load()}
 	s.has = gained.end.before.messages
 	s.count(gained)

@@ -19,11 +19,12 @@ const fullWrite = 64 << 10
 
 // Groups delivers for one server. A nil *Groups leaves everything to nats-server.
 type Groups struct {
-	index  private.Index
-	roots  [][]byte // of the subjects that form groups
-	queues []*queue
-	full   atomic.Int64 // fullWrite, or less under a memory limit
-	sent   atomic.Int64
+	index   private.Index
+	roots   [][]byte // of the subjects that form groups
+	queues  []*queue
+	full    atomic.Int64 // fullWrite, or less under a memory limit
+	sent    atomic.Int64
+	dropped atomic.Uint64
 
 	mu         sync.Mutex
 	bySubject  map[string]*group
@@ -52,7 +53,7 @@ func New(s *server.Server, patterns []string) *Groups {
 // in-process clients, which include the node's own.
 func (g *Groups) Adopt(c private.Client) {
 	if g != nil && c != (private.Client{}) {
-		adopt(c, g.queues[c.ID()%uint64(len(g.queues))])
+		adopt(g, c, g.queues[c.ID()%uint64(len(g.queues))])
 	}
 }
 
@@ -63,6 +64,15 @@ func (g *Groups) Sent() int64 {
 		return 0
 	}
 	return g.sent.Load()
+}
+
+// SlowClients returns how many clients the groups have disconnected at the server's limit on a
+// backlog, which its own statistics omit.
+func (g *Groups) SlowClients() uint64 {
+	if g == nil {
+		return 0
+	}
+	return g.dropped.Load()
 }
 
 // Share limits what each of so many clients holds, so that together they stay well below the budget
@@ -166,7 +176,7 @@ func (g *Groups) Count() {
 	defer g.mu.Unlock()
 	for _, group := range g.bySubject {
 		for s := range group.seats {
-			if s.following.Load() {
+			if s.tailing.Load() {
 				s.interrupt()
 			}
 		}

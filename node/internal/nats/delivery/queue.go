@@ -89,7 +89,7 @@ func serve(w *writer, b *batch) (gaveTurn bool) {
 	c.Lock()
 	defer c.Unlock()
 	w.queued = false
-	w.unfollow()
+	w.stopTailing()
 	switch socket := w.socket(); {
 	case w.heldBytes == 0: // the goroutine has taken them with a reply
 	case socket != nil && !c.Closed():

@@ -38,9 +38,9 @@ func (c *client) expect(values ...string) {
 	}
 }
 
-// TestFollowingEndsDuringADelivery: a client that stops following after a message has joined the
+// TestTailingEndsDuringADelivery: a client that stops tailing after a message has joined the
 // stream, but before the stream has reached its seat, gets that message once.
-func TestFollowingEndsDuringADelivery(t *testing.T) {
+func TestTailingEndsDuringADelivery(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true, false)
 	r.subscribe("watch.k")
@@ -70,8 +70,8 @@ func TestFilteredClientNeverFollows(t *testing.T) {
 	r.subscribe("watch.>")
 	r.pause()
 	r.publish("watch.public", "1")
-	if r.stream("watch.>").seats[0].following.Load() {
-		t.Error("the client follows the stream")
+	if r.stream("watch.>").seats[0].tailing.Load() {
+		t.Error("the client tails the stream")
 	}
 }
 

@@ -29,29 +29,31 @@ const maxDirect = 512 << 10
 // It writes small backlogs itself. nats-server's flush has an array of 24 kB on its stack, which each
 // connection would keep. With TLS, it also sends a record for each buffer of 512 bytes.
 type writer struct {
+	owner   *Groups
 	client  private.Client
 	queue   *queue
 	serving sync.Mutex // held while the queue writes, which keeps the goroutine from waking
 
 	// The client's lock guards these.
 	held      []span // the start of the backlog; empty unless asleep
-	following *seat  // whose stream extends the last span, or nil
+	tailing   *seat  // whose stream extends the last span, or nil
 	heldBytes int64
 	asleep    bool
 	queued    bool
 	hasTurn   bool // the queue waits for the goroutine to wake
 	nested    bool // Lock itself is waiting
+	dropped   bool // as too slow, which nats-server may not have noticed yet
 }
 
 // adopt installs a writer, unless the client has one. It leaves a client to nats-server whose
 // goroutine may be waking, which takes a client that sends something before it logs in.
-func adopt(c private.Client, q *queue) {
+func adopt(owner *Groups, c private.Client, q *queue) {
 	c.Lock()
 	defer c.Unlock()
 	if c.InProcess() || c.Closed() || *c.Pending() != 0 || writerOf(c) != nil {
 		return
 	}
-	c.Wakeup().L = &writer{client: c, queue: q} // waking the goroutine for a new condition would run nats-server's flush
+	c.Wakeup().L = &writer{owner: owner, client: c, queue: q} // waking the goroutine for a new condition would run nats-server's flush
 }
 
 // writerOf returns a client's writer, or nil. The caller holds the client's lock.
@@ -78,7 +80,7 @@ func (w *writer) Lock() {
 		c.Lock()
 	}
 	w.serving.Unlock()
-	w.unfollow()
+	w.stopTailing()
 	w.asleep = false
 	if w.hasTurn {
 		w.hasTurn = false
@@ -120,8 +122,12 @@ func (w *writer) add(m *message) (held bool) {
 			w.queued = true
 			w.queue.push(w)
 		}
+	case w.dropped:
+		return false
 	case *c.Pending()+size > c.MaxPending():
-		c.Abort()
+		w.dropped = true
+		w.owner.dropped.Add(1)
+		c.DropAsSlow()
 		return false
 	default:
 		*c.Buffers() = appendCopy(*c.Buffers(), m.text)
@@ -131,12 +137,12 @@ func (w *writer) add(m *message) (held bool) {
 	return held
 }
 
-// unfollow adds the messages that a followed stream has gained to the held ones.
-func (w *writer) unfollow() {
-	if s := w.following; s != nil {
+// stopTailing adds the messages that a tailed stream has gained to the held ones.
+func (w *writer) stopTailing() {
+	if s := w.tailing; s != nil {
 		last := &w.held[len(w.held)-1]
-		gained := s.unfollow(last.end)
-		last.end, w.following = gained.end, nil
+		gained := s.stopTailing(last.end)
+		last.end, w.tailing = gained.end, nil
 		w.heldBytes += gained.bytes()
 		*w.client.Pending() += gained.bytes()
 	}
@@ -184,7 +190,7 @@ func (w *writer) forgetHeld() {
 
 // release copies the held messages to nats-server's buffers.
 func (w *writer) release() {
-	w.unfollow()
+	w.stopTailing()
 	if w.heldBytes > 0 {
 		w.putBack(w.appendHeld(nil))
 		w.forgetHeld()

@@ -19,8 +19,9 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// Version is the release of nats-server whose behavior package delivery was checked against.
-const Version = "2.15.3"
+// Version is the release of nats-server whose behavior package delivery was checked against. It is
+// a variable so that tests and "make nats-version" can choose another.
+var Version = "2.15.3"
 
 // Exact reports whether nats-server is [Version], and has every field.
 func Exact() bool { return server.VERSION == Version && len(missing) == 0 }
@@ -42,6 +43,8 @@ var (
 	indexRoot       = find[opaque](sublistType, "root")
 	indexCount      = find[uint32](sublistType, "count")
 	indexGeneration = find[uint64](sublistType, "genid")
+
+	matchedPlain = find[opaque](reflect.TypeFor[server.SublistResult](), "psubs")
 
 	clientMu         = find[sync.RWMutex](clientType, "mu")
 	clientKind       = find[int](clientType, "kind")

@@ -11,7 +11,7 @@ import (
 func TestExactVersion(t *testing.T) {
 	if !Exact() {
 		t.Errorf("no groups form with nats-server %s, which lacks the fields %q; check it against the comment of package delivery, "+
-			"update Version, and run that package's tests with -race and the benchmark fanout", server.VERSION, missing)
+			"run make nats-version, update Version, and run that package's tests with -race and the benchmark fanout", server.VERSION, missing)
 	}
 }
 

@@ -2,8 +2,10 @@ package private
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 
+	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/testing/natstest"
@@ -21,6 +23,33 @@ func TestInterceptorIsNoResponder(t *testing.T) {
 	}
 	if got := wait.Receive(t, "the interceptor sees the request", seen); got != "v" {
 		t.Errorf("the interceptor saw %q, want v", got)
+	}
+}
+
+// Otherwise each client could deliver one message before the interceptor holds it.
+func TestInterceptorComesFirst(t *testing.T) {
+	t.Parallel()
+	s, _ := natstest.StartBroker(t, func(o *server.Options) { o.NoSublistCache = true })
+	receiver := natstest.Dial(t, s.ClientURL())
+	_, err := receiver.SubscribeSync("job.put.>")
+	id, idErr := receiver.GetClientID()
+	if err := errors.Join(err, idErr, receiver.FlushTimeout(wait.Timeout)); err != nil {
+		t.Fatal(err)
+	}
+	client, delivered := ClientOf(s.GetClient(id)), make(chan int64, 1)
+	InterceptFirst(s, "job", func(Client, string, string, []byte) {
+		client.Lock()
+		defer client.Unlock()
+		delivered <- *clientMessages.of(client.p)
+	})
+	sender := natstest.Dial(t, s.ClientURL())
+	for sent := range int64(100) { // the server orders the subscribers again for each subject
+		if err := sender.Publish(fmt.Sprint("job.put.", sent), nil); err != nil {
+			t.Fatal(err)
+		}
+		if got := wait.Receive(t, "the interceptor sees the message", delivered); got != sent {
+			t.Fatalf("the interceptor saw message %d after %d were delivered", sent+1, got)
+		}
 	}
 }
 

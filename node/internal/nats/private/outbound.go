@@ -30,8 +30,12 @@ func (c Client) Wake() {
 // Closed reports whether the connection is closed, or about to be after a last flush.
 func (c Client) Closed() bool { return *clientClosing.of(c.p) != 0 || c.Wakeup() == nil }
 
-// Abort closes the socket, so that nothing more is sent. nats-server then fails to read from it.
-func (c Client) Abort() { tcpsock.Under(*clientConn.of(c.p)).Close() }
+// DropAsSlow logs that the backlog exceeds [Client.MaxPending], as nats-server would, and closes the
+// socket, so that nothing more is sent. nats-server then fails to read from it.
+func (c Client) DropAsSlow() {
+	types.notice(c, "Slow Consumer Detected: MaxPending of %d Exceeded", c.MaxPending())
+	tcpsock.Under(*clientConn.of(c.p)).Close()
+}
 
 // InProcess reports whether the client has no socket.
 func (c Client) InProcess() bool { return *clientInProcess.of(c.p) }

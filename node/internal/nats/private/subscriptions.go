@@ -11,6 +11,7 @@ import (
 // typeBridge has the functions that involve nats-server's unexported types.
 type typeBridge struct {
 	client         func(unsafe.Pointer) server.ClientAuthentication
+	notice         func(c Client, format string, v ...any)
 	insert, remove func(*server.Sublist, Subscription)
 	all            func(*server.Sublist) []Subscription
 	callback       func(func(from Client, subject, reply string, data []byte)) any
@@ -22,9 +23,11 @@ var types = newTypeBridge((*server.Server).GetClient, (*server.Sublist).Insert, 
 func newTypeBridge[S, C any, Pointer interface {
 	*C
 	server.ClientAuthentication
+	Noticef(string, ...any)
 }](_ func(*server.Server, uint64) Pointer, insert, remove func(*server.Sublist, *S) error, all func(*server.Sublist, *[]*S)) typeBridge {
 	return typeBridge{
 		client: func(p unsafe.Pointer) server.ClientAuthentication { return Pointer((*C)(p)) },
+		notice: func(c Client, format string, v ...any) { Pointer((*C)(c.p)).Noticef(format, v...) },
 		insert: func(l *server.Sublist, s Subscription) { _ = insert(l, (*S)(s.p)) }, // fails only for an invalid subject
 		remove: func(l *server.Sublist, s Subscription) { _ = remove(l, (*S)(s.p)) }, // fails only if it is gone
 		all: func(l *server.Sublist) []Subscription {
@@ -72,10 +75,24 @@ type Interceptor func(from Client, reply string, data []byte)
 
 // Intercept makes a server call handle for each message on a subject that a client sends to it. That
 // is no delivery: as with a service import, a request still finds no responder.
+//
+// Subscribers of the same subject may get the message before handle does.
 func Intercept(s *server.Server, subject string, handle Interceptor) {
-	sub, ok := newCallback(s, subject, func(from Client, _, reply string, data []byte) {
+	intercept(s, subject, func(from Client, _, reply string, data []byte) { handle(from, reply, data) })
+}
+
+// InterceptFirst is like [Intercept] for all subjects under a root. handle sees each message before
+// the routes and the subscribers of narrower subjects do, because the server matches a wildcard before
+// it descends to the next token, unless it has a cache; see [Index]. It chooses those receivers before
+// it calls handle.
+func InterceptFirst(s *server.Server, root string, handle func(from Client, subject, reply string, data []byte)) {
+	intercept(s, root+".>", handle)
+}
+
+func intercept(s *server.Server, pattern string, handle func(from Client, subject, reply string, data []byte)) {
+	sub, ok := newCallback(s, pattern, func(from Client, subject, reply string, data []byte) {
 		if *clientKind.of(from.p) == server.CLIENT {
-			handle(from, reply, data)
+			handle(from, subject, reply, data)
 		}
 	})
 	if ok && subImport.set(sub.p, true) && accountIndex.found() {
@@ -115,6 +132,10 @@ func (x Index) Generation() uint64 { return atomic.LoadUint64(indexGeneration.of
 
 // All returns the subscriptions in the index, including those of routes.
 func (x Index) All() []Subscription { return types.all(x.list()) }
+
+// Match returns the subscriptions that would get a message, including those of routes, but not those
+// in queue groups.
+func (x Index) Match(subject string) []Subscription { return matchPlain(x.list(), subject) }
 
 // Message is a message while the server delivers it. Data is valid only until then.
 type Message struct {
@@ -187,8 +208,15 @@ func (c Client) denies(subject string) bool {
 	if filter == nil {
 		return false
 	}
-	plain, _ := (*filterDenied.of(filter)).NumInterest(subject)
-	return plain > 0
+	// Only Match tells the rules for queue groups from the others. It caches each subject, which would
+	// double a client's memory, so it runs only if any rule matches.
+	rules := *filterDenied.of(filter)
+	return rules.HasInterest(subject) && len(matchPlain(rules, subject)) > 0
+}
+
+// matchPlain returns the entries of a list that match a subject, and are in no queue group.
+func matchPlain(list *server.Sublist, subject string) []Subscription {
+	return *(*[]Subscription)(unsafe.Pointer(matchedPlain.of(unsafe.Pointer(list.Match(subject))))) // each is one pointer
 }
 
 // expire ends a subscription that has reached its limit. Only nats-server can withdraw the interest

@@ -69,7 +69,7 @@ type Publishing struct {
 	beaconMu  sync.Mutex                   // serializes beacons and progress messages, which arrive on separate goroutines
 	since     routeTimes                   // used until the first beacon is accepted
 	before    uint64                       // revision in the record at startup
-	began     time.Time                    // when the leader's term started, according to its last beacon
+	began     atomic.Pointer[time.Time]    // when the leader's term started, according to its last beacon
 	announced atomic.Pointer[announcement] // nil until the first beacon
 	slowed    atomic.Bool                  // a leader has lengthened the clients' beacon period, and they may not have returned since
 	heard     atomic.Pointer[time.Time]    // when the last beacon arrived, or when this node became the leader if later
@@ -213,7 +213,7 @@ func (p *Publishing) OtherCluster() string {
 func (p *Publishing) otherClusterText() string {
 	remedy := "move one of them to different subjects (--watch-root and --kv-root) or NATS servers"
 	if p.broker.Server() != nil {
-		remedy = "stop one of them, and start it with its own cluster secret or CA"
+		remedy = "upgrade every node of both to 0.23 or later, or stop one of them, and start it with its own cluster secret or CA"
 	}
 	return "another cluster uses the same subjects on these NATS servers: their events are mixed, and both may apply each request; " +
 		remedy + "; if one was abandoned after losing quorum, stop its nodes"
@@ -237,7 +237,7 @@ func (p *Publishing) receiveBeacon(b protocol.Beacon) {
 	p.heard.Store(new(time.Now()))
 	p.beaconMu.Lock()
 	defer p.beaconMu.Unlock()
-	p.began = termStart(b)
+	p.began.Store(new(termStart(b)))
 	p.noteAnnounced(b)
 	p.noteSlowed(b)
 	routes, known := p.Routes(), p.member.HearsLeader()
@@ -269,19 +269,30 @@ func termStart(b protocol.Beacon) time.Time {
 // leaderIsNewer reports whether this cluster's leader is unknown, or started its term after the
 // sender of b.
 func (p *Publishing) leaderIsNewer(b protocol.Beacon) bool {
-	p.beaconMu.Lock()
-	defer p.beaconMu.Unlock()
-	return p.began.IsZero() || p.began.After(termStart(b))
+	began := p.began.Load()
+	return began == nil || began.After(termStart(b))
+}
+
+// Tenure returns the time since the last known leader took office, or 0 if there is none.
+func (p *Publishing) Tenure() time.Duration {
+	if began := p.began.Load(); began != nil {
+		return time.Since(*began)
+	}
+	return 0
 }
 
 // announcement is the highest published revision in the beacons of a term.
-type announcement struct{ term, revision uint64 }
+type announcement struct {
+	term, revision uint64
+	node           string
+	began          time.Time
+}
 
 // noteAnnounced records a beacon. The caller holds beaconMu. A later term may announce a lower
 // revision, because its predecessor may have published a restore that was never committed.
 func (p *Publishing) noteAnnounced(b protocol.Beacon) {
 	if a := p.announced.Load(); a == nil || b.Term > a.term || b.Term == a.term && b.Published > a.revision {
-		p.announced.Store(&announcement{b.Term, b.Published})
+		p.announced.Store(&announcement{b.Term, b.Published, b.Node, termStart(b)})
 	}
 }
 

@@ -59,9 +59,11 @@ type Options struct {
 	KeepDeadLeader bool
 	// Unfit returns why this node's clients would get no replies if node id were the leader, or "".
 	// Other nodes are preferred as the next leader. If it is nil, all nodes qualify.
-	Unfit  func(id string) string
-	Auth   *transport.PeerAuth
-	Logger *slog.Logger
+	Unfit func(id string) string
+	// Listening, unless it is nil, is called once [Participant.Port] is open, before Raft loads its data.
+	Listening func()
+	Auth      *transport.PeerAuth
+	Logger    *slog.Logger
 }
 
 // raftStatus is what other packages may read from Raft, once it has started.
@@ -148,7 +150,7 @@ func New(store *raftstore.Store, o Options) *Participant {
 // NewClient returns a client for HTTP requests to the other nodes' Raft ports.
 func (p *Participant) NewClient() *transport.Client {
 	client := transport.NewClient(p.options.TLS, p.Auth.Secrets, p.options.Via, p.Names, p.options.Budget)
-	client.Dialed = &p.dialed
+	client.Dialed, client.Self = &p.dialed, p.Auth.Self
 	return client
 }
 
@@ -260,6 +262,9 @@ func (p *Participant) Listen(logger hclog.Logger) (raft.Transport, error) {
 		return nil, errs.Listen("Raft", c.Listen, err)
 	}
 	p.Port = port
+	if c.Listening != nil {
+		c.Listening()
+	}
 	p.Layer = transport.NewLayer(port.Raft, transport.LayerOptions{
 		Advertise:     c.Advertise,
 		TLS:           c.TLS,

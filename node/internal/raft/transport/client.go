@@ -16,6 +16,7 @@ import (
 	"github.com/watchcast/watchcast/internal/base/jsonerr"
 	"github.com/watchcast/watchcast/internal/network/resolver"
 	"github.com/watchcast/watchcast/node/internal/errs"
+	"github.com/watchcast/watchcast/node/internal/raft/datadir"
 )
 
 const maxResponseBytes = 1 << 20
@@ -25,12 +26,15 @@ const PeerIdle = 10 * time.Second
 
 // Client sends HTTP requests to the Raft addresses of other nodes.
 type Client struct {
-	Dialed *Sockets // gets the connections that the client opens; set it before the first request, or leave it nil
+	// Set these before the first request, or leave them nil.
+	Dialed *Sockets              // gets the connections that the client opens
+	Self   *datadir.IdentityFile // see [PeerAuth.RejectOtherClusters]
 
-	dial   func(ctx context.Context, network, address string) (net.Conn, error)
-	client *http.Client
-	pooled *http.Client // reuses connections
-	relay  *relay
+	secrets *Secrets
+	dial    func(ctx context.Context, network, address string) (net.Conn, error)
+	client  *http.Client
+	pooled  *http.Client // reuses connections
+	relay   *relay
 
 	// net/http dials in the background and continues after the request has ended, so Close has to
 	// cancel the dials.
@@ -42,7 +46,7 @@ type Client struct {
 // NewClient returns a client that sends a proof of secrets with each request. Its connections are
 // encrypted if secure is not nil. If names is nil, every dial depends on DNS.
 func NewClient(secure *TLS, secrets *Secrets, via Detours, names *resolver.Resolver, budget Budget) *Client {
-	c := &Client{}
+	c := &Client{secrets: secrets}
 	c.running, c.end = context.WithCancel(context.Background())
 	once := &http.Transport{ // ignores proxies from the environment
 		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
@@ -72,8 +76,8 @@ func NewClient(secure *TLS, secrets *Secrets, via Detours, names *resolver.Resol
 	c.dial = once.DialContext
 	pooled := once.Clone()
 	pooled.DisableKeepAlives, pooled.MaxIdleConnsPerHost, pooled.IdleConnTimeout = false, 64, PeerIdle/2
-	c.client, c.pooled = &http.Client{Transport: proofTransport{once, secrets}}, &http.Client{Transport: proofTransport{pooled, secrets}}
-	c.relay = newRelay(pooled, secrets, budget, c.running)
+	c.client, c.pooled = &http.Client{Transport: proofTransport{once, c}}, &http.Client{Transport: proofTransport{pooled, c}}
+	c.relay = newRelay(pooled, c, budget)
 	return c
 }
 

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Standing is what a node knows about its own cluster. It decides which side stops when two
@@ -13,6 +14,9 @@ type Standing struct {
 	Voters    []string `json:"voters"`   // node IDs
 	Restores  int      `json:"restores"` // that led to the state, or -1 while it loads; a recovery adds one
 	HasLeader bool     `json:"has_leader"`
+	// Tenure is the time since the last known leader took office. It is 0 if there is none, and
+	// unless the node's NATS server is embedded and accepts routes.
+	Tenure time.Duration `json:"tenure,omitempty"`
 }
 
 // isLoading reports whether the cluster is still loading its first state from a backup. Until then,
@@ -78,7 +82,8 @@ func (e encounter) decide() verdict {
 	known := own != nil && other != nil
 	// A caller may merely share a member's ID. A single restored node may be a wrong disk or a
 	// leftover --from-backup.
-	successor := known && !incoming && member && !heard && other.Restores > own.Restores && len(other.Voters) > 1
+	restored := known && !incoming && member && !heard && other.Restores > own.Restores
+	successor := restored && len(other.Voters) > 1
 	switch {
 	case e.peer.Cluster == "" || e.peer.Cluster == e.self.Cluster:
 		return keepRunning
@@ -94,6 +99,10 @@ func (e encounter) decide() verdict {
 		return stopReplaced
 	case successor && e.contact == QueriedPeer:
 		return askAgain
+	// Embedded NATS carries no beacon of another cluster. Only candidates and leaders dial, so a
+	// node that restarts and finds its own leader keeps running.
+	case restored && e.contact == dialedPeer && other.HasLeader && other.Tenure > own.Tenure:
+		return stopDeserted
 	case own.Outnumbers(other), known && incoming && other.Restores < own.Restores: // it is the peer that has to stop
 		return keepRunning
 	// Non-voters also send queries, and their data must outlive the loss of all voters' disks.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/watchcast/watchcast/node/internal/raft/datadir"
 )
@@ -26,6 +27,12 @@ func TestWhichClusterStops(t *testing.T) {
 	const three, five = "n1 n2 n3", "n1 n2 n3 n4 n5"
 	empty, single, old := process("n1", "", "", 0), process("n1", "B", "n1*", 0), process("n2", "A", three, 0)
 	beacon := process("", "B", "", 0)
+	ledFor := func(tenure time.Duration, id, cluster, voters string, restores int) Process {
+		p := process(id, cluster, voters, restores)
+		p.Standing.Tenure = tenure
+		return p
+	}
+	restored := ledFor(time.Minute, "n1", "B", "n1*", 1)
 	for _, c := range []struct {
 		name       string
 		self, peer Process
@@ -74,6 +81,10 @@ func TestWhichClusterStops(t *testing.T) {
 		{name: "a leader is known", self: process("n2", "A", three+"*", 0), foreign: "n3", peer: process("n1", "B", three, 0), contact: dialedPeer, want: noteForeign},
 		{name: "only a non-voter is foreign", self: old, nonvoters: "n4", foreign: "n3", peer: process("n4", "B", three, 0), contact: dialedPeer, want: noteForeign},
 		{name: "a non-voter whose voter has started over", self: process("n2", "A", "n1", 0), nonvoters: "n2", peer: single, contact: QueriedPeer, want: keepRunning},
+		{name: "a restored node with routes, which led first", self: old, peer: restored, contact: dialedPeer, want: stopDeserted},
+		{name: "a restored node with routes, which led later", self: ledFor(time.Hour, "n2", "A", three+"*", 0), peer: restored, contact: dialedPeer, want: noteForeign},
+		{name: "a restored node with routes, seen at the start", self: old, peer: restored, contact: QueriedPeer, want: keepRunning},
+		{name: "an unrelated cluster with the same IDs, which led first", self: old, peer: ledFor(time.Hour, "n1", "B", three+"*", 0), contact: dialedPeer, want: noteForeign},
 		{name: "the beacon of a member's new cluster", self: old, foreign: "n1", peer: beacon, contact: earlierLeader, want: stopDeserted},
 		{name: "the beacon of an unrelated cluster", self: old, peer: beacon, contact: earlierLeader, want: keepRunning},
 		{name: "a beacon without a cluster", self: old, foreign: "n1", contact: earlierLeader, want: keepRunning},

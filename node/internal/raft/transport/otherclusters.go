@@ -16,6 +16,9 @@ func (a *PeerAuth) Describe() Process {
 	self := Process{Identity: a.Self.Get(), Run: a.Run}
 	if c := a.cluster.Load(); c != nil {
 		self.Standing = &Standing{Restores: c.Restores(), HasLeader: c.Leader() != ""}
+		if a.Tenure != nil {
+			self.Standing.Tenure = a.Tenure()
+		}
 		for _, s := range c.Members() {
 			if s.Suffrage == raft.Voter {
 				self.Standing.Voters = append(self.Standing.Voters, string(s.ID))

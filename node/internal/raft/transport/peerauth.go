@@ -38,6 +38,7 @@ type PeerAuth struct {
 	// foreign maps a member's ID to the other cluster whose node was seen using that ID.
 	foreign   map[string]string
 	findOther FindOther
+	isRunning IsRunning
 	runs      map[string]run // newest process that has dialed this node, by node ID
 }
 
@@ -60,6 +61,8 @@ type PeerAuthOptions struct {
 	// Recent is how long after its last message a connected process counts as running, so that no
 	// other may use its node ID.
 	Recent time.Duration
+	// Tenure returns [Standing.Tenure]. It is called only once Raft runs, and may be nil.
+	Tenure func() time.Duration
 	Logger *slog.Logger
 	Fail   func(error) // called when this node must stop
 	// Closed is called when a peer closes a connection, with its ID and whether that was its last
@@ -91,8 +94,8 @@ func (a *PeerAuth) SetCluster(c Cluster) { a.cluster.Store(&c) }
 // If two processes share a node ID, the one at the member's address is the member, and the other's
 // connections are closed. An incoming process is refused while the other one is running, unless it
 // has the member's data directory. Even then it has to retry while the leader has that ID, because
-// this node may have missed the replacement of that directory. So does one that listens at the other's
-// address, which proves that the other has exited, although a busy node has yet to see its connections
+// this node may have missed the replacement of that directory. It also has to retry if the other one
+// does not respond: that one may have exited, although a busy node has yet to see its connections
 // close.
 //
 // An earlier process with the same directory has either exited or is no longer the member. Its
@@ -122,12 +125,13 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 	cluster := a.cluster.Load()
 	leads := cluster != nil && cluster.Leader() == peer.Node
 	now, address := time.Now(), shown.process(conn.RemoteAddr()).At
+	duplicate := !isMember && a.hasRunningRival(peer, address)
 	a.mu.Lock()
 	delete(a.foreign, peer.Node)
 	known, ok := a.peers[peer.Node]
 	other := ok && known.directory != peer.Directory
 	contested := other && !dialed && now.Sub(known.heard) < a.Recent
-	refuse := peer.Node == self.Node && peer.Directory != self.Directory || contested && !isMember && address != known.address
+	refuse := peer.Node == self.Node && peer.Directory != self.Directory || contested && duplicate
 	if !refuse && contested && (leads || !isMember) {
 		a.mu.Unlock()
 		return fmt.Errorf("another process with the ID %s is still connected", peer.Node)
@@ -151,6 +155,32 @@ func (a *PeerAuth) check(conn *streamConn, shown handshake, at raft.ServerAddres
 		})
 	}
 	return nil
+}
+
+// IsRunning reports whether the process p responds.
+type IsRunning func(ctx context.Context, p Process) bool
+
+// SetIsRunning sets the function that tells a duplicate from a replacement. Until it is set, no
+// process is stopped as a duplicate of another peer.
+func (a *PeerAuth) SetIsRunning(running IsRunning) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.isRunning = running
+}
+
+// hasRunningRival reports whether a connected process has the node ID of the peer that listens at
+// address, but another data directory, and still responds.
+func (a *PeerAuth) hasRunningRival(peer datadir.Identity, address string) bool {
+	a.mu.Lock()
+	rival, connected := a.peers[peer.Node]
+	running := a.isRunning
+	a.mu.Unlock()
+	if !connected || rival.directory == peer.Directory || rival.address == address || time.Since(rival.heard) >= a.Recent || running == nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout/2) // the peer is waiting for the handshake
+	defer cancel()
+	return running(ctx, Process{Identity: datadir.Identity{Node: peer.Node}, Run: rival.run, At: rival.address})
 }
 
 // rejectOtherNode rejects a node found at another member's address. Raft sends requests to

@@ -32,6 +32,7 @@ func newLayer(t *testing.T, self datadir.Identity, failed *error) *Layer {
 		Leader:   func() string { return "" },
 		Restores: func() int { return 0 },
 	})
+	a.SetIsRunning(func(context.Context, Process) bool { return true })
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

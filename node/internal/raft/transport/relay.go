@@ -42,16 +42,16 @@ type relay struct {
 // would continue.
 type waitingKey struct{}
 
-func newRelay(base *http.Transport, secrets *Secrets, budget Budget, running context.Context) *relay {
+func newRelay(base *http.Transport, c *Client, budget Budget) *relay {
 	pool := base.Clone()
 	r := &relay{id: rand.Text(), budget: budget, gates: make(map[string]*dialGate)}
-	r.client = &http.Client{Transport: proofTransport{pool, secrets}}
+	r.client = &http.Client{Transport: proofTransport{pool, c}}
 	pool.MaxIdleConnsPerHost = MaxRelayed // a commit completes many writes together, whose clients send the next immediately
 	pool.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
 		gate := r.gate(address)
 		if waiting, ok := ctx.Value(waitingKey{}).(context.Context); !ok {
 			gate.tryEnter(true)
-		} else if err := gate.enter(waiting, running.Done()); err != nil {
+		} else if err := gate.enter(waiting, c.running.Done()); err != nil {
 			return nil, err
 		}
 		defer gate.update(func() { gate.dialing-- })

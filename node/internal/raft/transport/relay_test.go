@@ -167,7 +167,7 @@ func TestReserveIsAlwaysFree(t *testing.T) {
 // fakeRelay returns a client whose relay calls dial.
 func fakeRelay(dial func() (net.Conn, error)) *Client {
 	c := NewClient(nil, nil, nil, nil, Budget{})
-	c.relay = newRelay(&http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return dial() }}, nil, Budget{Strangers: 256, Relayed: MaxRelayed}, c.running)
+	c.relay = newRelay(&http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return dial() }}, c, Budget{Strangers: 256, Relayed: MaxRelayed})
 	return c
 }
 

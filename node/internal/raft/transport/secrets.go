@@ -127,17 +127,20 @@ func reject(w http.ResponseWriter, why error) {
 // [Secrets.Any], it reads no file.
 func (s *Secrets) required() bool { return s != nil && len(s.current.Get()) > 0 }
 
-// proofTransport adds the proof of a client's secrets to each request.
+// proofTransport adds the proof of a client's secrets, and the ID of its cluster, to each request.
 type proofTransport struct {
 	*http.Transport
-	secrets *Secrets
+	client *Client
 }
 
 // RoundTrip implements [http.RoundTripper].
 func (p proofTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if proof := p.secrets.proof(); proof != "" {
-		r = r.Clone(r.Context())
+	r = r.Clone(r.Context())
+	if proof := p.client.secrets.proof(); proof != "" {
 		r.Header.Set(proofHeader, proof)
+	}
+	if self := p.client.Self; self != nil {
+		r.Header.Set(clusterHeader, self.Get().Cluster)
 	}
 	return p.Transport.RoundTrip(r)
 }

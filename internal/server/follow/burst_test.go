@@ -1,4 +1,4 @@
-package service
+package follow
 
 import (
 	"testing"
@@ -9,8 +9,8 @@ import (
 func TestBurstsYieldToAFullLink(t *testing.T) {
 	for full, want := range map[bool]time.Duration{false: 10 * burstTime, true: 10 * (burstTime + longestYield)} {
 		synctest.Test(t, func(t *testing.T) {
-			b := burst{began: time.Now()}
-			began := b.began
+			b, began := newBurst(), time.Now()
+			b.began = began
 			for range 40 {
 				b.spend(t.Context(), burstBytes/4, func() bool { return full })
 			}

@@ -1,4 +1,4 @@
-package keyfile
+package lockkey
 
 import (
 	"testing"

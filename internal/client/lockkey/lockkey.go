@@ -1,4 +1,5 @@
-package keyfile
+// Package lockkey recognizes the keys of locks, which share prefixes with ordinary keys.
+package lockkey
 
 import (
 	"strings"
@@ -13,8 +14,9 @@ func IsLock(key string, ttl time.Duration) bool {
 	return ttl != 0 && strings.HasSuffix(key[:max(strings.LastIndexByte(key, '.'), 0)], ".lock")
 }
 
-// IsUnwantedLock reports whether files and variables omit a stored key that matches pattern. They
-// omit a lock's key, unless the pattern spells out its token lock, as jobs.*.lock.* does.
+// IsUnwantedLock reports whether files, variables and bulk deletes skip a stored key that matches
+// pattern. They skip a lock's key, unless the pattern spells out its token lock, as jobs.*.lock.*
+// does. The Python and JavaScript clients have the same rule.
 func IsUnwantedLock(pattern, key string, ttl time.Duration) bool {
 	if !IsLock(key, ttl) {
 		return false
