@@ -243,8 +243,7 @@ func (a *application) accepted() []values {
 	return *a.starts.Load()
 }
 
-// awaitValues waits until the application runs with a state. A Python or JavaScript mirror must
-// also show it.
+// awaitValues waits until the application runs with a state. A mirror must also show it.
 func (a *application) awaitValues(want values) {
 	a.t.Helper()
 	wait.Eventually(a.t, fmt.Sprint("the application runs with ", want), func() bool {
@@ -252,7 +251,7 @@ func (a *application) awaitValues(want values) {
 		if len(all) == 0 || !maps.Equal(all[len(all)-1], want) {
 			return false
 		}
-		return a.driver == nil || !a.driver.language.usesHTTP() || maps.Equal(result[mirrored](a.driver, "peek").Values, want)
+		return a.driver == nil || maps.Equal(result[mirrored](a.driver, "peek").Values, want)
 	})
 }
 

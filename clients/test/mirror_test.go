@@ -111,30 +111,6 @@ func TestMirrorFile(t *testing.T) {
 	})
 }
 
-// TestReadsFollowAcceptedStates: even without a cache file, a rejected value reaches neither reads
-// nor changes.
-func TestReadsFollowAcceptedStates(t *testing.T) {
-	eachClient(t, func(t *testing.T, l language) {
-		n := nodetest.Start(t)
-		put(t, n, "app.a", "good")
-		d := startDriver(t, l, nil, n.HTTPURL())
-		d.do("report", "app.>", "status", "")
-		d.do("changed")
-		d.do("wait", write(t, n, "app.a", "bad").Revision)
-		d.do("wait", write(t, n, "app.b", "1").Revision)
-		if got := result[mirrored](d, "peek"); !maps.Equal(got.Values, values{"app.a": "good"}) || !strings.Contains(got.Stale, "rejected") {
-			t.Errorf("the mirror is %+v, want the accepted state, and stale", got)
-		}
-		d.do("wait", write(t, n, "app.a", "good").Revision)
-		if got := result[mirrored](d, "peek"); !maps.Equal(got.Values, values{"app.a": "good", "app.b": "1"}) || got.Stale != "" {
-			t.Errorf("the mirror is %+v, want the new state", got)
-		}
-		if got := result[[]string](d, "changed"); !slices.Equal(got, []string{"app.b"}) {
-			t.Errorf("the changed keys are %q, want only app.b", got)
-		}
-	})
-}
-
 // TestMirrorTakesWholeBatches: nobody sees a part of a batch, even if it arrives in many pieces.
 func TestMirrorTakesWholeBatches(t *testing.T) {
 	each(t, func(t *testing.T, l language) {
@@ -525,5 +501,42 @@ func TestStreamInAnyPieces(t *testing.T) {
 			}
 			d.do("close")
 		}
+	})
+}
+
+// TestChunksInAnyPieces: Python decodes HTTP's chunks itself.
+func TestChunksInAnyPieces(t *testing.T) {
+	run(t, ".", []string{"env", "PYTHONDONTWRITEBYTECODE=1", "PYTHONPATH=../python"}, python.script("chunks")...)
+}
+
+// TestRevisionsThatArriveTogether: a mirror takes them in one step, but still names a key that has
+// changed back, and waits for the rest of a batch.
+func TestRevisionsThatArriveTogether(t *testing.T) {
+	put := func(key, value string, revision int) string {
+		return fmt.Sprintf(`data: {"op":"put","key":%q,"value":%q,"revision":%d}`+"\n", key, value, revision)
+	}
+	id := func(revision int) string { return fmt.Sprintf("id: %d-5f0c2a91\n\n", revision) }
+	each(t, func(t *testing.T, l language) {
+		writes := make(chan string, 1)
+		d := startDriver(t, l, nil, intercept(t, nodetest.Start(t), func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+			w.Header().Set("Watch-Silence", "3600")
+			for {
+				select {
+				case text := <-writes:
+					w.Write([]byte(text))
+					w.(http.Flusher).Flush()
+				case <-r.Context().Done():
+					return
+				}
+			}
+		}))
+		writes <- put("a", "1", 2) + "\n" + id(2)
+		d.do("mirror", ">")
+		d.yields("a")
+		writes <- put("a", "2", 3) + id(3) + put("a", "1", 4) + id(4) + put("b", "1", 5) + "\n" + id(5) + put("c", "1", 6) + "\n"
+		d.yields("a", "b")
+		d.shows(values{"a": "1", "b": "1"}, "")
+		writes <- put("d", "1", 6) + "\n" + id(6) + put("b", "2", 7) + "id: 7-5f0c2a91\n:caught-up: 3600\n\n"
+		d.awaitState(values{"a": "1", "b": "2", "c": "1", "d": "1"})
 	})
 }

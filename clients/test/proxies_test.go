@@ -269,7 +269,9 @@ func TestProxiesReportAnAbandonedPut(t *testing.T) {
 				t.Fatal(err)
 			}
 			transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: http2}
-			if _, err := transport.RoundTrip(put); !errors.Is(err, context.Canceled) {
+			// The result does not matter: Caddy answers a client that is closing its connection, and the
+			// transport may still read that answer.
+			if _, err := transport.RoundTrip(put); !errors.Is(ctx.Err(), context.Canceled) {
 				t.Fatalf("the put ended with %v before the client left", err)
 			}
 			if !wait.Receive(t, "the node reports whether it noticed", noticed) {

@@ -311,3 +311,22 @@ func TestSystemCAsAreLoadedOnce(t *testing.T) {
 		t.Errorf("16 connections loaded the CAs %s times; want once", loads)
 	}
 }
+
+// TestDeleteAllSkipsLocks, unless the pattern spells out their token. Other keys with a TTL, and
+// permanent keys that are named like a lock, are deleted.
+func TestDeleteAllSkipsLocks(t *testing.T) {
+	each(t, func(t *testing.T, l language) {
+		n, ttl := nodetest.Start(t), node.TTL(time.Hour)
+		batch(t, n, node.OpPut("jobs.a.lock.x", nil, ttl), node.OpPut("jobs.lock.b.lock.x", nil, ttl),
+			node.OpPut("jobs.db.lock.timeout", nil), node.OpPut("jobs.a.unlock.x", nil, ttl), node.OpPut("lock.x", nil, ttl))
+		d := startDriver(t, l, nil, n.HTTPURL())
+		for _, step := range []struct {
+			pattern string
+			deleted int
+		}{{">", 3}, {"jobs.*.*.*", 0}, {"jobs.lock.>", 0}, {"jobs.*.lock.*", 1}, {"jobs.lock.b.lock.x", 1}} {
+			if deleted := result[int](d, "clear", step.pattern); deleted != step.deleted {
+				t.Errorf("%s deleted %d keys; want %d", step.pattern, deleted, step.deleted)
+			}
+		}
+	})
+}

@@ -11,7 +11,7 @@ import { Store, defaultSilence } from "./store.js";
 import { encode } from "./values.js";
 import { Watch } from "./watch.js";
 
-const version = "0.22.0";
+const version = "0.23.0";
 const maxTimeout = 240_000; // nodes deduplicate retries for five minutes
 const defaultTTL = 15_000;
 

@@ -25,6 +25,8 @@ export class TooLarge extends WatchcastError {}
 export class QuotaExceeded extends WatchcastError {}
 /** No node served the request in time. */
 export class Unavailable extends WatchcastError {}
+/** A mirror does not show the awaited revision, because apply has rejected it. */
+export class Rejected extends Unavailable {}
 /** No node confirmed the write in time, but it may have been applied. */
 export class UnknownOutcome extends WatchcastError {}
 /** Another process holds the lock. */

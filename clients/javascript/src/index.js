@@ -3,7 +3,7 @@
 export { Client } from "./client.js";
 export { subjectForm } from "./encoding.js";
 export {
-  BadRequest, Conflict, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized,
+  BadRequest, Conflict, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, Rejected, TooLarge, Unauthorized,
   Unavailable, UnknownOutcome, WatchcastError,
 } from "./errors.js";
 export { Hold, Lock } from "./lease.js";

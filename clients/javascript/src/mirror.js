@@ -3,7 +3,7 @@
 import { maxDelay, sleep, waitAtMost } from "./background.js";
 import { Cache } from "./cache.js";
 import { keyOf, storedOf, subjectForm, toBytes } from "./encoding.js";
-import { Unavailable, checkOptions } from "./errors.js";
+import { Rejected, Unavailable, checkOptions } from "./errors.js";
 import { Layers, sameContent, withForm } from "./layers.js";
 import { Nodes, clientOptions } from "./nodes.js";
 import { Digest, Reporter, checksum } from "./report.js";
@@ -23,7 +23,7 @@ import { decode } from "./values.js";
  * @property {AbortSignal | null} [signal] ends the wait for the keys
  * @property {(state: State) => unknown} [apply] receives the first state and then the newest after each change;
  *   it may be async, and throws to reject a state, which is then retried with growing pauses; the mirror shows the
- *   last accepted state
+ *   last accepted state, and is empty until there is one
  * @property {string} [report] a prefix under which the outcome is kept in a key, for watchcast rollout
  * @property {string} [name] of this process in the report; the host's name by default
  * @property {string} [cache] a file for the accepted state; the mirror starts from the file, and is stale, if no node responds
@@ -70,6 +70,8 @@ export class Mirror {
   /** @type {Snapshot | undefined} what reads return instead */
   #shown;
   #accepted = false; // the application has accepted that state
+  /** @type {Omit<Snapshot, "values">} the last state that the consumer has taken */
+  #offered = { revision: 0, cluster: "" };
   #loaded = false; // a node has sent them
   #lastChange = 0; // the revision of the last put or delete, or 0
   #emptied = -Infinity; // when the loss of all keys was last logged
@@ -101,10 +103,11 @@ export class Mirror {
    * @param {number} timeout
    * @param {Cache | undefined} cache
    * @param {Opener} opener
+   * @param {boolean} merges false with apply, which would miss a good state if a bad one came right behind it
    */
-  constructor(nodes, layers, typed, timeout, cache, opener) {
+  constructor(nodes, layers, typed, timeout, cache, opener, merges) {
     this.#nodes = nodes;
-    this.#stream = new Stream(nodes, layers.patterns, cache?.saved && { maxSilence: nodePatience });
+    this.#stream = new Stream(nodes, layers.patterns, { merges, maxSilence: cache?.saved && nodePatience });
     this.#layers = layers;
     this.#sum = new Digest(layers.patterns.length);
     this.#typed = typed;
@@ -128,7 +131,7 @@ export class Mirror {
     const layers = new Layers(match), cache = path === undefined ? undefined : new Cache(path, layers, nodes.urls);
     const opener = new Opener(layers, openSealed);
     if (cache) await cache.load();
-    const mirror = new Mirror(nodes, layers, typed, timeout ?? Infinity, cache, opener);
+    const mirror = new Mirror(nodes, layers, typed, timeout ?? Infinity, cache, opener, !apply);
     if (apply || cache) mirror.#shown = { values: new Map(), revision: 0, cluster: "" };
     mirror.#warnsOfSealed = !apply;
     if (report !== undefined) mirror.#reporter = new Reporter(nodes, report, name, layers.patterns);
@@ -200,8 +203,8 @@ export class Mirror {
   }
 
   /**
-   * Waits until the mirror is current and includes a revision, and apply has returned for that state. Throws Unavailable
-   * after the timeout, which is the client's by default.
+   * Waits until the mirror is current and its reads include a revision. Throws Rejected if apply has rejected that state,
+   * and Unavailable after the timeout, which is the client's by default.
    * @param {number} revision
    * @param {{timeout?: number, signal?: AbortSignal}} options
    */
@@ -209,10 +212,12 @@ export class Mirror {
     const { timeout = this.#timeout, signal } = checkOptions(options, ["timeout", "signal"]);
     checkRevision(revision);
     const deadline = performance.now() + timeout;
-    const reached = () => this.#consumed(revision) &&
-      (this.#cache ? this.revision >= revision && !this.stale : this.#revision >= revision && !this.#stream.stale);
+    const reached = () => this.#consumed(revision) && this.#revision >= revision && !this.#stream.stale;
     for (let pause = firstRefresh; ; pause *= 2) {
-      if (await this.#until(reached, Math.min(pause, deadline - performance.now()), signal)) return;
+      if (await this.#until(reached, Math.min(pause, deadline - performance.now()), signal)) {
+        if (!this.#rejection || this.#hasAccepted(revision)) return;
+        throw new Rejected(`the mirror of ${this.#layers} keeps its earlier state: ${this.#rejection}`);
+      }
       if (this.#stream.closed || !(deadline - performance.now() > 1)) break;
       if (this.#revision < revision) this.#stream.refresh();
     }
@@ -299,6 +304,15 @@ export class Mirror {
   }
 
   /**
+   * Reports whether reads include a revision. Those of a file or a replaced store prove nothing.
+   * @param {number} revision
+   */
+  #hasAccepted(revision) {
+    if (!this.#shown?.digest || this.#shown.cluster !== this.#cluster) return false;
+    return revision > 0 && revision <= this.revision && this.revision <= this.#revision;
+  }
+
+  /**
    * Passes the newest state to the application, and only then reports it, so a report is never ahead.
    * @param {MirrorOptions["apply"]} apply
    * @param {number} timeout after which the mirror falls back on the cache file at the latest
@@ -315,8 +329,9 @@ export class Mirror {
       if (this.#stream.closed) return;
       const digest = this.#digest, revision = this.#revision, expires = this.#expires;
       const values = new Map(apply || cache ? this.#values : []), change = this.#lastChange || revision;
-      const state = { values, revision, cluster: this.#cluster, digest, confirmed: cache?.confirmed };
-      const opened = apply ? await this.#opener.open(values) : values, isSealed = Boolean(this.#opener.failure);
+      this.#offered = { revision, cluster: this.#cluster, digest };
+      const state = { ...this.#offered, values, confirmed: cache?.confirmed };
+      const opened = apply ? await this.#opener.open(values) : values;
       if (apply && this.#stream.closed) return;
       // A put of the same value, or to an overridden key, changes only the digest.
       const isNew = !previous || this.#differences(previous, opened).length > 0;
@@ -336,8 +351,7 @@ export class Mirror {
         if (this.#stream.closed) return;
         if (rejection !== undefined) await this.#fallBack(cache, apply, `revision ${change} was rejected`);
       }
-      // Without any good state, a rejected one is better than none, but ciphertext is not.
-      if (this.#shown && (!rejection || !(this.#accepted || isSealed))) this.#show({ ...state, values: opened });
+      if (this.#shown && !rejection) this.#show({ ...this.#offered, values: opened });
       this.#accepted ||= !rejection;
       this.#reporter?.send(digest, rejection === undefined ? revision : change, rejection?.reason);
       this.#applied = { digest, revision, expires };
@@ -398,7 +412,7 @@ export class Mirror {
       for (const key of this.#differences(this.#visible, state.values)) this.#unseen.forEach(keys => keys.add(key));
     }
     this.#shown = state;
-    this.revision = state.digest === this.#digest ? this.#revision : state.revision;
+    this.revision = state.revision;
   }
 
   /** @param {Snapshot | undefined} saved */
@@ -519,7 +533,7 @@ export class Mirror {
 
   /** @param {import("./stream.js").Update} update */
   #apply(update) {
-    const cache = this.#cache, layers = this.#layers;
+    const cache = this.#cache;
     if (cache?.foreign) this.#adopt(cache.identify(update.cluster));
     const hadKeys = this.#values.size > 0, isLater = update.cluster === this.#cluster && update.revision >= this.#revision;
     const isUseless = cache && !this.#accepted && cache.failures >= minAttempts;
@@ -539,17 +553,12 @@ export class Mirror {
       this.#applied.expires = wasCurrent ? update.expires : Math.min(this.#applied.expires, update.expires);
     }
     this.#expires = update.expires;
-    const affected = this.#shown || this.#unseen.size === 0 ? [] : layers.affected(this.#values, changes);
-    const before = affected.map(name => ({ name, value: layers.find(this.#values, name) }));
-    changes.forEach((entry, key) => { // unlike for-of, this is fast before the code is optimized
-      const old = this.#values.get(key);
-      if (old) this.#sum.add(old, -1);
-      if (entry) this.#sum.add(entry);
-      if (entry) this.#values.set(key, entry);
-      else this.#values.delete(key);
-    });
-    for (const { name, value } of before) {
-      if (!sameContent(value, layers.find(this.#values, name))) this.#unseen.forEach(keys => keys.add(name));
+    // No event names the revisions of other keys.
+    if (update.changes.length > 0 && !update.complete) this.#extend(update.changes[0].revision - 1);
+    const isFollowed = !this.#shown && this.#unseen.size > 0;
+    const isLossy = isFollowed && changes.size < update.changes.length; // a key may have changed back
+    for (const step of isLossy ? byRevision(update.changes).map(batch => this.#parse(batch)) : [changes]) {
+      this.#commit(step, isFollowed);
     }
     if (this.#applied && update.revision < this.#revision) this.#applied.revision = 0; // another cluster's
     if (cache && update.complete && !update.stale) cache.confirmed = Date.now();
@@ -562,7 +571,40 @@ export class Mirror {
     this.#loaded = true;
     this.#revision = update.revision;
     this.#cluster = update.cluster;
-    if (!this.#shown || this.#shown.digest === this.#digest) this.revision = update.revision;
+    this.#extend(update.revision);
+  }
+
+  /**
+   * @param {Map<string, Value | undefined>} changes
+   * @param {boolean} announces
+   */
+  #commit(changes, announces) {
+    const layers = this.#layers, affected = announces ? layers.affected(this.#values, changes) : [];
+    const before = affected.map(name => ({ name, value: layers.find(this.#values, name) }));
+    changes.forEach((entry, key) => { // unlike for-of, this is fast before the code is optimized
+      const old = this.#values.get(key);
+      if (old) this.#sum.add(old, -1);
+      if (entry) this.#sum.add(entry);
+      if (entry) this.#values.set(key, entry);
+      else this.#values.delete(key);
+    });
+    for (const { name, value } of before) {
+      if (!sameContent(value, layers.find(this.#values, name))) this.#unseen.forEach(keys => keys.add(name));
+    }
+  }
+
+  /**
+   * Notes that the store has the mirror's values at a revision, and so any state that equals them.
+   * @param {number} revision
+   */
+  #extend(revision) {
+    if (this.#shown) {
+      const digest = this.#digest;
+      for (const state of [this.#shown, this.#offered]) {
+        if (state.digest === digest) Object.assign(state, { revision, cluster: this.#cluster });
+      }
+    }
+    this.revision = this.#shown?.revision ?? revision;
   }
 
   /** @param {import("./stream.js").Change[]} changes */
@@ -603,4 +645,10 @@ export class Mirror {
     if (!this.#loaded) this.#reporter?.send(this.#digest, state.revision, anotherCluster);
     throw new Error(anotherCluster);
   }
+}
+
+/** @param {import("./stream.js").Change[]} changes */
+function byRevision(changes) {
+  const starts = [...changes.keys()].filter(i => changes[i].revision !== changes[i - 1]?.revision);
+  return starts.map((start, i) => changes.slice(start, starts[i + 1]));
 }

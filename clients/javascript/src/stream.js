@@ -116,6 +116,7 @@ export class Stream {
   #initial;
   #position; // ID of the last update; without one the node starts from its current state
   #everyChange;
+  #merges;
   #maxSilence;
   #log;
   #backoff = new Backoff({ first: firstPause });
@@ -137,11 +138,14 @@ export class Stream {
    *
    * With it, the stream accepts a reset only after it has tried every node, because one that is new, has crashed or has
    * installed a snapshot may lack changes that the others hold. timeout is how long its caller waits for the first update.
+   *
+   * With merges, revisions that arrive together share an update.
    * @param {import("./nodes.js").Nodes} nodes
    * @param {string[]} patterns
    */
   constructor(nodes, patterns, {
     initial = true, position = "", everyChange = false, prev = false, maxSilence = 5000, quiet = false, timeout = Infinity,
+    merges = false,
   } = {}) {
     this.#nodes = nodes;
     this.#path = `/v1/watch?${new URLSearchParams(patterns.map(match => ["match", match]))}${initial ? "&initial=true" : ""}`;
@@ -149,6 +153,7 @@ export class Stream {
     this.#initial = initial;
     this.#position = position;
     this.#everyChange = everyChange;
+    this.#merges = merges;
     this.#searchSilence = Math.min(searchSilence, timeout / 4);
     this.#maxSilence = maxSilence;
     this.#log = quiet ? undefined : new StreamLog(patterns.join(" "));
@@ -362,7 +367,8 @@ export class Stream {
     let changes = [];
     let stale = "", first = true, thawed = false, reset = this.#reset, expires = Infinity;
     this.replaying = Boolean(this.#position);
-    for await (const [earlier, { event, data, id, ":caught-up": elapsed }] of events(this.#receive(connection, response))) {
+    const received = events(this.#receive(connection, response), this.#merges);
+    for await (const [earlier, { event, data, id, ":caught-up": elapsed }] of received) {
       this.#freshUntil = attempt.lastReceived + attempt.maxSilence;
       if (connection.thawed && !thawed) {
         thawed = true;
@@ -426,25 +432,36 @@ function overdueAfter(limit) {
 /**
  * Yields the fields of each server-sent event, with the changes that precede it.
  *
- * An event that has only data is such a change. Most current values are, and parsing many at a time is much faster.
+ * An event that has only data is such a change, and parsing many at a time is much faster. If merges is set, so is one that
+ * also has an ID, and only the last ID of those that have arrived together is yielded.
  * @param {AsyncIterable<Uint8Array>} chunks
+ * @param {boolean} merges
  * @returns {AsyncGenerator<[Change[], Record<string, string>]>}
  */
-async function* events(chunks) {
+async function* events(chunks, merges) {
   const decoder = new TextDecoder();
   let rest = "", last = ""; // an event so far; the last character may begin a separator
   /** @type {string[]} */
   const changes = [];
-  const takeChanges = () => (changes.length > 0 ? JSON.parse(`[${changes.splice(0).join()}]`) : []);
+  const takeChanges = (count = changes.length) => (count > 0 ? JSON.parse(`[${changes.splice(0, count).join()}]`) : []);
   for await (const chunk of chunks) {
     const texts = (last + decoder.decode(chunk, { stream: true })).split("\n\n"), tail = texts.pop() ?? "";
     if (texts.length > 0) [texts[0], rest] = [rest + texts[0], ""];
     [rest, last] = [rest + tail.slice(0, -1), tail.slice(-1)];
-    for (const text of texts) {
-      if (text.startsWith("data: ") && !text.includes("\n")) changes.push(text.slice(6));
-      else yield [takeChanges(), fieldsOf(text)];
+    let lastId = "", covered = 0; // the ID follows that many of the changes
+    for (const text of [...texts, ""]) {
+      const isChange = text.startsWith("data: "), next = isChange ? text.indexOf("\n") + 1 : 0;
+      if (isChange && !next) {
+        changes.push(text.slice(6));
+      } else if (merges && text.startsWith("id: ", next) && !text.includes("\n", next)) {
+        if (isChange) changes.push(text.slice(6, next - 1));
+        [lastId, covered] = [text.slice(next + 4), changes.length];
+      } else {
+        if (lastId) yield [takeChanges(covered), { id: lastId }];
+        if (text || changes.length > 0) yield [takeChanges(), fieldsOf(text)];
+        lastId = "";
+      }
     }
-    if (changes.length > 0) yield [takeChanges(), {}];
   }
 }
 

@@ -28,6 +28,8 @@ export class QuotaExceeded extends WatchcastError {
 }
 export class Unavailable extends WatchcastError {
 }
+export class Rejected extends Unavailable {
+}
 export class UnknownOutcome extends WatchcastError {
 }
 export class LockHeld extends WatchcastError {

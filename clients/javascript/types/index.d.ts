@@ -9,5 +9,5 @@ export type State = import("./layers.js").State;
 export type Type = import("./values.js").Type;
 export type Version = import("./store.js").Version;
 export type WatchEvent = import("./watch.js").WatchEvent;
-export { BadRequest, Conflict, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized, Unavailable, UnknownOutcome, WatchcastError } from "./errors.js";
+export { BadRequest, Conflict, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, Rejected, TooLarge, Unauthorized, Unavailable, UnknownOutcome, WatchcastError } from "./errors.js";
 export { Hold, Lock } from "./lease.js";

@@ -1,7 +1,7 @@
 export const arriving: "values are still arriving";
 export const late: "this process is too far behind the node";
 export class Stream {
-    constructor(nodes: import("./nodes.js").Nodes, patterns: string[], { initial, position, everyChange, prev, maxSilence, quiet, timeout, }?: {
+    constructor(nodes: import("./nodes.js").Nodes, patterns: string[], { initial, position, everyChange, prev, maxSilence, quiet, timeout, merges, }?: {
         initial?: boolean | undefined;
         position?: string | undefined;
         everyChange?: boolean | undefined;
@@ -9,6 +9,7 @@ export class Stream {
         maxSilence?: number | undefined;
         quiet?: boolean | undefined;
         timeout?: number | undefined;
+        merges?: boolean | undefined;
     });
     persistent: boolean;
     problem: string;

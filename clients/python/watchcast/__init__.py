@@ -13,8 +13,8 @@ from .aio import AsyncClient, AsyncHold, AsyncLock, AsyncMirror, AsyncWatch
 from .client import Client
 from .encoding import subject_form
 from .errors import (
-    BadRequest, Conflict, Error, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, TooLarge, Unauthorized,
-    Unavailable, UnknownOutcome,
+    BadRequest, Conflict, Error, Forbidden, Gone, LockHeld, LockLost, NotFound, QuotaExceeded, Rejected, TooLarge,
+    Unauthorized, Unavailable, UnknownOutcome,
 )
 from .layers import MergedState
 from .lease import Hold, Lock
@@ -25,6 +25,6 @@ from .watch import Event, Watch
 __all__ = [
     "AsyncClient", "AsyncHold", "AsyncLock", "AsyncMirror", "AsyncWatch", "BadRequest", "Check", "Client", "Conflict",
     "Delete", "Entry", "Error", "Event", "Forbidden", "Gone", "Hold", "Listing", "Lock", "LockHeld", "LockLost",
-    "MergedState", "Mirror", "NotFound", "Operation", "Put", "QuotaExceeded", "Renew", "TooLarge", "Unauthorized",
-    "Unavailable", "Unchanged", "UnknownOutcome", "Version", "Watch", "subject_form",
+    "MergedState", "Mirror", "NotFound", "Operation", "Put", "QuotaExceeded", "Rejected", "Renew", "TooLarge",
+    "Unauthorized", "Unavailable", "Unchanged", "UnknownOutcome", "Version", "Watch", "subject_form",
 ]

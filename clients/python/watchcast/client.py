@@ -20,7 +20,7 @@ from .store import Store
 from .values import encode
 from .watch import Feed, Watch
 
-_VERSION = "0.22.0"
+_VERSION = "0.23.0"
 MAX_TIMEOUT = 240  # nodes deduplicate retries for five minutes
 MAX_AUTHOR = 128  # bytes
 
@@ -81,9 +81,9 @@ class Client(Store):
         With wait=False it returns immediately, and the mirror is empty and stale until a node has sent the keys.
 
         apply receives the first state and then the newest after each change, in another thread, and raises an
-        exception to reject one, which is then retried with growing pauses. The mirror shows the last accepted state.
-        With report, the outcome is kept in a key under that prefix for watchcast rollout, which lists this process by
-        name, or by its host's name.
+        exception to reject one, which is then retried with growing pauses. The mirror shows the last accepted state,
+        and is empty until there is one. With report, the outcome is kept in a key under that prefix for watchcast
+        rollout, which lists this process by name, or by its host's name.
 
         With cache, the mirror keeps the accepted state in that file. It starts from the file, and is stale, if no node
         responds within 3 s or apply rejects the first state.

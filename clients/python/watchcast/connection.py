@@ -161,3 +161,22 @@ class Connection(io.RawIOBase):
             poll.register(self._socket, select.POLLOUT if write else select.POLLIN)
             return bool(poll.poll(1000 * timeout))
         return any(select.select([] if write else [self._socket], [self._socket] if write else [], [], timeout))
+
+
+def read_body(response: HTTPResponse) -> Iterator[bytes]:
+    """Yields as much of a body as has arrived. read1 would stop at the end of a chunk, which is often one change."""
+    if not response.chunked:
+        yield from iter(lambda: response.read1(BUFFER_SIZE), b"")
+        return
+    data, left = b"", 0  # of the chunk
+    while more := response.fp.read1(BUFFER_SIZE):
+        data += more
+        parts, at = [data[:left]], left
+        while (end := data.find(b"\n", at + 2)) >= 0:  # after the line break that ends the previous chunk
+            if (size := int(data[at:end].partition(b";")[0], 16)) <= 0:
+                yield b"".join(parts)
+                return
+            at = end + 1 + size
+            parts.append(data[end + 1:at])
+        data, left = data[at:], max(0, at - len(data))
+        yield b"".join(parts)

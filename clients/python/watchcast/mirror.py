@@ -8,9 +8,10 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence, ValuesView
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, Sequence, ValuesView
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from itertools import groupby
 from operator import itemgetter
 from typing import Any, Union
 from urllib.parse import urlencode
@@ -18,12 +19,12 @@ from urllib.parse import urlencode
 from .background import Signal, deadline_after, log, spawn
 from .cache import SAVE_TIMEOUT, Cache, Path, Snapshot
 from .encoding import bytes_of, key_of, subject_form
-from .errors import Error, Unavailable
+from .errors import Error, Rejected, Unavailable
 from .layers import WILDCARDS, Content, Layers, MergedState, Stored, content, form_of
 from .nodes import Limits, Nodes
 from .report import CLOSE_TIMEOUT, Digest, Reporter, check_prefix, checksum
-from .sealed import Opener, OpenSealed, Rejection, holds_sealed
-from .stream import ARRIVING, Stream, Update
+from .sealed import PREFIX, Opener, OpenSealed, Rejection, holds_sealed
+from .stream import ARRIVING, FIRST_SILENCE, Stream, Update
 from .values import Type, decode
 
 RELOAD_TIMEOUT = 2.0  # how long the first reads after a fork wait for the current values
@@ -55,6 +56,43 @@ class Consumer:
     open_sealed: OpenSealed | None
 
 
+class _Parser:
+    """Converts a node's changes to a mirror's values. It lacks a reference to the mirror, which would form a cycle."""
+
+    def __init__(self, layers: Layers, has_checksums: bool, warns_of_sealed: bool) -> None:
+        self._layers, self._has_checksums, self._warns_of_sealed = layers, has_checksums, warns_of_sealed
+
+    def parse(self, changes: Iterable[dict[str, Any]]) -> dict[str, Stored | None]:
+        """Returns the last value of each key, or None for a deletion."""
+        parsed: dict[str, Stored | None] = {}
+        layers, has_layers, has_checksums = self._layers, len(self._layers.patterns) > 1, self._has_checksums
+        for change in changes:  # the usual key and value skip the calls of key_of and bytes_of, to save time
+            key, data = change["key"], change["value"].encode() if "value" in change else bytes_of(change)
+            layer, crc = layers.layer_of(key) if has_layers else 0, checksum(change) if has_checksums else 0
+            stored = None if data is None else Stored(data, change["revision"], layer, crc)
+            if stored and ("type" in change or "spelling" in change):
+                stored = stored.with_form(form_of(change))
+            parsed[key_of(change) if "%" in key else key] = stored
+        self.warn_if_sealed(parsed)
+        return parsed
+
+    def parse_each_revision(self, changes: list[dict[str, Any]]) -> list[dict[str, Stored | None]]:
+        return [self.parse(batch) for _, batch in groupby(changes, itemgetter("revision"))]
+
+    def warn_if_sealed(self, values: Mapping[str, Stored | None]) -> None:
+        """Warns once per mirror, because the application may mistake the ciphertext for a password."""
+        if not self._warns_of_sealed or PREFIX not in b"".join([stored.data for stored in values.values() if stored]):
+            return
+        for key, stored in values.items():
+            if stored and holds_sealed(stored.data):
+                self._warns_of_sealed = False
+                log.warning(
+                    "%s is sealed, so the mirror holds its ciphertext; pass open_sealed, "
+                    "or read it through watchcast run or watchcast sync with --identity", subject_form(key),
+                )
+                return
+
+
 class BaseMirror(Mapping[str, Any]):
     """What Mirror and AsyncMirror share: the keys that match some patterns, kept current by a thread.
 
@@ -81,16 +119,17 @@ class BaseMirror(Mapping[str, Any]):
         self._consumer, self._opener = consumer, Opener(layers, consumer.open_sealed)
         self._cache = None if consumer.cache is None else Cache(consumer.cache, layers, nodes.servers)
         self._nodes, self._layers, self._typed, self._timeout = nodes, layers, typed, timeout
+        self._parser = _Parser(layers, self._has_consumer(), warns_of_sealed=not consumer.apply)
         self._values: dict[str, Stored] = {}  # of all layers, by stored key
         self._shown = Snapshot({}) if consumer.apply or self._cache else None  # what reads return instead
         self._accepted = False  # the application has accepted that state
+        self._offered = Snapshot({})  # the last state that the consumer has taken
         self._sum = Digest(len(layers.patterns))  # valid only with a consumer
         self._uncommitted: dict[str, Stored | None] = {}  # lets a child finish the parent's last update
         self._revision = 0
-        self._last_change = 0  # the revision of the last put or delete, or 0
+        self._last_change = 0  # the revision of the last put or delete, or 0; valid only with a consumer
         self._cluster = ""  # that the values came from, if it is known
         self._emptied = -math.inf  # when the loss of all keys was last logged
-        self._warned_sealed = False
         self._rejection = ""  # why the application has rejected the newest state
         self._unseen: dict[object, set[str]] = {}  # for each iterator of changes
         self._error: Error | None = None  # with which a node has rejected the watch
@@ -181,10 +220,8 @@ class BaseMirror(Mapping[str, Any]):
             cache.start("no node responds" if patience else "not waiting for a node", accepted)
             self._adopt(cache.saved)
         self._consumer_thread, self._consumer_done = 0, Signal()
-        self._stream = (
-            Stream(self._nodes, patterns, stop, max_silence=NODE_PATIENCE) if cache and cache.saved
-            else Stream(self._nodes, patterns, stop)
-        )
+        max_silence = NODE_PATIENCE if cache and cache.saved else FIRST_SILENCE
+        self._stream = Stream(self._nodes, patterns, stop, max_silence=max_silence, load=self._parser.parse)
         self._stream.persistent = persistent
         self._loaded = False  # a node has sent the values to this process
         self._applied, self._applied_revision = "", 0  # the last state that the consumer has accepted or rejected
@@ -266,22 +303,8 @@ class BaseMirror(Mapping[str, Any]):
                     match, below,
                 )
 
-    def _warn_if_sealed(self, values: Mapping[str, Stored | None]) -> None:
-        """Warns once per mirror, because the application may mistake the ciphertext for a password."""
-        if self._warned_sealed or self._consumer.apply:
-            return
-        for key, stored in values.items():
-            if stored and holds_sealed(stored.data):
-                self._warned_sealed = True
-                log.warning(
-                    "%s is sealed, so the mirror holds its ciphertext; pass open_sealed, "
-                    "or read it through watchcast run or watchcast sync with --identity", subject_form(key),
-                )
-                return
-
     def _apply(self, update: Update) -> None:
-        changes, cache = self._parse(update.changes), self._cache
-        self._warn_if_sealed(changes)
+        changes, cache = self._parser.parse(update.changes), self._cache
         is_identified = cache and cache.foreign and cache.identify(update.cluster)
         with self._changed:
             if self._closed:
@@ -295,44 +318,47 @@ class BaseMirror(Mapping[str, Any]):
                     cache.outage = "no node has the current keys"
                 raise ConnectionError(update.stale)
             if update.complete:
-                missing = [key for key in self._values if key not in changes]
-                self._admit(update, len(missing))
-                changes |= dict.fromkeys(missing)
-            if self._unseen and not self._shown:
-                self._announce(self._values, changes)
+                self._admit(update, sum(key not in update.values for key in self._values))
             if self._is_applied() and not update.complete:
                 self._applied_expires = update.expires
             self._expires, self._applied_expires = update.expires, min(self._applied_expires, update.expires)
+            if update.changes and not update.complete:  # no event names the revisions of other keys
+                self._extend(update.changes[0]["revision"] - 1)
             had_keys = bool(self._values)
-            if update.complete:  # also corrects a running sum that a fork has interrupted
-                self._replace({key: stored for key, stored in changes.items() if stored})
+            is_followed = self._unseen and not self._shown
+            if update.complete:
+                if is_followed:
+                    self._announce(self._values, dict.fromkeys(self._values) | update.values)
+                self._replace(update.values)  # also corrects a running sum that a fork has interrupted
             else:
-                self._uncommitted = changes
-                self._commit()
+                is_lossy = is_followed and len(changes) < len(update.changes)  # a key may have changed back
+                for step in self._parser.parse_each_revision(update.changes) if is_lossy else [changes]:
+                    if is_followed:
+                        self._announce(self._values, step)
+                    self._uncommitted = step
+                    self._commit()
             if update.revision < self._revision:  # another cluster's
                 self._applied_revision = 0
-            earlier = self._last_change if is_later and not update.reset else 0
-            self._last_change = max([earlier, *map(itemgetter("revision"), update.changes)])
+            if self._has_consumer():
+                earlier = self._last_change if is_later and not update.reset else 0
+                revisions = [stored.revision for stored in update.values.values()]
+                self._last_change = max([earlier, *revisions, *map(itemgetter("revision"), update.changes)])
             self._revision, self._cluster, self._loaded = update.revision, update.cluster, True
             if cache and update.complete and not update.stale:
                 cache.confirmed = time.time()
-            if self._shown and self._shown.digest == self._digest():
-                self._shown = replace(self._shown, revision=update.revision, cluster=self._cluster)
+            self._extend(update.revision)
         if had_keys and not self._values and time.monotonic() - self._emptied >= EMPTY_LOG_INTERVAL:
             self._emptied = time.monotonic()
             log.warning('no keys match "%s" any more', self._layers)
 
-    def _parse(self, changes: list[dict[str, Any]]) -> dict[str, Stored | None]:
-        parsed: dict[str, Stored | None] = {}
-        layers, has_layers, has_consumer = self._layers, len(self._layers.patterns) > 1, self._has_consumer()
-        for change in changes:
-            data, layer = bytes_of(change), layers.layer_of(change["key"]) if has_layers else 0
-            crc = checksum(change) if has_consumer else 0
-            stored = None if data is None else Stored(data, change["revision"], layer, crc)
-            if stored and ("type" in change or "spelling" in change):
-                stored = stored.with_form(form_of(change))
-            parsed[key_of(change)] = stored
-        return parsed
+    def _extend(self, revision: int) -> None:
+        """Notes that the store has the mirror's values at a revision, and so any state that equals them."""
+        if self._shown:
+            digest = self._digest()
+            if self._shown.digest == digest:
+                self._shown = replace(self._shown, revision=revision, cluster=self._cluster)
+            if self._offered.digest == digest:
+                self._offered = replace(self._offered, revision=revision, cluster=self._cluster)
 
     def _announce(self, old: Mapping[str, Stored], changes: Mapping[str, Stored | None]) -> None:
         changed = self._layers.changed_names(old, changes)
@@ -341,7 +367,7 @@ class BaseMirror(Mapping[str, Any]):
 
     def _admit(self, state: Update, missing: int) -> None:
         """Raises ConnectionError if a state is another cluster's, and lacks more of the mirror's keys than it has."""
-        is_refused = self._cluster not in ("", state.cluster) and missing > len(state.changes)
+        is_refused = self._cluster not in ("", state.cluster) and missing > len(state.values)
         if self._cache:
             self._cache.file.disputed = is_refused
         if not is_refused:
@@ -408,7 +434,7 @@ class BaseMirror(Mapping[str, Any]):
         cache.warn_if_foreign()
         if not (saved := cache.saved):
             return None
-        self._warn_if_sealed(saved.values)
+        self._parser.warn_if_sealed(saved.values)
         apply, stop = self._consumer.apply, self._stop
         opened = self._opener.open(saved.values) if apply else saved.values
         rejection = self._call(apply, opened) if apply else None
@@ -430,7 +456,7 @@ class BaseMirror(Mapping[str, Any]):
         if self._unseen:
             old = self._visible()
             self._announce(old, dict.fromkeys(old) | state.values)
-        self._shown = replace(state, revision=self._revision) if state.digest == self._digest() else state
+        self._shown = state
 
     def _follow(self, previous: Contents | None, stop: Signal) -> None:
         """Passes the newest state to the application, and only then reports it, so a report is never ahead."""
@@ -445,9 +471,9 @@ class BaseMirror(Mapping[str, Any]):
                 digest, revision, expires = self._digest(), self._revision, self._expires
                 stored, change = self._values.copy() if apply or cache else {}, self._last_change or revision
                 state = Snapshot(stored, revision, self._cluster, digest, cache.confirmed if cache else 0)
+                self._offered = state
             opened = self._opener.open(stored) if apply else stored
             values = self._contents(opened) if apply else {}
-            is_sealed = bool(self._opener.failure)
             is_new = values != previous  # a put of the same value, or to an overridden key, changes only the digest
             if apply and (is_new or time.monotonic() >= retry_at):
                 if self._reporter:
@@ -467,10 +493,9 @@ class BaseMirror(Mapping[str, Any]):
                 if cache and rejection is None:
                     cache.accept(state, is_stored=True)
                 stop.check()
-                # Without any good state, a rejected one is better than none, but ciphertext is not.
-                if self._shown and (rejection is None or not (self._accepted or is_sealed)):
-                    self._show(replace(state, values=opened))
                 if rejection is None:
+                    if self._shown:
+                        self._show(replace(self._offered, values=opened))
                     self._accepted, self._rejection = True, ""
             if self._reporter:
                 self._reporter.send(digest, change if rejection else revision, rejection.reason if rejection else None)
@@ -543,8 +568,6 @@ class BaseMirror(Mapping[str, Any]):
 
     def _wait(self, revision: int, timeout: float | None, signal: Signal | None = None) -> None:
         def reached() -> bool:
-            if self._cache:
-                return self._visible_revision() >= revision and not self.stale and self._consumed(revision)
             return self._revision >= revision and not self._stream.stale and self._consumed(revision)
 
         deadline, pause = deadline_after(self._timeout if timeout is None else timeout), FIRST_REFRESH
@@ -555,6 +578,16 @@ class BaseMirror(Mapping[str, Any]):
             if self._revision < revision:
                 self._stream.refresh()
             pause *= 2
+        with self._guard():
+            if self._rejection and not self._has_accepted(revision):
+                raise Rejected(f"the mirror of {self._layers} keeps its earlier state: {self._rejection}")
+
+    def _has_accepted(self, revision: int) -> bool:
+        """Reports whether reads include a revision. Those of a file or a replaced store prove nothing."""
+        shown = self._shown
+        if not shown or not shown.digest or shown.cluster != self._cluster:
+            return False
+        return 0 < revision <= shown.revision <= self._revision
 
     @contextmanager
     def _subscribe(self) -> Iterator[_Changes]:
@@ -602,9 +635,9 @@ class Mirror(BaseMirror):
     """A read-only mapping of the keys that match a pattern, kept current until it is closed; see Client.mirror."""
 
     def wait(self, revision: int = 0, timeout: float | None = None) -> None:
-        """Waits until the mirror is current and includes a revision, and apply has returned for that state.
+        """Waits until the mirror is current and its reads include a revision.
 
-        Raises Unavailable after timeout, which is the client's by default.
+        Raises Rejected if apply has rejected that state, and Unavailable after timeout, by default the client's.
         """
         self._wait(revision, timeout)
 

@@ -13,11 +13,12 @@ from typing import Any
 from urllib.parse import urlencode
 
 from .background import Backoff, Signal, StreamLog
-from .connection import BUFFER_SIZE, MAX_LINGER, Connection
+from .connection import MAX_LINGER, Connection, read_body
 from .errors import Error, describe, is_outage, redact
 from .nodes import Nodes
 
 SEARCH_SILENCE = 2.0  # how long a reset waits for each of the other nodes
+FIRST_SILENCE = 5.0  # how long a node may take to respond, until all have failed
 MAX_SILENCE = 20.0  # how long a stream may be silent, unless the node specifies another time
 FIRST_PAUSE = 0.2  # before reconnecting
 STABLE = 5.0  # how long a connection must last for the pauses to start over, and how long a stale one is kept
@@ -27,6 +28,8 @@ LONG_READ = 1.0  # a read that takes this long has not found its data waiting
 ARRIVING = "values are still arriving"
 FROZEN = "this process was frozen, and is catching up"
 LATE = "this process is too far behind the node"
+
+_JSON = json.JSONDecoder(strict=False)  # looking for control characters would take a quarter of its time
 
 
 @dataclass
@@ -39,6 +42,8 @@ class Update:
     """Changes before this update are missing."""
     changes: list[dict[str, Any]] = field(default_factory=list)
     """As the node sent them."""
+    values: dict[str, Any] = field(default_factory=dict)
+    """The results of the stream's load, which take the place of a complete update's changes."""
     revision: int = 0
     cluster: str = ""
     """Empty for a reset that is not followed by the current values, which has no position."""
@@ -106,12 +111,16 @@ class Stream:
 
     def __init__(
         self, nodes: Nodes, patterns: list[str], closed: Signal, *, initial: bool = True, position: str = "",
-        every_change: bool = False, prev: bool = False, max_silence: float = 5.0, quiet: bool = False,
+        every_change: bool = False, prev: bool = False, max_silence: float = FIRST_SILENCE, quiet: bool = False,
+        load: Callable[[list[dict[str, Any]]], dict[str, Any]] | None = None,
     ) -> None:
         """Unless every_change is set, a stream that has fallen behind skips to the current values.
 
         With it, the stream accepts a reset only after it has tried every node, because one that is new, has crashed or
         has installed a snapshot may lack changes that the others hold.
+
+        load is for a consumer that needs only states. It converts the current values as they arrive, which saves the
+        memory for all their JSON. Revisions that arrive together then share an update.
         """
         self.position = position  # ID of the last update; without one the node starts from its current state
         self.persistent = False  # keep trying if a node rejects the watch; set by the first update
@@ -122,7 +131,7 @@ class Stream:
         self._nodes, self._closed, self._initial, self._every_change = nodes, closed, initial, every_change
         self._path = "/v1/watch?" + urlencode({"match": patterns}, doseq=True) + ("&initial=true" if initial else "")
         self._path += "&prev=true" if prev else ""
-        self._max_silence = max_silence
+        self._max_silence, self._load = max_silence, load
         self._log = None if quiet else StreamLog(" ".join(patterns), closed)
         self._backoff = Backoff(FIRST_PAUSE)
         self._connection: Connection | None = None
@@ -301,12 +310,17 @@ class Stream:
         """Collects events up to each ID, which a node sends only when a revision is complete. None marks a freeze."""
         update = Update(complete=self._initial and not self.position, reset=self._reset)
         self.replaying, first, expires = bool(self.position), True, math.inf
-        for changes, event in _events(response):
+        for changes, event in _events(response, merges=bool(self._load)):
             if connection.thawed and not self.problem:
                 self._warn(f"{redact(connection.url)}: {FROZEN}")
                 yield None
-            update.changes += changes
             name = event.get("event")
+            if name is None and "data" in event:
+                changes.append(json.loads(event["data"]))
+            if update.complete and self._load:
+                update.values |= self._load(changes)
+            else:
+                update.changes += changes
             if name == "lost":
                 raise FellBehind("this client was too slow, and is catching up")
             if name == "reset":
@@ -325,8 +339,6 @@ class Stream:
                     raise ConnectionError(update.stale)
             elif name == "fresh":
                 update.stale = ""
-            elif name is None and "data" in event:
-                update.changes.append(json.loads(event["data"]))
             position = event.get("id")
             if (elapsed := event.get(":caught-up")) == "no":  # a new watch is current as of its request
                 expires = self._clock.convert(0) + connection.max_silence
@@ -352,28 +364,38 @@ class Stream:
         raise ConnectionError("the node closed the watch")
 
 
-def _events(response: HTTPResponse) -> Iterator[tuple[list[dict[str, Any]], dict[str, str]]]:
+def _events(response: HTTPResponse, merges: bool) -> Iterator[tuple[list[dict[str, Any]], dict[str, str]]]:
     """Yields the fields of each server-sent event, with the changes that precede it.
 
-    An event that has only data is such a change. Most current values are, and parsing many at a time is much faster.
+    An event that has only data is such a change, and parsing many at a time is much faster. If merges is set, so is one
+    that also has an ID, and only the last ID of those that have arrived together is yielded.
     """
     buffer = bytearray()
-    while chunk := response.read1(BUFFER_SIZE):
-        buffer += chunk
-        if (end := buffer.rfind(b"\n\n", -len(chunk) - 1)) < 0:
+    for data in read_body(response):
+        buffer += data
+        if (end := buffer.rfind(b"\n\n", -len(data) - 1)) < 0:
             continue
-        events, changes = buffer[:end].decode().split("\n\n"), []
+        events = buffer[:end].decode().split("\n\n")
         del buffer[:end + 2]
-        for event in events:
-            if event[:6] == "data: " and "\n" not in event:
-                changes.append(event[6:])
+        changes: list[str] = []
+        last_id, covered = "", 0  # the ID follows that many of the changes
+        for event in [*events, ""]:
+            line, _, rest = event.partition("\n")
+            is_change = line[:6] == "data: "
+            if is_change and not rest:
+                changes.append(line[6:])
+            elif merges and (tail := rest if is_change else event)[:4] == "id: " and "\n" not in tail:
+                if is_change:
+                    changes.append(line[6:])
+                last_id, covered = tail, len(changes)
             else:
-                yield _parse_all(changes), dict(line.partition(": ")[::2] for line in event.split("\n"))
-                changes = []
-        if changes:
-            yield _parse_all(changes), {}
+                if last_id:
+                    yield _parse_all(changes[:covered]), {"id": last_id[4:]}
+                if event or len(changes) > covered:
+                    yield _parse_all(changes[covered:]), dict(line.partition(": ")[::2] for line in event.split("\n"))
+                changes, last_id, covered = [], "", 0
 
 
 def _parse_all(texts: list[str]) -> list[dict[str, Any]]:
-    changes: list[dict[str, Any]] = json.loads(f"[{','.join(texts)}]") if texts else []
+    changes: list[dict[str, Any]] = _JSON.decode(f"[{','.join(texts)}]") if texts else []
     return changes

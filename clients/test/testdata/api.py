@@ -76,7 +76,8 @@ class Blocking(unittest.TestCase):
                 raise asyncio.CancelledError
 
         with client.mirror("base.>", apply=apply) as mirror:
-            mirror.wait(client.put("base.a", "bad"))
+            with self.assertRaisesRegex(Unavailable, "rejected: CancelledError"):
+                mirror.wait(client.put("base.a", "bad"))
             self.assertIn("rejected: CancelledError", mirror.stale)
             mirror.wait(client.put("base.a", "good"))
             self.assertEqual(mirror.stale, "")

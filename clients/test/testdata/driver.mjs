@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { Client } from "../../javascript/src/index.js";
 
-let client, mirror, changes, watch;
+let client, mirror, changes, watch, resume;
 const accepted = [];
 let failures = 0;
 const leases = new Map();
@@ -75,6 +75,7 @@ const commands = {
     mirror = await client.mirror(match, options);
     changes = mirror.changes();
   },
+  resume: () => resume(),
   report: (match, report, name, options) => commands.mirror(match, {
     ...options,
     report,
@@ -82,7 +83,10 @@ const commands = {
     async apply(state) {
       for (const [key, value] of state) {
         if (value === "bad") throw new Error(`${state.storedKey(key)} is bad`);
-        if (value === "hang") await new Promise(() => console.error("hanging"));
+        if (value === "hang") {
+          console.error("hanging");
+          await new Promise(resolve => (resume = resolve));
+        }
       }
       if (failures-- > 0) throw new Error("the database is down");
       accepted.push(Object.fromEntries(state));

@@ -49,6 +49,7 @@ class Driver:
     events: Any
     states: list[dict[str, str]] = []
     failures = 0
+    resumed: tuple[threading.Event, asyncio.Event]
     leases: dict[str, Any] = {}
     losses: dict[str, threading.Event] = {}
 
@@ -165,16 +166,20 @@ class Driver:
 
         def apply(state: dict[str, str]) -> None:
             if not check(state):
-                threading.Event().wait()
+                resumed.wait()
 
         async def apply_async(state: dict[str, str]) -> None:
             if not check(state):
-                await never.wait()
+                await resumed_async.wait()
 
-        never = asyncio.Event()
+        self.resumed = resumed, resumed_async = threading.Event(), asyncio.Event()
         blocking = isinstance(self.client, watchcast.Client)
         options = options | {"report": prefix, "name": name, "apply": apply if blocking else apply_async}
         await self.mirror(match, options)
+
+    def resume(self) -> None:
+        self.resumed[0].set()
+        self.resumed[1].set()
 
     def fail(self, times: int) -> None:
         self.failures = times

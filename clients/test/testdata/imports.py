@@ -1,10 +1,11 @@
 """Prints the modules that the package's threads import. The argument is the URL of a node."""
 
+import contextlib
 import sys
 import threading
 from typing import Any
 
-from watchcast import Client
+from watchcast import Client, Rejected
 
 imported: list[str] = []
 
@@ -17,5 +18,6 @@ def audit(event: str, arguments: tuple[Any, ...]) -> None:
 sys.addaudithook(audit)
 client = Client(sys.argv[1])
 with client.mirror("app.>", wait=False, apply=lambda state: 1 + state["größe"], report="status") as mirror:
-    mirror.wait()
+    with contextlib.suppress(Rejected):
+        mirror.wait()
 print(imported, flush=True)
