@@ -17,7 +17,7 @@ import (
 
 // everyday compares the time of common operations with etcd's.
 var everyday = func() *measure {
-	stricter := map[string]float64{"lock": 0.9, "own-locks-crowd": 0.85, "list-1000-crowd": 0.8}
+	stricter := map[string]float64{"lock": 0.9, "own-locks-crowd": 0.85, "list-1000-crowd": 0.8, "open-500-watches": 0.9}
 	var columns []column
 	for _, r := range everydayRows {
 		goals := []ratio{{watchcast, atMost(cmp.Or(stricter[r.name], 1)), etcd}}

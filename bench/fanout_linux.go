@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -73,10 +75,15 @@ func (t *fanoutTable) fanOut(ctx context.Context, row fanoutRow, members []*memb
 	if err := r.connect(ctx, poll, row, leader, size.watchers); err != nil {
 		return nil, err
 	}
-	reader.Go(func() { r.fail(r.receive(ctx, poll)) })
+	reader.Go(func() {
+		if t.readerFirst {
+			defer raisePriority()()
+		}
+		r.fail(r.receive(ctx, poll))
+	})
 
 	r.phase(ctx, 6, 2*min(size.duration, fanoutPhase)) // a warm-up, which outlasts the first ping of a NATS server
-	readings := map[string]float64{"idle-memory": (r.usage().memory - empty.memory) / 1000 / float64(size.watchers)}
+	readings := map[string]float64{"idle-memory": (r.usage().memory - empty.memory) / 1000 / float64(size.watchers), "quiet-put": median(quiet)}
 	for _, rate := range t.rates {
 		prefix := fmt.Sprint(rate, "-")
 		if !size.wants("peak-memory") && !slices.ContainsFunc(size.columns, func(c string) bool { return strings.HasPrefix(c, prefix) }) {
@@ -91,14 +98,34 @@ func (t *fanoutTable) fanOut(ctx context.Context, row fanoutRow, members []*memb
 	return readings, context.Cause(ctx)
 }
 
+// raisePriority makes the calling goroutine's thread run before the servers. The thread must outlive
+// the goroutine, or the servers that it has started would be killed.
+func raisePriority() (restore func()) {
+	runtime.LockOSThread()
+	raw, err := unix.Getpriority(unix.PRIO_PROCESS, unix.Gettid()) // 20 minus the nice value
+	if err == nil {
+		err = unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), -15)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "bench: the subscribers may limit the rate, because their priority cannot be raised:", err)
+	}
+	return func() {
+		if err == nil {
+			unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), 20-raw) // allowed, because raising it was
+		}
+		runtime.UnlockOSThread()
+	}
+}
+
 // connect spreads the subscribers over the servers, and returns when the leader knows them all.
 func (r *fanoutRun) connect(ctx context.Context, poll int, row fanoutRow, leader *member, subscribers int) error {
 	for i := range subscribers {
-		var more string
-		if r.table.programs > 0 {
-			more = fmt.Sprintf("SUB watch.program%d.> 2\r\nSUB _INBOX.%d.* 3\r\n", i%r.table.programs, i)
+		request := row.subscribe
+		if programs := r.table.programs; programs > 0 && isHTTP(request) {
+			request = strings.Replace(request, "?", fmt.Sprintf("?match=program%d.%%3E&", i%programs), 1)
+		} else if programs > 0 {
+			request = strings.Replace(request, "PING", fmt.Sprintf("SUB watch.program%d.> 2\r\nSUB _INBOX.%d.* 3\r\nPING", i%programs, i), 1)
 		}
-		request := strings.Replace(row.subscribe, "PING", more+"PING", 1)
 		to := row.address(r.servers[i%len(r.servers)])
 		var err error
 		if r.table.stuckEvery == 0 || i%r.table.stuckEvery != 0 {
@@ -176,7 +203,7 @@ func (r *fanoutRun) phase(ctx context.Context, offered int, d time.Duration) map
 			putTimes[i] = r.put(ctx, r.other, "other", stampedValue(0, peerValueBytes))
 		})
 	}
-	if r.table.busy {
+	if r.table.requests {
 		calls.Go(func() { r.request(began.Add(d)) })
 	}
 	for i := range offered {

@@ -42,10 +42,7 @@ const confirmedPublish = "PUB watch.%[1]s %[4]d\r\n%[2]s\r\nPING"
 var (
 	confirmedNATS = pipelined(bareNATS.name, bareNATS.servers, confirmedPublish, "PONG")
 
-	floor = pipelined("floor", func(string, int) ([]*member, error) {
-		address, err := findAddress(0)
-		return []*member{serverMember(memberID(0), "tcp://"+address, "", "floor", func() []string { return []string{address} })}, err
-	}, confirmedPublish, "PONG")
+	floor, secureFloor = floors(false), floors(true)
 
 	redis = pipelined("Redis", installed(func(dir, address string) ([]string, error) {
 		host, port, err := net.SplitHostPort(address)
@@ -57,6 +54,36 @@ var (
 		return []string{"/usr/sbin/nginx", "-p", dir, "-e", "stderr", "-c", config}, os.WriteFile(config, fmt.Appendf(nil, nchanConfig, address), 0o600)
 	}), "POST /pub?id=%[1]s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %[4]d\r\n\r\n%[2]s", "HTTP/1.1 20")
 )
+
+// floors returns a store of [floorServer] processes, of which the first passes each change on to the
+// others. If secure is set, subscribers use TLS.
+func floors(secure bool) *store {
+	s := pipelined("floor", func(dir string, n int) (members []*member, err error) {
+		var files string
+		if secure {
+			ca, err := authority()
+			if err != nil {
+				return nil, err
+			}
+			files = filepath.Join(dir, "tls")
+			if err := ca.WriteNode(files, "all", "127.0.0.1"); err != nil {
+				return nil, err
+			}
+		}
+		addresses, err := freeAddresses(n)
+		for i := range addresses {
+			members = append(members, serverMember(memberID(i), "tcp://"+addresses[i], "", "floor", func() []string {
+				if i == 0 {
+					return append([]string{files}, addresses...)
+				}
+				return []string{files, addresses[i]}
+			}))
+		}
+		return members, err
+	}, confirmedPublish, "PONG")
+	s.leader = func(context.Context, []*member) (string, error) { return memberID(0), nil }
+	return s
+}
 
 // installed returns the layout of a single server that is installed on the host.
 func installed(command func(dir, address string) ([]string, error)) layout {

@@ -13,10 +13,13 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
 	"golang.org/x/sys/unix"
 )
 
@@ -147,7 +150,7 @@ func (s *socket) open(to netip.AddrPort, secure bool, request, confirmation stri
 		unix.SetsockoptInt(s.fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1), // otherwise each TLS login can wait for a delayed ACK
 		unix.Connect(s.fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())}))
 	if err == nil && secure {
-		err = s.startTLS(to)
+		err = s.startTLS(to, request)
 	}
 	if err == nil {
 		_, err = io.WriteString(s.stream(), request)
@@ -165,10 +168,42 @@ func (s *socket) stream() io.ReadWriter {
 	return s.file
 }
 
-// startTLS reads the greeting of a NATS server, which precedes the handshake.
-func (s *socket) startTLS(server netip.AddrPort) error {
-	s.secure = tls.Client(s, &tls.Config{RootCAs: clientTLS().RootCAs, ServerName: server.Addr().String()})
-	return skipUntil(s.file, "\r\n")
+// startTLS prepares the handshake for the protocol of a request.
+func (s *socket) startTLS(server netip.AddrPort, request string) error {
+	config := &tls.Config{RootCAs: clientTLS().RootCAs, ServerName: server.Addr().String()}
+	if strings.HasPrefix(request, http2Preface) {
+		config.NextProtos = []string{"h2"}
+	}
+	s.secure = tls.Client(s, config)
+	if isHTTP(request) {
+		return nil
+	}
+	return skipUntil(s.file, "\r\n") // a NATS server greets first
+}
+
+const http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+
+func isHTTP(request string) bool {
+	return strings.HasPrefix(request, "GET ") || strings.HasPrefix(request, http2Preface)
+}
+
+// http2Request returns the bytes that open a connection, and send a GET. They allow windows and
+// frames so large that the client need not reply, and that no frame ends within a value.
+func http2Request(path, authorization string) string {
+	const window = 1 << 30
+	var block, request bytes.Buffer
+	fields := hpack.NewEncoder(&block)
+	for _, f := range [][2]string{
+		{":method", "GET"}, {":scheme", "https"}, {":authority", "localhost"}, {":path", path},
+		{"accept", "text/event-stream"}, {"authorization", authorization},
+	} {
+		fields.WriteField(hpack.HeaderField{Name: f[0], Value: f[1]}) // writes to a buffer do not fail
+	}
+	frames := http2.NewFramer(&request, nil)
+	frames.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: window}, http2.Setting{ID: http2.SettingMaxFrameSize, Val: 1 << 20})
+	frames.WriteWindowUpdate(0, window)
+	frames.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
+	return http2Preface + request.String()
 }
 
 // readOnce returns the text that one system call yields. records is scratch space for TLS, and much

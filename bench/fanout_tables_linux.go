@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/base64"
 	"fmt"
 	"net/netip"
 	"os"
@@ -23,7 +24,7 @@ type fanoutRow struct {
 // address returns where a server accepts the row's subscribers.
 func (r fanoutRow) address(m *member) netip.AddrPort {
 	url := m.url
-	if r.subscribe == httpSubscription && m.health != "" {
+	if isHTTP(r.subscribe) && m.health != "" {
 		url = httpURL(m)
 	}
 	return netip.MustParseAddrPort(url[strings.LastIndexAny(url, "/@")+1:])
@@ -43,15 +44,22 @@ const (
 
 // The stores of Watchcast's rows have only names. [fanoutTable.nodesFrom] adds their servers.
 var (
-	baseline        = &store{name: baselineName}
-	bundles         = &store{name: "Watchcast (bundles)"}
-	baselineBundles = &store{name: baselineName + " (bundles)"}
-	streams         = &store{name: httpWatch.name}
-	baselineStreams = &store{name: baselineName + " (HTTP watch)"}
-	noneStuck       = &store{name: "Watchcast (none stuck)"}
+	baseline             = &store{name: baselineName}
+	bundles              = &store{name: "Watchcast (bundles)"}
+	baselineBundles      = &store{name: baselineName + " (bundles)"}
+	streams              = &store{name: httpWatch.name}
+	baselineStreams      = &store{name: baselineName + " (HTTP watch)"}
+	http2Streams         = &store{name: "Watchcast (HTTP/2 watch)"}
+	baselineHTTP2Streams = &store{name: baselineName + " (HTTP/2 watch)"}
+	noneStuck            = &store{name: "Watchcast (none stuck)"}
 
 	plainRows  = bothBuilds(&store{name: watchcast.name}, baseline, plainSubscription, "PONG")
 	bundleRows = bothBuilds(bundles, baselineBundles, bundleSubscription, "PONG")
+	streamRows = bothBuilds(streams, baselineStreams, httpSubscription, "200 OK")
+	// Every table needs a row named Watchcast.
+	onlyStreams = bothBuilds(plainRows[0].store, baseline, httpSubscription, "200 OK")
+
+	basicLogin = "Basic " + base64.StdEncoding.EncodeToString([]byte(fleetUser+":"+password))
 )
 
 func bothBuilds(ours, theirs *store, subscribe, subscribed string) []fanoutRow {
@@ -63,7 +71,7 @@ var noLower, noHigher = atLeast(0.95), atMost(1.05)
 
 var oneKey = &fanoutTable{
 	name: "3500", title: "3,500 subscribers", subscribers: 3500, rates: []int{2, 500, 2000},
-	rows: slices.Concat(plainRows, bundleRows, bothBuilds(streams, baselineStreams, httpSubscription, "200 OK"), []fanoutRow{
+	rows: slices.Concat(plainRows, bundleRows, streamRows, []fanoutRow{
 		{floor, plainSubscription, "PONG", ""},
 		{confirmedNATS, plainSubscription, "PONG", ""},
 		{redis, "SUBSCRIBE " + fanoutKey + "\r\n", ":1\r\n", redisServer},
@@ -73,12 +81,13 @@ var oneKey = &fanoutTable{
 		fanoutColumn("idle-memory", ratio{watchcast, atMost(25), nil}, ratio{streams, atMost(15), nil}),
 		fanoutColumn("2-cpu", ratio{watchcast, atMost(1.4), floor}, ratio{bundles, noHigher, baselineBundles}, ratio{streams, atMost(1), nchan}),
 		fanoutColumn("2-p50"),
-		fanoutColumn("500-p50", ratio{watchcast, atMost(2), floor}, ratio{bundles, noHigher, baselineBundles}),
+		fanoutColumn("500-p50", ratio{watchcast, atMost(2), floor}, ratio{bundles, noHigher, baselineBundles}, ratio{streams, atMost(1.3), floor}),
 		fanoutColumn("500-p99"),
 		fanoutColumn("500-put"),
-		fanoutColumn("500-slowdown", ratio{watchcast, atMost(2), nil}),
-		fanoutColumn("2000-rate", ratio{watchcast, atLeast(3), redis}, ratio{bundles, noLower, baselineBundles}, ratio{streams, noLower, baselineStreams}),
-		fanoutColumn("peak-memory", ratio{watchcast, atMost(0.5), baseline}),
+		fanoutColumn("500-slowdown", ratio{watchcast, atMost(2), nil}, ratio{streams, atMost(2), nil}),
+		fanoutColumn("2000-rate", ratio{watchcast, atLeast(3), redis}, ratio{bundles, noLower, baselineBundles},
+			ratio{streams, atLeast(0.9), floor}, ratio{streams, atLeast(2), nchan}),
+		fanoutColumn("peak-memory", ratio{watchcast, atMost(0.5), baseline}, ratio{streams, atMost(0.8), baselineStreams}),
 	},
 }
 
@@ -86,7 +95,7 @@ var fanoutMeasures = []*measure{
 	oneKey.measure(),
 	(&fanoutTable{
 		name: "cluster", title: "3,500 subscribers, three nodes", nodes: 3, subscribers: 3500, rates: []int{2000},
-		rows: slices.Concat(plainRows, bundleRows),
+		rows: slices.Concat(plainRows, bundleRows, []fanoutRow{{floor, plainSubscription, "PONG", ""}}),
 		columns: []column{
 			fanoutColumn("2000-rate", ratio{watchcast, atLeast(3), baseline}, ratio{bundles, noLower, baselineBundles}),
 			fanoutColumn("2000-p50", ratio{bundles, noHigher, baselineBundles}),
@@ -95,27 +104,48 @@ var fanoutMeasures = []*measure{
 	}).measure(),
 	(&fanoutTable{
 		name: "tls", title: "3,500 subscribers, TLS", subscribers: 3500, rates: []int{2000}, secure: true,
-		rows: bothBuilds(plainRows[0].store, baseline, loginSubscription, "PONG"),
+		rows: slices.Concat(
+			bothBuilds(plainRows[0].store, baseline, loginSubscription, "PONG"),
+			bothBuilds(streams, baselineStreams, strings.Replace(httpSubscription, "Host:", "Authorization: "+basicLogin+"\r\nHost:", 1), "200 OK"),
+			bothBuilds(http2Streams, baselineHTTP2Streams, http2Request("/v1/watch?match="+fanoutKey, basicLogin), "id: "),
+			[]fanoutRow{{secureFloor, loginSubscription, "PONG", ""}},
+		),
 		columns: []column{
 			fanoutColumn("idle-memory"),
-			fanoutColumn("2000-rate", ratio{watchcast, atLeast(2), baseline}),
+			fanoutColumn("2000-rate", ratio{watchcast, atLeast(2), baseline}, ratio{streams, atLeast(0.9), secureFloor}, ratio{http2Streams, atLeast(2), baselineHTTP2Streams}),
 			fanoutColumn("2000-p50"),
 			fanoutColumn("peak-memory", ratio{watchcast, atMost(1), baseline}),
 		},
 	}).measure(),
 	(&fanoutTable{
-		name: "mixed", title: "30 programs, 100 processes each", subscribers: 3000, programs: 30, busy: true, rates: []int{4000},
+		name: "mixed", title: "30 programs, 100 processes each", subscribers: 3000, programs: 30, busy: true, requests: true, rates: []int{4000},
 		rows:    plainRows,
 		columns: []column{fanoutColumn("4000-rate", ratio{watchcast, atLeast(2), baseline}), fanoutColumn("4000-p50"), fanoutColumn("peak-memory")},
 	}).measure(),
 	(&fanoutTable{
+		name: "programs", title: "30 programs, 100 HTTP watches each, three nodes", nodes: 3, subscribers: 3000, programs: 30, busy: true, rates: []int{4000},
+		readerFirst: true,
+		rows:        onlyStreams,
+		columns:     []column{fanoutColumn("4000-rate", ratio{watchcast, atLeast(2), baseline}), fanoutColumn("4000-p50"), fanoutColumn("peak-memory")},
+	}).measure(),
+	(&fanoutTable{
 		name: "distinct", title: "3,000 subscribers that all differ", subscribers: 3000, programs: 3000, rates: []int{2, 2000},
-		rows: plainRows,
+		rows: slices.Concat(plainRows, streamRows),
 		columns: []column{
-			fanoutColumn("2-cpu", ratio{watchcast, noHigher, baseline}),
-			fanoutColumn("2000-rate", ratio{watchcast, noLower, baseline}),
+			fanoutColumn("2-cpu", ratio{watchcast, noHigher, baseline}, ratio{streams, noHigher, baselineStreams}),
+			fanoutColumn("2000-rate", ratio{watchcast, noLower, baseline}, ratio{streams, noLower, baselineStreams}),
 			fanoutColumn("2000-p50"),
 			fanoutColumn("peak-memory"),
+		},
+	}).measure(),
+	(&fanoutTable{
+		name: "lone", title: "One HTTP watch", subscribers: 1, rates: []int{500, 50_000}, duration: time.Second,
+		rows: onlyStreams,
+		columns: []column{
+			{"quiet-put", "ms", "put without a watch, ms", []ratio{{watchcast, noHigher, baseline}}},
+			fanoutColumn("500-cpu", ratio{watchcast, noHigher, baseline}),
+			fanoutColumn("500-p50", ratio{watchcast, noHigher, baseline}),
+			fanoutColumn("50000-rate", ratio{watchcast, noLower, baseline}),
 		},
 	}).measure(),
 	smallFleet(10),
@@ -181,8 +211,10 @@ type fanoutTable struct {
 	memoryLimit string // a node's GOMEMLIMIT, if any
 
 	subscribers int
-	programs    int  // if not 0, each subscriber also has an inbox, and watches the prefix of one of these
-	busy        bool // every other change is to a program's prefix, and the subscribers send requests
+	programs    int  // if not 0, each subscriber also watches the prefix of one of these, and over NATS an inbox
+	busy        bool // every other change is to a program's prefix
+	requests    bool // the subscribers send gets over NATS
+	readerFirst bool // the thread that reads for the subscribers gets CPU time before the servers
 	stuckEvery  int  // if not 0, one of this many subscribers never reads
 
 	rates      []int         // changes offered per second, in each phase

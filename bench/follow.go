@@ -5,7 +5,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -13,41 +15,74 @@ import (
 
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
 
 // followLoops measures plain NATS clients that repeat the follow request.
 var followLoops = func() *measure {
-	loops := &store{name: watchcast.name, servers: watchcastNodes, dial: dialLoop}
-	both, alone := []*store{loops, jetStreamSynced}, []*store{loops}
-	noWorse := []ratio{{watchcast, atMost(1), jetStreamSynced}}
-	m := comparison{
-		name:   "follow",
-		title:  "Follow loops",
-		nodes:  3,
-		stores: []*store{loops, watchcastPlain, jetStreamSynced},
-		trials: []trial{
-			{latencyToOne, nil, []column{{"1-p50", "ms", "1: p50, ms", []ratio{{watchcast, atMost(1.5), watchcastPlain}}}}},
-			{latencyToFleet, both, []column{{"900-p50", "ms", "900: p50, ms", noWorse}, {"900-put", "ms", "another put, ms", noWorse}}},
-			{deliveriesToLoops, both, []column{{"deliveries", "deliveries/s", "1,000: deliveries/s", []ratio{{watchcast, atLeast(2), jetStreamSynced}}}}},
-			{idleLoops, alone, []column{
-				{"idle-cpu", "% of a core", "9,000 idle: % of a core", limitFor(5, watchcast)},
-				{"idle-failed", incidents, "failed requests", limitFor(0, watchcast)},
-			}},
-			{startLoop, alone, []column{
-				{"start", "s", "100,000 keys: start, s", nil},
-				{"start-ratio", "x", "start / list", limitFor(2, watchcast)},
-			}},
-		},
-	}.measure()
+	m := followComparison(".").measure() // with every row, for --store
 	m.group, m.full = "", size{samples: 3, watchers: 9000, count: 100_000, duration: 2 * time.Second}
+	m.run = func(ctx context.Context, e env, s size) ([]finding, error) {
+		return followComparison(e.baseline).run(ctx, e, s)
+	}
 	return m
 }()
 
+// followComparison includes the watchcast binary in the directory baseline, unless that is empty.
+func followComparison(baseline string) comparison {
+	loops := &store{name: watchcast.name, servers: watchcastNodes, dial: dialLoop}
+	earlier := &store{name: earlierBuild, dial: dialLoop, servers: func(dir string, n int) ([]*member, error) {
+		members, err := watchcastNodes(dir, n)
+		for _, m := range members {
+			m.binary = filepath.Join(baseline, "watchcast")
+		}
+		return members, err
+	}}
+	builds := []*store{loops}
+	if baseline != "" {
+		builds = append(builds, earlier)
+	}
+	withPeer := append(slices.Clip(builds), jetStreamSynced)
+	noSlower := ratio{watchcast, atMost(1.11), earlier}
+	noWorse := []ratio{{watchcast, atMost(1), jetStreamSynced}, noSlower}
+	idleColumns := func(figure, title string) []column {
+		return []column{
+			{figure + "-cpu", "% of a core", title + ": % of a core", []ratio{{watchcast, atMost(1.1), earlier}}},
+			{figure + "-failed", incidents, "failed requests", limitFor(0, watchcast)},
+		}
+	}
+	return comparison{
+		name:   "follow",
+		title:  "Follow loops",
+		nodes:  3,
+		stores: append(slices.Clip(builds), watchcastPlain, jetStreamSynced),
+		trials: []trial{
+			{latencyToOne, nil, []column{{"1-p50", "ms", "1: p50, ms", []ratio{{watchcast, atMost(1.5), watchcastPlain}, noSlower}}}},
+			{latencyToFleet, withPeer, []column{{"900-p50", "ms", "900: p50, ms", noWorse}, {"900-put", "ms", "another put, ms", noWorse}}},
+			{deliveriesToLoops, withPeer, []column{
+				{"deliveries", "deliveries/s", "1,000: deliveries/s", []ratio{{watchcast, atLeast(2), jetStreamSynced}, {watchcast, atLeast(0.9), earlier}}},
+			}},
+			{idleLoops(1), builds, idleColumns("idle", "9,000 idle")},
+			{idleLoops(math.MaxInt), builds, idleColumns("distinct", "all different")},
+			{startLoop, builds, []column{
+				{"start", "s", "100,000 keys: start, s", []ratio{noSlower}},
+				{"start-ratio", "x", "start / list", limitFor(2, watchcast)},
+			}},
+			{largeValueToLoops, builds[:1], []column{{"large", "x", "1 MB to 3,000 / rate limit", limitFor(1.5, watchcast)}}},
+		},
+	}
+}
+
 const (
-	followRate = 50 // changes per second
-	followWait = 30 * time.Second
+	earlierBuild = "Baseline"
+
+	followRate    = 50 // changes per second
+	followWait    = 5 * time.Second
+	followTimeout = 10 * time.Second
+	// followBytesPerSecond is the rate to which a node limits its replies.
+	followBytesPerSecond = 160e6
 )
 
 // latencyToOne connects the watcher to each server in turn, because any of them may be the leader.
@@ -70,7 +105,11 @@ func latencyToFleet(ctx context.Context, s *store, members []*member, size size)
 	if err != nil {
 		return nil, err
 	}
-	stopWriter, err := s.startWriter(members[0].url, "median-put")
+	writer := s
+	if s.name == earlierBuild {
+		writer = watchcast // the writer's process knows only the fixed stores
+	}
+	stopWriter, err := writer.startWriter(members[0].url, "median-put")
 	if err != nil {
 		return nil, err
 	}
@@ -87,21 +126,48 @@ func deliveriesToLoops(ctx context.Context, s *store, members []*member, size si
 	return deliveries(1000)(ctx, s, members, size)
 }
 
-func idleLoops(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
-	all, err := s.clients(ctx, members, size.watchers)
+// idleLoops spreads the loops over up to a number of prefixes.
+func idleLoops(prefixes int) workload {
+	return func(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
+		all, err := s.clients(ctx, members, size.watchers)
+		if err != nil {
+			return nil, err
+		}
+		defer hangUp(all)
+		if err := inParallel(len(all), dialsAtOnce, func(i int) error {
+			return all[i].watch(ctx, fmt.Sprintf("idle.%d.", i%prefixes), func([]byte) {})
+		}); err != nil {
+			return nil, err
+		}
+		idle, err := (&fleet{audience: audience{writers: all}}).idle(ctx, members, size.duration/2, 5*size.duration)
+		var failed int64
+		for _, c := range all {
+			failed += c.(*loopClient).failed.Load()
+		}
+		return []float64{idle.servers, float64(failed)}, err
+	}
+}
+
+// largeValueToLoops returns the time until all loops have one put, relative to what the rate limit needs.
+func largeValueToLoops(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
+	const valueBytes = 1e6
+	all, err := s.clients(ctx, members, size.watchers/3)
 	if err != nil {
 		return nil, err
 	}
 	defer hangUp(all)
-	if err := inParallel(len(all), dialsAtOnce, func(i int) error { return all[i].watch(ctx, "idle.", func([]byte) {}) }); err != nil {
+	arrived := make(chan struct{}, len(all))
+	if err := inParallel(len(all), dialsAtOnce, func(i int) error {
+		return all[i].watch(ctx, "large.", func([]byte) { timing.Wake(arrived) })
+	}); err != nil {
 		return nil, err
 	}
-	idle, err := (&fleet{audience: audience{writers: all}}).idle(ctx, members, size.duration/2, 5*size.duration)
-	var failed int64
-	for _, c := range all {
-		failed += c.(*loopClient).failed.Load()
+	began := time.Now()
+	err = all[0].put(ctx, "large.value", make([]byte, valueBytes))
+	for i := 0; err == nil && i < len(all); i++ {
+		_, err = await(ctx, arrived)
 	}
-	return []float64{idle.servers, float64(failed)}, err
+	return []float64{time.Since(began).Seconds() / (float64(len(all)) * valueBytes / followBytesPerSecond)}, err
 }
 
 func startLoop(ctx context.Context, s *store, members []*member, size size) ([]float64, error) {
@@ -133,6 +199,7 @@ func startLoop(ctx context.Context, s *store, members []*member, size size) ([]f
 		}
 	}
 	loop := c.(*loopClient)
+	loop.maxBytes = "500000"
 	seconds, err := interleave(ctx, 3, timed(loop.start), timed(loop.list))
 	if err != nil {
 		return nil, err
@@ -144,6 +211,7 @@ func startLoop(ctx context.Context, s *store, members []*member, size size) ([]f
 type loopClient struct {
 	plainClient
 	position string
+	maxBytes string       // of a reply; empty for the default
 	failed   atomic.Int64 // requests
 }
 
@@ -175,7 +243,10 @@ func (c *loopClient) start(ctx context.Context, prefix string, received func([]b
 func (c *loopClient) next(ctx context.Context, prefix string, wait time.Duration, received func([]byte)) error {
 	for {
 		header := natsgo.Header{"Kv-Follow": {wait.String()}, "Kv-Position": {c.position}}
-		reply, err := c.RequestMsg(&natsgo.Msg{Subject: "kv.since", Header: header, Data: []byte(prefix + ">")}, wait+putTimeout)
+		if c.maxBytes != "" {
+			header.Set("Watch-Max-Bytes", c.maxBytes)
+		}
+		reply, err := c.RequestMsg(&natsgo.Msg{Subject: "kv.since", Header: header, Data: []byte(prefix + ">")}, followTimeout)
 		if err == nil {
 			err = protocol.AnswerError(reply)
 		}

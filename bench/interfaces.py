@@ -4,7 +4,7 @@ import asyncio
 import http.client
 import sys
 import time
-from typing import Awaitable, Callable
+from typing import Awaitable, Callable, Iterable
 from urllib.parse import urlsplit
 
 import watchcast
@@ -20,6 +20,14 @@ async def report(operation: Callable[[], Awaitable[object]]) -> None:
         await operation()
         calls += 1
     print(f"{(time.perf_counter() - began) / calls:.9f}", flush=True)
+
+
+def report_changes(is_last: Iterable[bool]) -> None:
+    began = time.process_time()
+    print(0, flush=True)
+    for _ in filter(None, is_last):
+        print(f"{time.process_time() - began:.9f}", flush=True)
+        began = time.process_time()
 
 
 async def main() -> None:
@@ -41,6 +49,10 @@ async def main() -> None:
             client.mirror(prefix + ">").close()
 
         await report(mirror)
+    elif kind == "mirror-changes":
+        changes = watchcast.Client(url).mirror(prefix + ">").changes()
+        next(changes)  # all keys
+        report_changes(prefix + "last" in keys for keys in changes)
     else:
         import etcd3
 
@@ -52,7 +64,17 @@ async def main() -> None:
             cancel()
             return values
 
-        await report(get_and_watch)
+        if kind == "etcd3":
+            await report(get_and_watch)
+        else:
+            copy, last = {}, (prefix + "last").encode()
+
+            def apply(event: etcd3.events.Event) -> bool:
+                key: bytes = event.key
+                copy[key] = event.value
+                return key == last
+
+            report_changes(map(apply, etcd.watch_prefix(prefix)[0]))
 
 
 asyncio.run(main())

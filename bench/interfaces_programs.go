@@ -202,7 +202,8 @@ func syncPlainly(ctx context.Context, c *nats.Client, prefix, path string) error
 }
 
 // Each script takes KIND URL PREFIX SECONDS, repeats an operation for that long, and prints its mean
-// time in seconds.
+// time in seconds. If KIND ends in -changes, it prints a line once it has the keys, and its CPU time
+// since the previous line whenever the key PREFIXlast changes.
 var (
 	//go:embed interfaces.py
 	pythonScript string
@@ -219,7 +220,7 @@ func javascript(kind string) prefixTimer {
 }
 
 func script(kind, interpreter string, args ...string) prefixTimer {
-	return func(ctx context.Context, s *site, _ application, prefix string) (time.Duration, error) {
+	return func(ctx context.Context, s *site, a application, prefix string) (time.Duration, error) {
 		if _, err := exec.LookPath(interpreter); err != nil {
 			return 0, fmt.Errorf("%w: %s is not installed", errSkipped, interpreter)
 		}
@@ -241,6 +242,40 @@ func script(kind, interpreter string, args ...string) prefixTimer {
 		if err != nil {
 			return 0, err
 		}
+		if strings.HasSuffix(kind, "-changes") {
+			return s.timeBacklogs(ctx, c.Process, next, a, prefix)
+		}
 		return time.ParseDuration(seconds + "s")
 	}
+}
+
+// backlogs is enough for Node.js to have compiled its code before the median one.
+const backlogs = 20
+
+// timeBacklogs freezes a script while it puts each key once, which fits into a node's buffer, and
+// returns the script's median CPU time for such a backlog. That shows the rate that it can keep up
+// with, which a cluster on the same cores cannot offer.
+func (s *site) timeBacklogs(ctx context.Context, p *os.Process, next func() (string, error), a application, prefix string) (time.Duration, error) {
+	var times []float64
+	for round := range min(backlogs, s.size.count) {
+		value := fmt.Appendf(nil, "%0*d", peerValueBytes, round)
+		if err := errors.Join(
+			p.Signal(freezeSignal),
+			inParallel(len(s.keys), writers, func(i int) error { return a.put(ctx, s.keys[i], value) }),
+			a.put(ctx, prefix+"last", value),
+			p.Signal(thawSignal),
+		); err != nil {
+			return 0, err
+		}
+		seconds, err := next()
+		if err != nil {
+			return 0, err
+		}
+		d, err := time.ParseDuration(seconds + "s")
+		if err != nil {
+			return 0, err
+		}
+		times = append(times, float64(d))
+	}
+	return time.Duration(median(times)), nil
 }
