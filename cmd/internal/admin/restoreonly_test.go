@@ -15,7 +15,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/cmd/internal/keys"
+	"github.com/watchcast/watchcast/cmd/internal/planner"
 	"github.com/watchcast/watchcast/internal/network/certs"
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/nats"
@@ -213,9 +213,9 @@ func testSkipsChangedKeys(t *testing.T, overNATS bool) {
 func TestRestoreOnlyValueTooLarge(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, func(c *node.Config) { c.MaxPayload = 64 << 10 })
-	f, d := &restoreFlags{httpFlags: httpFlags{HTTP: n.HTTPURL()}}, &keys.Differences{}
+	f, d := &restoreFlags{httpFlags: httpFlags{HTTP: n.HTTPURL()}}, &planner.Plan{}
 	for key, size := range []int{1, 1, 64 << 10, 1} {
-		d.Changes = append(d.Changes, keys.Difference{Operation: nats.Operation{Key: fmt.Sprint("app.", key), Value: make([]byte, size)}})
+		d.Changes = append(d.Changes, planner.Change{Operation: nats.Operation{Key: fmt.Sprint("app.", key), Value: make([]byte, size)}})
 	}
 	if err := f.writeAtomically(t.Context(), d); !errors.Is(err, nats.ErrTooLarge) || !strings.Contains(err.Error(), "--in-parts") {
 		t.Errorf("in one revision: %v; want a rejection that names --in-parts", err)

@@ -12,6 +12,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/filesync"
+	"github.com/watchcast/watchcast/cmd/internal/history"
 	"github.com/watchcast/watchcast/cmd/internal/keys"
 	"github.com/watchcast/watchcast/cmd/internal/run"
 	"github.com/watchcast/watchcast/cmd/internal/watch"
@@ -162,7 +163,7 @@ func TestPasswordFileKeepsTheAuthor(t *testing.T) {
 		if code := put.Wait(); code != cli.OK {
 			t.Fatalf("put: exit code %d: %s", code, put.Stderr)
 		}
-		history := clitest.Start(t, keys.History, n.NATSURL(), append(login, key, "--json")...)
+		history := clitest.Start(t, history.History, n.NATSURL(), append(login, key, "--json")...)
 		if history.Wait(); !strings.Contains(history.Stdout.String(), `"author":"app"`) {
 			t.Errorf("with %s, the history is %s%s; want the author app", password[0], history.Stdout, history.Stderr)
 		}

@@ -1,3 +1,2 @@
-// Package keys implements the commands that send a request and exit: get, put, delete, list,
-// history, revert, import, export and deploy.
+// Package keys implements the commands for keys and their values: get, put, delete and list.
 package keys

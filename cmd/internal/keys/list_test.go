@@ -1,4 +1,4 @@
-package keys
+package keys_test
 
 import (
 	"iter"
@@ -9,6 +9,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/keys"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -21,7 +22,7 @@ func TestListPrintsWholeValuesToAPipe(t *testing.T) {
 	}
 	for _, arg := range []string{">", "--backup=file"} {
 		var output strings.Builder
-		code := List(t.Context(), []string{"-s", n.NATSURL(), arg}, backup, &output, &output)
+		code := keys.List(t.Context(), []string{"-s", n.NATSURL(), arg}, backup, &output, &output)
 		if code != cli.OK || output.String() != "large  "+large+"\n" {
 			t.Errorf("list %s: exit code %d, output %q; want the whole value", arg, code, &output)
 		}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/request"
+	"github.com/watchcast/watchcast/cmd/internal/show"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/jsonline"
 	"github.com/watchcast/watchcast/internal/client/mirror"
@@ -29,16 +31,16 @@ func (f *listFlags) listLayers(ctx context.Context, name string, stdout, stderr 
 	if f.Backup != nil {
 		return connect.ExitCode(name, connect.UsageErrorf("--layers and --backup are mutually exclusive; pass only one"), stderr)
 	}
-	return f.send(ctx, name, stderr, func(c *nats.Client) error {
+	return f.Send(ctx, name, stderr, func(c *nats.Client) error {
 		var puts []*fanout.Event
 		stored := make(map[string]layeredKey)
 		for _, layer := range scope.Patterns {
-			list, err := c.List(ctx, layer, readOptions(f.Stale)...)
+			list, err := c.List(ctx, layer, request.ReadOptions(f.Stale)...)
 			if err != nil {
 				return err
 			}
 			before := len(puts)
-			err = visitAll(list, func(e nats.Change) error {
+			err = request.VisitAll(list, func(e nats.Change) error {
 				puts = append(puts, &fanout.Event{Op: fanout.Put, Key: e.Key, Value: e.Value, Revision: e.Revision, Form: e.Form})
 				stored[e.Key] = layeredKey{layer, e.TTL}
 				return nil
@@ -69,7 +71,7 @@ func (f *listFlags) printMerged(stdout io.Writer, merged *fanout.State, stored m
 		case f.Keys:
 			fmt.Fprintf(out, "%s  %s\n", fanout.SubjectForm(e.Key), from.layer)
 		default:
-			fmt.Fprintf(out, "%s  %s  %s\n", fanout.SubjectForm(e.Key), from.layer, f.format(shown(e.Value)))
+			fmt.Fprintf(out, "%s  %s  %s\n", fanout.SubjectForm(e.Key), from.layer, f.format(show.Value(e.Value)))
 		}
 	}
 	return out.Flush()

@@ -1,4 +1,4 @@
-package keys
+package keys_test
 
 import (
 	"bytes"
@@ -10,6 +10,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/keys"
+	"github.com/watchcast/watchcast/cmd/internal/keystest"
 	"github.com/watchcast/watchcast/internal/testing/faultnet"
 )
 
@@ -20,26 +22,26 @@ func TestPutRejectsEmptyInput(t *testing.T) {
 	for _, c := range []struct{ input, args string }{
 		{"", "k -"}, {"\n", "k -"}, {"", "new -"}, {"", "k --file=" + clitest.TempFile(t, "empty", "")},
 	} {
-		put := clitest.StartReading(t, Put, strings.NewReader(c.input), n.NATSURL(), clitest.Fields(c.args)...)
+		put := clitest.StartReading(t, keys.Put, strings.NewReader(c.input), n.NATSURL(), clitest.Fields(c.args)...)
 		if code := put.Wait(); code != cli.Failed || !strings.Contains(put.Stderr.String(), "pass ''") {
 			t.Errorf("put %s with the input %q: exit code %d: %s", c.args, c.input, code, put.Stderr)
 		}
 	}
-	wantCount(t, n, "good", 1)
-	wantCount(t, n, "", 0)
-	terminal{t, []string{"-s", n.NATSURL()}}.run(cli.OK, "put", "k", "")
-	wantCount(t, n, "", 1)
+	keystest.WantCount(t, n, "good", 1)
+	keystest.WantCount(t, n, "", 0)
+	keystest.Open(t, "-s", n.NATSURL()).Run(cli.OK, "put", "k", "")
+	keystest.WantCount(t, n, "", 1)
 }
 
 func TestPutKeepsTTL(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
-	term := terminal{t, []string{"-s", n.NATSURL()}}
-	term.run(cli.OK, "put", "k", "old", "--ttl=1h")
-	term.run(cli.OK, "put", "k", "new", "--keep-ttl")
-	term.want(term.run(cli.Usage, "put", "k", "both", "--keep-ttl", "--ttl=1m"), "pass only one")
-	term.want(term.run(cli.NotFound, "put", "expired", "new", "--keep-ttl"), "to create the key")
-	term.run(cli.OK, "put", "expired", "new", "--keep-ttl", "--if-rev=0")
+	term := keystest.Open(t, "-s", n.NATSURL())
+	term.Run(cli.OK, "put", "k", "old", "--ttl=1h")
+	term.Run(cli.OK, "put", "k", "new", "--keep-ttl")
+	term.Want(term.Run(cli.Usage, "put", "k", "both", "--keep-ttl", "--ttl=1m"), "pass only one")
+	term.Want(term.Run(cli.NotFound, "put", "expired", "new", "--keep-ttl"), "to create the key")
+	term.Run(cli.OK, "put", "expired", "new", "--keep-ttl", "--if-rev=0")
 	if e, err := n.Get(t.Context(), "k"); err != nil || string(e.Value) != "new" || e.Expires < 30*time.Minute {
 		t.Errorf("the key is %+v, %v; want new, with a TTL of about 1h", e, err)
 	}
@@ -49,7 +51,7 @@ func TestPutKeepsTTL(t *testing.T) {
 func TestPutNeedsNoRoundTripForTheClock(t *testing.T) {
 	t.Parallel()
 	link := faultnet.NewLink(t, strings.TrimPrefix(clitest.StartNode(t).NATSURL(), "nats://"), faultnet.Recording)
-	terminal{t, []string{"-s", link.URL()}}.run(cli.OK, "put", "k", "v")
+	keystest.Open(t, "-s", link.URL()).Run(cli.OK, "put", "k", "v")
 	if !link.Saw("Watch-Window: ") || link.Saw("Watch-Window: ask") {
 		t.Error("the first attempt of the put had no deadline")
 	}
@@ -57,7 +59,7 @@ func TestPutNeedsNoRoundTripForTheClock(t *testing.T) {
 
 func TestPutSetsAndKeepsTypes(t *testing.T) {
 	t.Parallel()
-	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
+	term := keystest.Open(t, "-s", clitest.StartNode(t).NATSURL())
 	for _, step := range []struct{ args, want string }{
 		{"10115 --type=string", `"value":"10115","type":"string"`},
 		{"8081", `"value":"8081","type":"string"`},
@@ -70,11 +72,11 @@ func TestPutSetsAndKeepsTypes(t *testing.T) {
 		{"8086 --retype --type=string", `"value":"8086","type":"string"`},
 		{"8087 --retype", `"value":"8087","revision"`},
 	} {
-		term.run(cli.OK, append([]string{"put", "zip"}, strings.Fields(step.args)...)...)
-		term.want(term.run(cli.OK, "list", "zip", "--json"), step.want)
+		term.Run(cli.OK, append([]string{"put", "zip"}, strings.Fields(step.args)...)...)
+		term.Want(term.Run(cli.OK, "list", "zip", "--json"), step.want)
 	}
-	term.want(term.run(cli.Usage, "put", "zip", "1", "--type=int"), "use string, json or none")
-	term.want(term.run(cli.Usage, "put", "zip", "{a: 1}", "--type=json"), "not valid JSON")
+	term.Want(term.Run(cli.Usage, "put", "zip", "1", "--type=int"), "use string, json or none")
+	term.Want(term.Run(cli.Usage, "put", "zip", "{a: 1}", "--type=json"), "not valid JSON")
 }
 
 // A leader of 0.20 rejects the header of a type as unknown, as this node does once it is misspelled.
@@ -82,8 +84,8 @@ func TestPutOverQuotesBeforeTheClusterStoresForms(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	clitest.Put(t, n, "zip", `"8080"`)
-	term := observed(t, n, func(sent []byte) { copy(sent, bytes.ReplaceAll(sent, []byte("Kv-Type"), []byte("Kv-Typo"))) })
-	term.want(term.run(cli.Usage, "put", "zip", "8081"), "zip holds a quoted string, so include the quotes")
+	term := keystest.Observed(t, n, func(sent []byte) { copy(sent, bytes.ReplaceAll(sent, []byte("Kv-Type"), []byte("Kv-Typo"))) })
+	term.Want(term.Run(cli.Usage, "put", "zip", "8081"), "zip holds a quoted string, so include the quotes")
 }
 
 func TestPutThatSealsClearTextSuggestsAPurge(t *testing.T) {
@@ -93,11 +95,11 @@ func TestPutThatSealsClearTextSuggestsAPurge(t *testing.T) {
 		t.Fatal(err)
 	}
 	seal := "--seal=" + clitest.TempFile(t, "app.pub", identity.Recipient().String())
-	term := terminal{t, []string{"-s", clitest.StartNode(t).NATSURL()}}
-	term.run(cli.OK, "put", "app.password", "hunter2")
-	term.want(term.run(cli.OK, "put", "app.password", "hunter2", seal), `watchcast history app\.password --purge`)
+	term := keystest.Open(t, "-s", clitest.StartNode(t).NATSURL())
+	term.Run(cli.OK, "put", "app.password", "hunter2")
+	term.Want(term.Run(cli.OK, "put", "app.password", "hunter2", seal), `watchcast history app\.password --purge`)
 	for _, key := range []string{"app.password", "app.new"} {
-		if out := term.run(cli.OK, "put", key, "hunter3", seal); strings.Contains(out, "--purge") {
+		if out := term.Run(cli.OK, "put", key, "hunter3", seal); strings.Contains(out, "--purge") {
 			t.Errorf("%s was not clear text, but put printed: %s", key, out)
 		}
 	}

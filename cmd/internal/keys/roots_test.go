@@ -1,4 +1,4 @@
-package keys
+package keys_test
 
 import (
 	"strings"
@@ -6,6 +6,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/keystest"
 )
 
 // With only --watch-root, a put would go to the cluster that has the default roots.
@@ -17,8 +18,8 @@ func TestOneRootIsRejected(t *testing.T) {
 		"--watch-root other --kv-root kv": cli.OK,
 		"--watch-root watch":              cli.OK,
 	} {
-		term := terminal{t, append(strings.Fields(flags), "-s", url)}
-		if out := term.run(code, "put", "k", "v"); strings.Contains(out, "without --kv-root") != (code == cli.Usage) {
+		term := keystest.Open(t, append(strings.Fields(flags), "-s", url)...)
+		if out := term.Run(code, "put", "k", "v"); strings.Contains(out, "without --kv-root") != (code == cli.Usage) {
 			t.Errorf("with %s, put printed %q", flags, out)
 		}
 	}

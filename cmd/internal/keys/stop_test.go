@@ -1,4 +1,4 @@
-package keys
+package keys_test
 
 import (
 	"io"
@@ -8,6 +8,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/keys"
+	"github.com/watchcast/watchcast/cmd/internal/transfer"
 )
 
 // A signal stops put and import while they are blocked on standard input.
@@ -18,7 +20,7 @@ func TestInterruptWhileReadingStdin(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { mute.Close() })
-	for args, run := range map[string]clitest.ReadingCommand{"-": Import, "k -": Put} {
+	for args, run := range map[string]clitest.ReadingCommand{"-": transfer.Import, "k -": keys.Put} {
 		stdin, in := io.Pipe()
 		t.Cleanup(func() { in.Close() })
 		s := clitest.StartReading(t, run, stdin, "nats://"+mute.Addr().String(), strings.Fields(args)...)

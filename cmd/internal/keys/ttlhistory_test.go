@@ -1,4 +1,4 @@
-package keys
+package keys_test
 
 import (
 	"fmt"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/keys"
 	"github.com/watchcast/watchcast/node"
 )
 
@@ -22,7 +23,7 @@ func TestGetAtRevisionOfKeyWithTTL(t *testing.T) {
 	}
 	check := func(state string) {
 		var out strings.Builder
-		code := Get(t.Context(), []string{"session", "--rev", fmt.Sprint(revision), "-s", n.NATSURL()}, nil, &out, &out)
+		code := keys.Get(t.Context(), []string{"session", "--rev", fmt.Sprint(revision), "-s", n.NATSURL()}, nil, &out, &out)
 		if code == cli.OK || strings.Contains(out.String(), "did not exist") || !strings.Contains(out.String(), "TTL") {
 			t.Errorf("for a key that is %s: exit code %d, output %q; want an error that mentions the TTL", state, code, &out)
 		}

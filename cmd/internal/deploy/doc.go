@@ -1,0 +1,2 @@
+// Package deploy implements watchcast deploy.
+package deploy

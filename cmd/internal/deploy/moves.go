@@ -1,0 +1,97 @@
+package deploy
+
+import (
+	"cmp"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+	"github.com/watchcast/watchcast/cmd/internal/planner"
+	"github.com/watchcast/watchcast/cmd/internal/show"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/kv/form"
+)
+
+// A file of the tree can move although nobody has renamed it: to another prefix, because a neighbor
+// has come or gone, or to another path on a host, because its key is first marked as a whole file.
+// Its consumers expect the old place, so a deploy stops until it gets --retype.
+
+// checkMovedKeys rejects a plan that moves the keys of a file or folder with a dot in its name; see
+// [keyfile.KeyNames].
+func (d *deployment) checkMovedKeys(plan *planner.Plan) error {
+	created := make(map[string]bool)
+	var leaving []string
+	for _, c := range plan.Changes {
+		if c.Delete {
+			leaving = append(leaving, c.Key)
+		} else if !c.Exists {
+			created[c.Key] = true
+		}
+	}
+	moves := make(map[string]string) // from one prefix to another
+	var first string
+	for _, key := range slices.Concat(leaving, plan.KeptSealed) {
+		from, to := d.tree.successorOf(key)
+		_, isSealed := slices.BinarySearch(plan.KeptSealed, key)
+		if from != "" && (isSealed || created[to+key[len(from):]]) {
+			moves[from], first = to, cmp.Or(first, from)
+		}
+	}
+	for _, key := range plan.KeptSealed { // also one that was sealed by hand, and is not in the tree
+		for from, to := range moves {
+			if strings.HasPrefix(key, from+".") {
+				return connect.UsageErrorf("the sealed key %s would move to %s, but opens only under its own key, so nothing was written; "+
+					"seal its value for the new key with watchcast put --seal, and delete the old key", fanout.SubjectForm(key), fanout.SubjectForm(to+key[len(from):]))
+			}
+		}
+	}
+	if first == "" || d.Retype {
+		return nil
+	}
+	others := ""
+	if len(moves) > 1 {
+		others = ", as would those of " + show.Count(len(moves)-1, "other path")
+	}
+	return connect.UsageErrorf("the keys under %s would move to %s%s, because a dot in a name stays only if no neighbor has the name before it; "+
+		"nothing was written; point the consumers at the new prefix, then pass --retype once", fanout.SubjectForm(first), fanout.SubjectForm(moves[first]), others)
+}
+
+// successorOf looks for an entry that has a stored key's name in a file or folder whose dots are now
+// spelled differently. It returns the old and the new prefix of that file or folder, or "".
+func (t *tree) successorOf(key string) (from, to string) {
+	for i := range len(key) {
+		if key[i] != '.' {
+			continue
+		}
+		if prefix, dotted := t.dotted[keyfile.WithDots(key[:i])]; dotted && prefix != key[:i] && t.files[prefix+key[i:]] != "" {
+			return key[:i], prefix
+		}
+	}
+	return "", ""
+}
+
+// checkMovedFiles rejects a plan that moves a stored file into a subfolder on the host of a consumer.
+// layers are the patterns of each consumer.
+func (d *deployment) checkMovedFiles(plan *planner.Plan, layers [][]string) error {
+	if d.Retype {
+		return nil
+	}
+	patterns := slices.Concat(layers...)
+	slices.Sort(patterns)
+	for _, pattern := range slices.Compact(patterns) {
+		filter, _ := fanout.PatternFilter(pattern) // the report was checked
+		for _, c := range plan.Changes {
+			if !c.Exists || c.Place() != form.WholeFile || !filter.Match(c.Key) {
+				continue
+			}
+			short := keyfile.Short(pattern, c.Key)
+			if from, to := keyfile.FilePath(short, c.OldForm), keyfile.FilePath(short, c.NewForm()); path.Dir(to) != "." {
+				return connect.UsageErrorf("a consumer that syncs %s to a directory would get %s in place of %s, so nothing was written; "+
+					"if its program expects that, or it syncs no directory, pass --retype once", pattern, to, from)
+			}
+		}
+	}
+	return nil
+}

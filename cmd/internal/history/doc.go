@@ -1,0 +1,2 @@
+// Package history implements the commands history and revert.
+package history

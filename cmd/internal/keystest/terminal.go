@@ -1,0 +1,247 @@
+// Package keystest runs the commands that read and write keys, inside a test's process.
+package keystest
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"fmt"
+	"io"
+	"net"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"filippo.io/age"
+
+	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/cmd/internal/deploy"
+	"github.com/watchcast/watchcast/cmd/internal/history"
+	"github.com/watchcast/watchcast/cmd/internal/keys"
+	"github.com/watchcast/watchcast/cmd/internal/transfer"
+	"github.com/watchcast/watchcast/internal/kv/typed"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/internal/testing/proctest"
+	"github.com/watchcast/watchcast/node"
+)
+
+// Terminal runs commands against one node.
+type Terminal struct {
+	*testing.T
+	Args []string
+}
+
+// Open returns a terminal that passes flags to each command.
+func Open(t *testing.T, flags ...string) Terminal { return Terminal{t, flags} }
+
+// Run checks a command's exit code, and returns both output streams.
+func (t Terminal) Run(code int, args ...string) string {
+	t.Helper()
+	return t.RunUntil(t.Context(), code, args...)
+}
+
+// RunUntil is run for a command that is interrupted when ctx ends.
+func (t Terminal) RunUntil(ctx context.Context, code int, args ...string) string {
+	t.Helper()
+	withoutInput := func(c clitest.ReadingCommand) func(context.Context, []string, io.Writer, io.Writer) int {
+		return func(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+			return c(ctx, args, nil, stdout, stderr)
+		}
+	}
+	command := map[string]func(context.Context, []string, io.Writer, io.Writer) int{
+		"history": history.History, "revert": history.Revert, "delete": keys.Delete, "deploy": deploy.Deploy,
+		"put": withoutInput(keys.Put), "import": withoutInput(transfer.Import),
+		"list": func(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+			return keys.List(ctx, args, nil, stdout, stderr)
+		},
+		"export": transfer.Export,
+	}[args[0]]
+	var out strings.Builder
+	if got := command(ctx, append(t.Args[:len(t.Args):len(t.Args)], args[1:]...), &out, &out); got != code {
+		t.Fatalf("%q: exit code %d, want %d; it printed:\n%s", args, got, code, &out)
+	}
+	return out.String()
+}
+
+// Want checks that an output matches a regular expression.
+func (t Terminal) Want(output, pattern string) {
+	t.Helper()
+	clitest.WantMatch(t.T, output, pattern)
+}
+
+// Undo runs the command that an output suggests, as a shell would split it, and without further
+// flags.
+func (t Terminal) Undo(output string) string {
+	t.Helper()
+	return t.UndoWith(cli.OK, output)
+}
+
+// UndoWith is like undo, for a command that exits with a given code.
+func (t Terminal) UndoWith(code int, output string) string {
+	t.Helper()
+	match := regexp.MustCompile(`to undo .*: watchcast (revert .*)`).FindStringSubmatch(output)
+	if match == nil {
+		t.Fatalf("no command is suggested:\n%s", output)
+	}
+	words, err := proctest.StandardOutput(exec.Command("sh", "-c", `printf '%s\n' `+match[1]))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return Terminal{T: t.T}.Run(code, strings.Split(strings.TrimSuffix(string(words), "\n"), "\n")...)
+}
+
+// Values returns a list of all keys, without revisions.
+func Values(t *testing.T, n *node.Node) (text string) {
+	t.Helper()
+	list, err := n.List(t.Context(), ">")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for e := range list.Entries() {
+		text += fmt.Sprintf("%s=%s ", e.Key, e.Value)
+	}
+	return text
+}
+
+// ConfigFile returns a file that sets the keys k0000, k0001 and so on to a value.
+func ConfigFile(t *testing.T, keys int, value string) string {
+	var text strings.Builder
+	for i := range keys {
+		fmt.Fprintf(&text, "k%04d: %s\n", i, value)
+	}
+	return clitest.TempFile(t, "app.yaml", text.String())
+}
+
+// Deployed starts a node with a configFile of the value "old" under the prefix app. It also returns
+// the revision after that.
+func Deployed(t *testing.T, keys int) (*node.Node, Terminal, string) {
+	t.Helper()
+	n := clitest.StartNode(t)
+	term := Terminal{t, []string{"-s", n.NATSURL()}}
+	term.Run(cli.OK, "import", ConfigFile(t, keys, "old"), "--prefix=app", "--in-parts")
+	return n, term, fmt.Sprint(n.Revision())
+}
+
+// Racing returns a terminal for one command. It calls race just before the command's nth batch
+// reaches the node.
+func Racing(t *testing.T, n *node.Node, nth int, race func()) Terminal {
+	t.Helper()
+	return Observed(t, n, func(sent []byte) {
+		if race != nil && bytes.Count(sent, []byte("PUB kv.batch")) >= nth {
+			race()
+			race = nil
+		}
+	})
+}
+
+// Observed returns a terminal for one command. Before more data reaches the node, it calls observe
+// with all that the command has sent, whose end observe may still change.
+func Observed(t *testing.T, n *node.Node, observe func(sent []byte)) Terminal {
+	t.Helper()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server, err := net.Dial("tcp", strings.TrimPrefix(n.NATSURL(), "nats://"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var wg sync.WaitGroup
+	t.Cleanup(func() { listener.Close(); server.Close(); wg.Wait() })
+	wg.Go(func() {
+		client, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		wg.Go(func() { io.Copy(client, server); client.Close() })
+		var sent []byte
+		for piece := make([]byte, 32<<10); err == nil; {
+			var size int
+			size, err = client.Read(piece)
+			sent = append(sent, piece[:size]...)
+			observe(sent)
+			server.Write(sent[len(sent)-size:])
+		}
+	})
+	return Terminal{t, []string{"-s", listener.Addr().String(), "--timeout", clitest.Timeout.String()}}
+}
+
+// WantCount checks how many keys have a value.
+func WantCount(t *testing.T, n *node.Node, value string, want int) {
+	t.Helper()
+	if got := strings.Count(Values(t, n), "="+value+" "); got != want {
+		t.Errorf("%d keys have the value %s, want %d", got, value, want)
+	}
+}
+
+// WantExport checks the export of app.> in a format.
+func (t Terminal) WantExport(format, want string) {
+	t.Helper()
+	t.Want(t.Run(cli.OK, "export", "app.>", "--format", format), "^"+regexp.QuoteMeta(want)+"$")
+}
+
+// BeforeFormat8 returns a terminal for which n is like a leader of 0.21: it rejects blanks, places and
+// the question about them, because they are misspelled.
+func BeforeFormat8(t *testing.T, n *node.Node) Terminal {
+	misspell := strings.NewReplacer(`"blank"`, `"blink"`, `"place"`, `"plaza"`, "Kv-Asking: layouts", "Kv-Asking: layoffs")
+	return Observed(t, n, func(sent []byte) { copy(sent, misspell.Replace(string(sent))) })
+}
+
+// WantValues checks the result of [Values].
+func WantValues(t *testing.T, n *node.Node, want string) {
+	t.Helper()
+	if got := Values(t, n); got != want {
+		t.Fatalf("the keys are %q, want %q", got, want)
+	}
+}
+
+// ImportJSON imports a JSON document under the prefix app, and expects an exit code.
+func ImportJSON(t *testing.T, n *node.Node, want int, document string, flags ...string) (stdout, stderr string) {
+	t.Helper()
+	c := clitest.StartReading(t, transfer.Import, strings.NewReader(document), n.NATSURL(), append(flags, "--prefix", "app", "-")...)
+	if code := c.Wait(); code != want {
+		t.Fatalf("import %v: exit code %d, want %d: %s", flags, code, want, c.Stderr)
+	}
+	return c.Stdout.String(), c.Stderr.String()
+}
+
+// YamlSections returns a file with count keys in each section. The sections alternate with their
+// values.
+func YamlSections(t *testing.T, count int, sections ...string) string {
+	var text strings.Builder
+	for s := range slices.Chunk(sections, 2) {
+		fmt.Fprintf(&text, "%s:\n", s[0])
+		for i := range count {
+			fmt.Fprintf(&text, "  k%d: %s\n", i, s[1])
+		}
+	}
+	return clitest.TempFile(t, "keys.yaml", text.String())
+}
+
+// Deploy deploys a file to app, without waiting for consumers.
+func (t Terminal) Deploy(code int, yaml string, flags ...string) string {
+	t.Helper()
+	return t.Run(code, append([]string{"deploy", clitest.TempFile(t.T, "app.yaml", yaml), "--prefix=app"}, flags...)...)
+}
+
+// SealedValue returns what a file holds for a sealed key. Only a discarded identity can open it.
+func SealedValue(t *testing.T, key string) string {
+	t.Helper()
+	identity, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	encrypted, err := age.EncryptReader(strings.NewReader(key+"\nsecret"), identity.Recipient())
+	if err != nil {
+		t.Fatal(err)
+	}
+	file, err := io.ReadAll(encrypted)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return typed.SealedPrefix + base64.StdEncoding.EncodeToString(file)
+}
