@@ -41,13 +41,12 @@ It waits for the consumers that read a changed key, or for all consumers of the 
 Exit codes: 0 deployed; 1 failed or interrupted; 2 usage error, or the tree is rejected and nothing was written; 4 it would undo somebody's change, or keys have changed since --if-rev or kept changing; 5 a dry run with --exit-code found changes; 6 a consumer rejected the change, which was rolled back; 7 a consumer was late, gone or missing, and the change was rolled back; 8 the rollback failed or was not confirmed; 9 deployed but not confirmed, and a rollback would not help.`
 
 type deployFlags struct {
-	Prefix   string   `env:"-" placeholder:"KEY" help:"The prefix whose keys the tree replaces. Required."`
-	Raw      []string `env:"-" sep:"none" placeholder:"GLOB" help:"Store each file whose path in the tree or base name matches as one key, whatever its format. May be repeated."`
-	DryRun   bool     `name:"dry-run" short:"n" env:"-" help:"Write nothing; print each key that would be set (+), changed (~) or deleted (-), with a diff of long values."`
-	ExitCode bool     `name:"exit-code" env:"-" help:"With --dry-run, exit with code 5 if anything would change."`
-	IfRev    *uint64  `name:"if-rev" env:"-" placeholder:"REVISION" help:"Write nothing if a key that the deploy would touch has changed since this revision, which --dry-run prints."`
-	Force    bool     `env:"-" help:"Deploy even if that undoes somebody's change, takes over a longer prefix, or empties a file or a layer."`
-	From     string   `arg:"" name:"path" help:"Directory or file."`
+	Prefix   string  `env:"-" placeholder:"KEY" help:"The prefix whose keys the tree replaces. Required."`
+	DryRun   bool    `name:"dry-run" short:"n" env:"-" help:"Write nothing; print each key that would be set (+), changed (~) or deleted (-), with a diff of long values."`
+	ExitCode bool    `name:"exit-code" env:"-" help:"With --dry-run, exit with code 5 if anything would change."`
+	IfRev    *uint64 `name:"if-rev" env:"-" placeholder:"REVISION" help:"Write nothing if a key that the deploy would touch has changed since this revision, which --dry-run prints."`
+	Force    bool    `env:"-" help:"Deploy even if that undoes somebody's change, takes over a longer prefix, or empties a file or a layer."`
+	treeFlags
 	rollout.DeployFlags
 	planner.RetypeFlag
 	request.MessageFlag
@@ -129,27 +128,10 @@ func (d *deployment) read(ctx context.Context) (err error) {
 	if d.Root, err = request.ParsePrefix(f.Prefix); err != nil {
 		return err
 	}
-	d.tree, err = readTree(ctx, f.From, d.Root, f.Raw)
-	if ctx.Err() != nil {
-		return errors.New("interrupted; nothing was written")
-	}
-	if bad, ok := err.(interface{ Unwrap() []error }); ok { // each gets a line
-		all := bad.Unwrap()
-		for _, err := range all[:len(all)-1] {
-			d.Reporter.Printf("%s", cli.OneLine(err))
-		}
-		err = all[len(all)-1]
-	}
-	if err != nil {
-		return connect.UsageErrorf("%w", err)
+	if d.tree, err = f.readTree(ctx, d.Root, d.Reporter); err != nil {
+		return err
 	}
 	d.Wanted, d.Parsed = d.tree.entries, d.tree.keysInOrder()
-	for _, file := range d.tree.skippedEnv {
-		d.Reporter.Printf("skipping the hidden file %s; to deploy it, give it a name such as app.env", file)
-	}
-	for _, glob := range d.tree.unmatched {
-		d.Reporter.Printf("--raw %s matches no file; pass a base name, or a path inside %s", cli.ShellQuote(glob), f.From)
-	}
 	return nil
 }
 
@@ -341,7 +323,7 @@ func (d *deployment) prepare(ctx context.Context, plan *planner.Plan) error {
 		if err := d.consumers.Prepare(ctx, d.change(plan)); err != nil {
 			return fmt.Errorf("nothing was written: %s", connect.ErrorText(err))
 		}
-		if err := cmp.Or(d.checkLayers(plan), d.checkMovedFiles(plan, d.consumers.Layers())); err != nil {
+		if err := cmp.Or(d.checkLayers(plan), checkFiles(d.tree, plan, slices.Concat(d.consumers.Layers()...), d.Retype)); err != nil {
 			return err
 		}
 	}

@@ -1,67 +1,49 @@
 package deploy_test
 
 import (
-	"os"
-	"path/filepath"
-	"strings"
 	"testing"
+
+	"filippo.io/age"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
 	"github.com/watchcast/watchcast/cmd/internal/keystest"
 )
 
-func TestDeployOfAnExportedDirectoryKeepsItsKeys(t *testing.T) {
+func TestDeployStopsBeforeANeighborMovesKeys(t *testing.T) {
 	t.Parallel()
-	n := clitest.StartNode(t)
-	term := keystest.Open(t, "-s", n.NATSURL())
-	for _, key := range []string{"app..htpasswd", "app.db:5432", "app.site.conf", "app.web.json"} {
-		clitest.Put(t, n, key, "v")
+	term := keystest.Open(t, "-s", clitest.StartNode(t).NATSURL())
+	deploy := func(code int, tree string, flags ...string) string {
+		t.Helper()
+		return term.Run(code, append([]string{"deploy", tree, "--prefix=app"}, flags...)...)
 	}
-	before, dir := keystest.Values(t, n), t.TempDir()+"/"
-	term.Run(cli.OK, "export", "app.>", dir)
-	out := term.Run(cli.OK, "deploy", dir, "--prefix=app", "--raw=*.json", "--raw=*.conf", "--raw=config/web.json")
-	term.Want(out, `--raw config/web.json matches no file`)
-	if strings.Count(out, "matches no file") != 1 {
-		t.Errorf("a glob that matches is named:\n%s", out)
-	}
-	clitest.Delete(t, n, "locks.app.deploy.record.app")
-	keystest.WantValues(t, n, before)
-}
+	alone := clitest.WriteTree(t, "config.prod.yaml", "a: 1", "web.test/b.conf", "2")
+	beside := clitest.WriteTree(t, "config.prod.yaml", "a: 1", "web.test/b.conf", "2", "config.yaml", "a: 0", "web/b.conf", "0")
+	deploy(cli.OK, alone)
+	term.Want(deploy(cli.Usage, beside), `under app.config.prod would move to app.config-prod, as would those of 1 other path.*--retype`)
 
-func TestDeployRejectsABadTreeWhole(t *testing.T) {
-	t.Parallel()
-	n := clitest.StartNode(t)
-	term := keystest.Open(t, "-s", n.NATSURL())
-	clitest.Put(t, n, "app.k", "v")
-	loop := clitest.WriteTree(t, "a.yaml", "k: 1")
-	if err := os.Symlink(".", filepath.Join(loop, "self")); err != nil {
+	identity, err := age.GenerateX25519Identity()
+	if err != nil {
 		t.Fatal(err)
 	}
-	for dir, want := range map[string]string{
-		clitest.WriteTree(t, "a.yaml", "k: 1", "z.yaml", "a: 1\nb: ["):                      `z.yaml: .*line \d`,
-		clitest.WriteTree(t, "env/prod.yaml", "a: 1\nb: 1", "env.yaml", "\n\nprod: {b: 1}"): `env.yaml, line 3: app.env.prod.b is also set by \S+prod.yaml, line 2;`,
-		clitest.WriteTree(t, "hosts.json", "[1]"):                                           `hosts.json: .*pass --raw hosts.json;`,
-		clitest.WriteTree(t, "a.yaml", "k: 1", "logo.png", strings.Repeat("v", 2<<20)):      `logo.png: the value of app.logo.png is 2097152 bytes`,
-		clitest.WriteTree(t, ".hidden", "x", "empty.yaml", ""):                              `contains no keys`,
-		loop:                              `self links to a directory that contains it`,
-		filepath.Join(loop, "missing"):    `missing`,
-		keystest.ConfigFile(t, 4097, "v"): `too large for one revision.*nothing was changed.*each folder under its own prefix\n$`,
-	} {
-		term.Want(term.Run(cli.Usage, "deploy", dir, "--prefix", "app"), want)
-	}
-	good := clitest.WriteTree(t, "a.yaml", "k: 1")
-	for flags, want := range map[string]string{
-		"":                             `pass --prefix`,
-		"--prefix >":                   `pass --prefix`,
-		"--prefix app --raw [":         `--raw is`,
-		"--prefix app --expect 2":      `need --rollout`,
-		"--prefix app --rollout s.>":   `not a valid report prefix`,
-		"--prefix app --exit-code":     `needs --dry-run`,
-		"--prefix app --kv-root other": `without --watch-root`,
-		"--prefix app -m " + strings.Repeat("m", 257): `message is 257 bytes`,
-	} {
-		term.Want(term.Run(cli.Usage, append([]string{"deploy", good}, strings.Fields(flags)...)...), want)
-	}
-	keystest.WantValues(t, n, "app.k=v ")
+	term.Run(cli.OK, "put", "app.config.prod.password", "secret", "--seal", clitest.TempFile(t, "id.pub", identity.Recipient().String()))
+	term.Want(deploy(cli.Usage, beside, "--retype"), `sealed key app.config.prod.password would move to app.config-prod.password`)
+	term.Run(cli.OK, "delete", "app.config.prod.password")
+	deploy(cli.OK, beside, "--retype")
+	term.WantExport("properties", "config-prod.a=1\nconfig.a=0\nweb%2Etest.b.conf=2\nweb.b.conf=0\n")
+	term.Want(deploy(cli.OK, beside), "0 keys written")
+	term.Want(deploy(cli.Usage, alone), `under app.config-prod would move to app.config.prod`)
+}
+
+func TestDeployStopsBeforeAFileMovesOnAHost(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term, tree := keystest.Open(t, "-s", n.NATSURL()), clitest.WriteTree(t, "a.conf", "1", "off/b.conf", "2")
+	keystest.BeforeFormat8(t, n).Run(cli.OK, "deploy", tree, "--prefix=app")
+	pipeline{term, n}.startHost("status.web", "app.>")
+	args := []string{"deploy", tree, "--prefix=app", "--rollout=status"}
+	keystest.BeforeFormat8(t, n).Run(cli.OK, args...)
+	term.Want(term.Run(cli.Usage, args...), `syncs app.> to a directory would get off/b.conf in place of off.b.conf.*--retype`)
+	term.Run(cli.OK, append(args, "--retype")...)
+	term.Run(cli.OK, "deploy", clitest.WriteTree(t, "a.conf", "1", "off/b.conf", "3", "new/c.conf", "4"), "--prefix=app", "--rollout=status")
 }

@@ -24,7 +24,7 @@ type findings struct {
 
 // applyRules adapts the plan of an import --delete to what the records say, and sets d.findings.
 func (d *deployment) applyRules(ctx context.Context, plan *planner.Plan) (err error) {
-	if err := d.checkMovedKeys(plan); err != nil {
+	if err := checkFiles(d.tree, plan, nil, d.Retype); err != nil {
 		return err
 	}
 	last := d.last

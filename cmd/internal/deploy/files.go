@@ -18,9 +18,15 @@ import (
 // has come or gone, or to another path on a host, because its key is first marked as a whole file.
 // Its consumers expect the old place, so a deploy stops until it gets --retype.
 
+// checkFiles is the fourth rule: a host gets the tree's files, or the deploy says why not. patterns
+// are those of the reporting consumers.
+func checkFiles(t *tree, plan *planner.Plan, patterns []string, retype bool) error {
+	return cmp.Or(checkMovedKeys(t, plan, retype), checkMovedFiles(plan, patterns, retype))
+}
+
 // checkMovedKeys rejects a plan that moves the keys of a file or folder with a dot in its name; see
 // [keyfile.KeyNames].
-func (d *deployment) checkMovedKeys(plan *planner.Plan) error {
+func checkMovedKeys(t *tree, plan *planner.Plan, retype bool) error {
 	created := make(map[string]bool)
 	var leaving []string
 	for _, c := range plan.Changes {
@@ -33,7 +39,7 @@ func (d *deployment) checkMovedKeys(plan *planner.Plan) error {
 	moves := make(map[string]string) // from one prefix to another
 	var first string
 	for _, key := range slices.Concat(leaving, plan.KeptSealed) {
-		from, to := d.tree.successorOf(key)
+		from, to := t.successorOf(key)
 		_, isSealed := slices.BinarySearch(plan.KeptSealed, key)
 		if from != "" && (isSealed || created[to+key[len(from):]]) {
 			moves[from], first = to, cmp.Or(first, from)
@@ -47,7 +53,7 @@ func (d *deployment) checkMovedKeys(plan *planner.Plan) error {
 			}
 		}
 	}
-	if first == "" || d.Retype {
+	if first == "" || retype {
 		return nil
 	}
 	others := ""
@@ -73,14 +79,11 @@ func (t *tree) successorOf(key string) (from, to string) {
 }
 
 // checkMovedFiles rejects a plan that moves a stored file into a subfolder on the host of a consumer.
-// layers are the patterns of each consumer.
-func (d *deployment) checkMovedFiles(plan *planner.Plan, layers [][]string) error {
-	if d.Retype {
+func checkMovedFiles(plan *planner.Plan, patterns []string, retype bool) error {
+	if retype {
 		return nil
 	}
-	patterns := slices.Concat(layers...)
-	slices.Sort(patterns)
-	for _, pattern := range slices.Compact(patterns) {
+	for _, pattern := range slices.Compact(slices.Sorted(slices.Values(patterns))) {
 		filter, _ := fanout.PatternFilter(pattern) // the report was checked
 		for _, c := range plan.Changes {
 			if !c.Exists || c.Place() != form.WholeFile || !filter.Match(c.Key) {
