@@ -182,27 +182,18 @@ func slashCommentError(y *yaml.Node) error {
 // that overrides one takes its place.
 func (r *yamlReader) members(y *yaml.Node, flow bool) ([]Node, error) {
 	list := memberList{members: make([]Node, 0, len(y.Content)/2)}
-	var merged []Node
-	mergeAt := 0 // how many members precede the <<
+	var merges []yamlMerge
+	mergeAt := 0 // how many members precede the first <<
 	for pair := range slices.Chunk(y.Content, 2) {
 		value, err := r.node(pair[1], flow)
 		if err != nil {
 			return nil, err
 		}
 		if pair[0].ShortTag() == "!!merge" {
-			if merged == nil {
+			if merges == nil {
 				mergeAt = len(list.members)
 			}
-			sources := []Node{value}
-			if value.Kind == List {
-				sources = value.Children
-			}
-			for _, source := range sources {
-				if source.Kind != Map {
-					return nil, Errorf(pair[0].Line, "<< needs a map or a list of maps")
-				}
-				merged = append(merged, source.Children...)
-			}
+			merges = append(merges, yamlMerge{int32(pair[0].Line), value})
 			continue
 		}
 		if value.Name, value.BareName, err = r.name(pair[0], flow); err == nil {
@@ -212,8 +203,12 @@ func (r *yamlReader) members(y *yaml.Node, flow bool) ([]Node, error) {
 			return nil, err
 		}
 	}
-	if merged == nil {
+	if merges == nil {
 		return list.members, nil
+	}
+	merged, err := mergedMembers(merges, list)
+	if err != nil {
+		return nil, err
 	}
 	var all memberList
 	for _, m := range slices.Concat(list.members[:mergeAt], merged, list.members[mergeAt:]) {
@@ -225,6 +220,42 @@ func (r *yamlReader) members(y *yaml.Node, flow bool) ([]Node, error) {
 		}
 	}
 	return all.members, nil
+}
+
+// yamlMerge is a << and its value.
+type yamlMerge struct {
+	line  int32
+	value Node
+}
+
+// mergedMembers returns the members that merges bring into a map with the members own. Within one
+// <<, the first map with a name wins. Parsers differ on which of several << does, so those must agree.
+func mergedMembers(merges []yamlMerge, own memberList) ([]Node, error) {
+	var merged memberList
+	for _, merge := range merges {
+		sources := []Node{merge.value}
+		if merge.value.Kind == List {
+			sources = merge.value.Children
+		}
+		seen := make(map[string]bool)
+		for _, source := range sources {
+			if source.Kind != Map {
+				return nil, Errorf(merge.line, "<< needs a map or a list of maps")
+			}
+			for _, m := range source.Children {
+				if seen[m.Name] {
+					continue
+				}
+				seen[m.Name] = true
+				_, overridden := own.first[m.Name]
+				if err := merged.add(m, merge.line); err != nil && !overridden {
+					return nil, Errorf(merge.line, "%.100q is ambiguous, because the << in line %d gives it another value; "+
+						"use one << with a list, as in <<: [*a, *b], where the first map wins", m.Name, merged.first[m.Name].line)
+				}
+			}
+		}
+	}
+	return merged.members, nil
 }
 
 func (r *yamlReader) name(y *yaml.Node, flow bool) (name string, bare bool, err error) {
