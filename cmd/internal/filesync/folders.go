@@ -3,6 +3,7 @@ package filesync
 import (
 	"fmt"
 	"io/fs"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,7 +18,13 @@ import (
 
 // isKeyPath reports whether a name from a side file could be that of a key's file or folder.
 func isKeyPath(name string) bool {
-	return fs.ValidPath(name) && filepath.IsLocal(name) && !strings.Contains("/"+name, "/.") && !strings.Contains(name, `\`)
+	for folder := range keyfile.Folders(name) {
+		if keyfile.IsHidden(path.Base(folder), true) {
+			return false
+		}
+	}
+	hidden := keyfile.IsHidden(path.Base(name), false) && keyfile.IsHidden(path.Base(name), true)
+	return !hidden && fs.ValidPath(name) && filepath.IsLocal(name) && !strings.Contains(name, `\`)
 }
 
 // unusedFolders returns the folders that sync has created, and that hold no key's file any more.

@@ -58,7 +58,7 @@ func tree(dir string) string {
 	var all []string
 	fs.WalkDir(os.DirFS(dir), ".", func(name string, e fs.DirEntry, err error) error {
 		switch {
-		case err != nil, name == ".", strings.HasPrefix(name, "."):
+		case err != nil, name == ".", strings.HasPrefix(name, keyfile.SideFilePrefix):
 		case e.IsDir():
 			all = append(all, name+"/")
 		default:
@@ -74,6 +74,8 @@ var folderSteps = [][2]string{
 	{"a.conf=1 off/b.conf=2 own/c=3", "a.conf=1 off/ off/b.conf=2 own/ own/c=3"},
 	{"off.b.conf=2 x/y/z=4", "off.b.conf=2 own/ x/ x/y/ x/y/z=4"}, // the same key, flat
 	{"off/b.conf=2 x=5", "off/ off/b.conf=2 own/ x=5"},
+	{".htaccess=1 .well-known/a=2 x/.htaccess=3 x/.env=4", ".htaccess=1 .well-known/ .well-known/a=2 own/ x/ x/%2Eenv=4 x/.htaccess=3"},
+	{".htaccess=5 x/.well-known/a=6", ".htaccess=5 own/ x/ x/.well-known/ x/.well-known/a=6"},
 	{"x/y=6 a.b/c=7", "a.b/ a.b/c=7 own/ x/ x/y=6"},
 	{"a%2Eb/c=8", "a.b/ a.b/c=8 own/"}, // another key for the same file
 }
@@ -121,6 +123,26 @@ func TestCheckSeesFoldersAndRejectionRestoresThem(t *testing.T) {
 			}
 		}
 	}
+}
+
+// TestUnescapedNamesReplaceTheOldCopies starts with the directory that 0.22 wrote.
+func TestUnescapedNamesReplaceTheOldCopies(t *testing.T) {
+	t.Parallel()
+	n, dir := clitest.StartNode(t), t.TempDir()
+	storeFiles(t, n, ".htaccess=1", ".well-known/a=2", "*.pem=3")
+	must(t, errors.Join(os.Mkdir(dir+"/%2Ewell-known", 0o700), os.Mkdir(filepath.Dir(filepath.Join(dir, listName)), 0o700)))
+	for name, content := range map[string]string{
+		"%2Ehtaccess": "1", "%2Ewell-known/a": "2", "%2A.pem": "3",
+		listName: `{"pattern": "app.>", "files": ["%2Ehtaccess", "%2Ewell-known/a", "%2A.pem"], "folders": ["%2Ewell-known"]}`,
+	} {
+		clitest.WriteFile(t, filepath.Join(dir, name), content)
+	}
+	s, want := startSync(t, n.NATSURL(), "app.>", dir), keyfile.FileName("*.pem")+"=3 .htaccess=1 .well-known/ .well-known/a=2"
+	s.Await(want, func() bool { return tree(dir) == want })
+	clitest.WriteFile(t, dir+"/.htaccess", "edited")
+	must(t, os.RemoveAll(dir+"/.well-known"))
+	s.Await("the repair", func() bool { return tree(dir) == want })
+	s.Stop()
 }
 
 func TestNothingIsWrittenOutsideTheDirectory(t *testing.T) {

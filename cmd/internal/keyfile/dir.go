@@ -36,7 +36,7 @@ type fileMetadata struct {
 }
 
 // WriteDir writes the value of each entry to its own file in dir, at its [FilePath], and creates dir
-// if necessary. It leaves hidden files alone. If any other file would remain, it fails without
+// if necessary. It leaves alone what [IsHidden]. If any other file would remain, it fails without
 // writing, because [ReadDir] would mistake that file for a key.
 func WriteDir(dir string, entries []Entry) error {
 	all, metadata := make([]atomicfile.File, len(entries)), make(map[string]fileMetadata)
@@ -97,19 +97,29 @@ func WriteDir(dir string, entries []Entry) error {
 // checkNothingRemains returns an error if dir has a visible entry that an export would not replace.
 func checkNothingRemains(dir *atomicfile.Dir, isFolder map[string]bool) error {
 	return fs.WalkDir(dir.FS(), ".", func(name string, present fs.DirEntry, err error) error {
-		switch folder, written := isFolder[name]; {
-		case err != nil, name == ".":
+		if err != nil || name == "." {
 			return err
-		case hidden(present.Name()) && present.IsDir():
+		}
+		folder, written := isFolder[name]
+		switch hidden := isHiddenEntry(dir.Path(name)); {
+		case hidden && present.IsDir():
 			return fs.SkipDir
-		case !hidden(present.Name()) && (!written || folder != present.IsDir()):
+		case !hidden && (!written || folder != present.IsDir()):
 			return fmt.Errorf("%s would remain among the exported keys; delete it, or pass another directory", dir.Path(name))
 		}
 		return nil
 	})
 }
 
-func hidden(name string) bool { return strings.HasPrefix(name, ".") }
+// isHiddenEntry is [IsHidden] for what is at a path, which may be a link to a folder.
+func isHiddenEntry(file string) bool {
+	name := filepath.Base(file)
+	if !strings.HasPrefix(name, ".") {
+		return false
+	}
+	info, err := os.Stat(file)
+	return err != nil || IsHidden(name, info.IsDir())
+}
 
 // checkCaseCollisions returns a [*SameNameError] if two names differ only in case and the file
 // system of dir is case-insensitive.
@@ -142,8 +152,8 @@ var ignoresCase = func(dir string) (bool, error) {
 }
 
 // ReadDir returns an entry for each file in dir. The value is the file's content,
-// and one in a subfolder is marked as a whole file. Hidden files are skipped, and their paths are
-// returned. It follows symbolic links.
+// and one in a subfolder is marked as a whole file. It skips what [IsHidden], and returns those
+// paths. It follows symbolic links.
 func ReadDir(dir string) (entries []Entry, skipped []string, err error) {
 	r := &dirReader{root: dir, files: make(map[string]string), remaining: MaxBytes}
 	if r.metadata, err = readMetadata(filepath.Join(dir, metadataFile)); err != nil {
@@ -176,13 +186,13 @@ func (r *dirReader) addFolder(folder string, names []string, parents []fs.FileIn
 	infos := make(map[string]fs.FileInfo)
 	for _, child := range children {
 		relative := path.Join(folder, child.Name())
-		if hidden(child.Name()) {
+		file := filepath.Join(r.root, relative)
+		if isHiddenEntry(file) {
 			if relative != metadataFile {
 				r.skipped = append(r.skipped, relative)
 			}
 			continue
 		}
-		file := filepath.Join(r.root, relative)
 		info, err := os.Stat(file)
 		switch {
 		case err != nil:

@@ -87,3 +87,31 @@ func TestReadDirSkipsOrRejectsNonKeys(t *testing.T) {
 		t.Errorf("ReadDir with a link to itself = %v, want an error that says so", err)
 	}
 }
+
+func TestTwoHiddenNamesSurviveADirectory(t *testing.T) {
+	dir, entries := t.TempDir(), []Entry{{Key: ".htaccess"}, {Key: ".well-known"}}
+	paths := map[string]string{
+		"a/.htaccess": "a/.htaccess", ".well-known/x": ".well-known/x", "a/.well-known/b/x": "a/.well-known/b/x", "b/%2Ewell-known/x": "b/.well-known/x",
+		"b/.htaccess/x": "b/%2Ehtaccess/x", "a/.htpasswd": "a/%2Ehtpasswd", ".ssh/x": "%2Essh/x",
+	}
+	for names := range paths {
+		entries = append(entries, wholeFile(strings.Split(names, "/")...))
+	}
+	if err := errors.Join(WriteDir(dir, entries), WriteDir(dir, entries)); err != nil {
+		t.Fatal(err)
+	}
+	for _, path := range append(slices.Collect(maps.Values(paths)), ".htaccess", "%2Ewell-known") {
+		if _, err := os.Stat(filepath.Join(dir, path)); err != nil {
+			t.Error(err)
+		}
+	}
+	back, skipped, err := ReadDir(dir)
+	slices.SortFunc(back, byKey)
+	slices.SortFunc(entries, byKey)
+	if err != nil || len(skipped) > 0 || !slices.EqualFunc(back, entries, same) {
+		t.Errorf("got %q, skipped %q, %v; want %q", formatEntries(back), skipped, err, formatEntries(entries))
+	}
+	if err := WriteDir(dir, slices.DeleteFunc(entries, func(e Entry) bool { return e.Key == ".htaccess" })); err == nil {
+		t.Error("an export leaves an .htaccess that import would read")
+	}
+}

@@ -3,10 +3,13 @@ package keyfile
 import (
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // Every key gets a distinct file name that any system accepts.
@@ -60,4 +63,20 @@ func TestEnvName(t *testing.T) {
 			t.Errorf("EnvName(%q) = %q, %v, want %q", key, name, err, want)
 		}
 	}
+}
+
+func TestWildcardKeepsItsName(t *testing.T) {
+	want := "*.example.com/*.example.com.pem"
+	names := strings.Split(want, "/")
+	if runtime.GOOS == "windows" {
+		want = strings.ReplaceAll(want, "*", "%2A")
+	}
+	if e := wholeFile(names...); FilePath(e.Key, e.Form) != want {
+		t.Errorf("the path is %s; want %s", FilePath(e.Key, e.Form), want)
+	}
+}
+
+func wholeFile(names ...string) Entry {
+	spelling, _ := SpellingOf(names)
+	return Entry{Key: strings.Join(names, "."), Form: form.Fields{Type: form.String, Spelling: spelling, Place: form.WholeFile}.Form()}
 }

@@ -50,7 +50,7 @@ func WithDots(name string) string {
 
 // FilePath returns where the file of a key is in a directory, with slashes. A whole file is in the
 // folders that it came from, and any other key is directly in the directory. No part of the path is
-// empty or starts with a dot. Two keys can have the same path; see [CheckPaths].
+// empty or [IsHidden]. Two keys can have the same path; see [CheckPaths].
 func FilePath(short string, f form.Form) string {
 	if f.Place() != form.WholeFile {
 		return FileName(short)
@@ -78,10 +78,10 @@ func keyParts(short string, f form.Form) []string {
 // on its way into a key.
 func folderName(inKey string) string {
 	name := strings.ReplaceAll(inKey, escapedDot, ".")
-	if plain := strings.ReplaceAll(name, "%", "_"); FileName(plain) == plain {
+	if plain := strings.ReplaceAll(name, "%", "_"); escapeName(plain, true) == plain {
 		return name
 	}
-	return FileName(name)
+	return escapeName(name, true)
 }
 
 // Folders yields the folders above a result of [FilePath], from the top.
