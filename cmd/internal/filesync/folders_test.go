@@ -186,3 +186,17 @@ func TestOverrideTakesThePlaceOfWhatItOverrides(t *testing.T) {
 	s.Await("an override to move", func() bool { return clitest.ReadFile(file) == "z=b.z\nv=b.v\ny=a.y\nx=b.x\nw=b.w\nb=a.b\n" })
 	s.Stop()
 }
+
+func TestTemplateKeepsTheOrderOfTheFile(t *testing.T) {
+	t.Parallel()
+	n, file := clitest.StartNode(t), filepath.Join(t.TempDir(), "routes.conf")
+	for key, rank := range map[string]form.Place{"a.r.z": 10, "a.r.y": 20, "a.r.x": 30, "a.r.b": 0, "a.r.a": 0, "b.r.x": 1, "b.r.w": 2} {
+		commit(t, n, nats.Operation{Key: key, Form: form.Fields{Place: rank}.Form()})
+	}
+	template := clitest.TempFile(t, "t", `{{ range keys "r.*" }}{{ .Name }}{{ end }}`)
+	for patterns, want := range map[string]string{"a.>": "zyxab", "a.> b.>": "zyxwab"} {
+		if mustSync(t, n, append(strings.Fields(patterns), file, "--template", template)...); clitest.ReadFile(file) != want {
+			t.Errorf("with %s, the order is %s; want %s", patterns, clitest.ReadFile(file), want)
+		}
+	}
+}

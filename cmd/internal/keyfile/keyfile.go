@@ -129,7 +129,7 @@ func (c Codec) Rule() typed.Rule {
 // first, and the others follow in their order. If two keys of one layer have the same name in the
 // file, the error is a [*SameNameError].
 func (c Codec) Encode(entries []Entry) ([]byte, error) {
-	entries = inFileOrder(entries)
+	entries = InFileOrder(entries)
 	if c.Format == Env || c.Format == Properties {
 		return c.encodeLines(entries)
 	}

@@ -7,9 +7,9 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/document"
 )
 
-// inFileOrder returns the entries sorted by rank, one layer after the other, because the ranks of
+// InFileOrder returns the entries sorted by rank, one layer after the other, because the ranks of
 // different layers are unrelated. Entries without a rank come last, in their given order.
-func inFileOrder(entries []Entry) []Entry {
+func InFileOrder(entries []Entry) []Entry {
 	var ranked []*Entry
 	for i := range entries {
 		if entries[i].Place().IsRank() {
