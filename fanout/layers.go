@@ -58,11 +58,13 @@ func (e *Event) inherit(below *Event) {
 // key takes what its form lacks from the one that it overrides, and may clear those under it.
 // A blank or {} can instead yield to the earlier layers.
 type merger struct {
-	layers   []layer
-	stored   []keytree.Tree[*Event] // for each layer, including the keys that are overridden
-	clearing map[layerName]bool     // the stored keys for which [clears] is true
-	empty    map[layerName]bool     // those after the first layer for which [isEmpty] is true
-	newest   uint64                 // the highest revision of any change
+	layers []layer
+	stored []keytree.Tree[*Event] // for each layer, including the keys that are overridden
+	newest uint64                 // the highest revision of any change
+
+	// No change needs to look at the keys above it until a layer after the first has had a key for
+	// which [clears] or [isEmpty] is true.
+	mayClear, mayYield bool
 }
 
 type layerName struct {
@@ -71,19 +73,42 @@ type layerName struct {
 }
 
 func newMerger(layers []layer) *merger {
-	return &merger{
-		layers: layers, stored: make([]keytree.Tree[*Event], len(layers)),
-		clearing: make(map[layerName]bool), empty: make(map[layerName]bool),
+	return &merger{layers: layers, stored: make([]keytree.Tree[*Event], len(layers))}
+}
+
+// merger returns a merger that shares the stored keys of a state of layers.
+func (s *State) merger() *merger {
+	return &merger{layers: s.layers, stored: s.stored.parts, mayClear: true, mayYield: true}
+}
+
+// locate returns the layer and the name of a stored key.
+func (m *merger) locate(key string) layerName {
+	i := 0
+	for !m.layers[i].has(key) {
+		i++
+	}
+	return layerName{i, key[len(m.layers[i].prefix):]}
+}
+
+// get returns the stored put of a name in a layer, or nil.
+func (m *merger) get(layer int, name string) *Event {
+	return m.stored[layer].Get(m.layers[layer].prefix + name)
+}
+
+// note updates mayClear and mayYield for the change of a stored key.
+func (m *merger) note(layer int, e *Event) {
+	if layer > 0 {
+		m.mayClear, m.mayYield = m.mayClear || clears(e), m.mayYield || isEmpty(e)
 	}
 }
 
 // clears reports whether a stored key removes the keys that earlier layers have under it. Without
 // a type of its own, null is only a placeholder, as it was before there were types.
-func clears(e *Event) bool { return e.Op == Put && e.IsNull(e.Value) && !e.IsBlank() }
+func clears(e *Event) bool { return e != nil && e.Op == Put && e.IsNull(e.Value) && !e.IsBlank() }
 
 // isEmpty reports whether a stored key is a blank, or {} with a type of its own.
 func isEmpty(e *Event) bool {
-	return e.Op == Put && e.Type == form.JSON && !clears(e) && typed.Plain.Read(e.Value, e.Type).IsPlaceholder()
+	return e != nil && e.Op == Put && e.Type == form.JSON && !clears(e) && typed.Plain.Read(e.Value, e.Type).IsPlaceholder()
 }
 
 // parents yields what precedes each dot of a name, with the number of that dot from the end.
@@ -101,11 +126,11 @@ func parents(name string) iter.Seq2[int, string] {
 
 // isCleared reports whether a layer removes a name that an earlier one has with this spelling.
 func (m *merger) isCleared(layer int, name string, spelling form.Spelling) bool {
-	if len(m.clearing) == 0 {
+	if !m.mayClear {
 		return false
 	}
 	for dot, parent := range parents(name) {
-		if m.clearing[layerName{layer, parent}] && !spelling.IsInnerDot(dot) {
+		if clears(m.get(layer, parent)) && !spelling.IsInnerDot(dot) {
 			return true
 		}
 	}
@@ -116,10 +141,16 @@ func (m *merger) isCleared(layer int, name string, spelling form.Spelling) bool 
 // is empty and over an earlier map, which may be one JSON value. below is the put that the earlier
 // layers give the name, or nil.
 func (m *merger) yields(at layerName, e, below *Event) bool {
-	if !m.empty[at] {
+	if at.layer == 0 || !isEmpty(e) {
 		return false
 	}
-	return below != nil && (e.IsBlank() || typed.Plain.Read(below.Value, below.Type).Kind == typed.Map) || m.hasMap(at)
+	return below != nil && (e.IsBlank() || mayBeMap(below)) || m.hasMap(at)
+}
+
+// mayBeMap reports whether a value is a JSON map, or is sealed and may open to one. A reader that
+// opens it then calls [internal.Override].
+func mayBeMap(e *Event) bool {
+	return typed.IsSealed(e.Value) && e.Type != form.String || typed.Plain.Read(e.Value, e.Type).Kind == typed.Map
 }
 
 // hasMap reports whether an earlier layer has a key inside a name that no layer up to this one removes.
@@ -139,15 +170,15 @@ func (m *merger) hasMap(at layerName) bool {
 	return false
 }
 
-// emptyAbove returns the names above these that are empty in any layer, and so depend on them.
+// emptyAbove returns the names above these that are empty in a later layer, and so depend on them.
 func (m *merger) emptyAbove(names []string) (found []string) {
-	if len(m.empty) == 0 {
+	if !m.mayYield {
 		return nil
 	}
 	for _, name := range names {
 		for _, parent := range parents(name) {
-			for i := range m.layers {
-				if m.empty[layerName{i, parent}] {
+			for i := 1; i < len(m.layers); i++ {
+				if isEmpty(m.get(i, parent)) {
 					found = append(found, parent)
 				}
 			}
@@ -178,11 +209,9 @@ func (m *merger) load(i int, keys *State, merged *keytree.Tree[*Event]) {
 		renamed := &block[0]
 		*renamed, block = *e, block[1:]
 		renamed.Key, renamed.layers = key[len(m.layers[i].prefix):], onlyLayer(i)
-		if at := (layerName{i, renamed.Key}); i > 0 && isEmpty(e) {
-			m.empty[at] = true
-			if m.yields(at, e, merged.Get(at.name)) {
-				continue
-			}
+		m.note(i, e)
+		if isEmpty(e) && m.yields(layerName{i, renamed.Key}, e, merged.Get(renamed.Key)) {
+			continue
 		}
 		if overridden := merged.Set(renamed.Key, e.Revision, renamed); overridden != nil {
 			renamed.inherit(overridden)
@@ -190,7 +219,6 @@ func (m *merger) load(i int, keys *State, merged *keytree.Tree[*Event]) {
 		if !clears(e) {
 			continue
 		}
-		m.clearing[layerName{i, renamed.Key}] = true
 		for _, name := range m.under(i, renamed.Key) { // this layer's own keys under it come later
 			if shown := merged.Get(name); shown != nil && m.isCleared(i, name, shown.Spelling) {
 				merged.Delete(name)
@@ -202,30 +230,18 @@ func (m *merger) load(i int, keys *State, merged *keytree.Tree[*Event]) {
 // apply records the change of a stored key, and stages the resulting changes of names in w. It
 // reports whether there are any.
 func (m *merger) apply(e *Event, w *MirrorWriter) (changed bool) {
-	i := 0
-	for !m.layers[i].has(e.Key) {
-		i++
-	}
+	at := m.locate(e.Key)
 	m.newest = max(m.newest, e.Revision)
+	m.note(at.layer, e)
+	var old *Event
 	if e.Op == Put {
-		m.stored[i].Set(e.Key, e.Revision, e)
+		old = m.stored[at.layer].Set(e.Key, e.Revision, e)
 	} else {
-		m.stored[i].Delete(e.Key)
+		old = m.stored[at.layer].Delete(e.Key)
 	}
-	at := layerName{i, e.Key[len(m.layers[i].prefix):]}
 	names := []string{at.name}
-	if now := clears(e); now != m.clearing[at] {
-		names = append(names, m.under(i, at.name)...)
-		if now {
-			m.clearing[at] = true
-		} else {
-			delete(m.clearing, at)
-		}
-	}
-	if i > 0 && isEmpty(e) {
-		m.empty[at] = true
-	} else {
-		delete(m.empty, at)
+	if clears(e) != clears(old) {
+		names = append(names, m.under(at.layer, at.name)...)
 	}
 	names = append(names, m.emptyAbove(names)...)
 	slices.Sort(names)
@@ -238,7 +254,9 @@ func (m *merger) apply(e *Event, w *MirrorWriter) (changed bool) {
 			next = &Event{Op: Delete, Key: name, Revision: e.Revision, Time: e.Time}
 		case next == nil:
 			next = new(*e)
-			next.Key, next.layers = name, onlyLayer(i)
+			next.Key, next.layers = name, onlyLayer(at.layer)
+		case typed.IsSealed(next.Value) && (name != at.name || at.layer > next.layers.top()):
+			// Only the reader that opens the value can tell whether it has changed; see mayBeMap.
 		case shown != nil && shown.layers == next.layers && shown.Form == next.Form && at != (layerName{next.layers.top(), name}):
 			continue
 		}
@@ -249,13 +267,15 @@ func (m *merger) apply(e *Event, w *MirrorWriter) (changed bool) {
 }
 
 // resolve returns the put that the layers give a name, or nil.
-func (m *merger) resolve(name string) *Event {
-	var top *Event
-	for i := range m.layers {
+func (m *merger) resolve(name string) *Event { return m.resolveOver(nil, layerName{0, name}) }
+
+// resolveOver is like resolve, but starts at a layer, and top is what the earlier ones give the name.
+func (m *merger) resolveOver(top *Event, from layerName) *Event {
+	for i, name := from.layer, from.name; i < len(m.layers); i++ {
 		if top != nil && m.isCleared(i, name, top.Spelling) {
 			top = nil
 		}
-		e := m.stored[i].Get(m.layers[i].prefix + name)
+		e := m.get(i, name)
 		if e == nil || m.yields(layerName{i, name}, e, top) {
 			continue
 		}

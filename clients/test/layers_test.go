@@ -32,6 +32,7 @@ var layerRules = map[string]func(*testing.T, service){
 	"no state shows part of a batch":          batchAcrossLayers,
 	"needs the right to read each prefix":     rightsToLayers,
 	"any layer may hold sealed values":        sealedLayers,
+	"{} treats a sealed value as a clear one": emptyMapOverSealed,
 	"another cluster is judged as a whole":    layersOfAnotherCluster,
 	"a bad list of patterns is rejected":      badLayers,
 }
@@ -317,6 +318,20 @@ func sealedLayers(t *testing.T, s service) {
 	batch(t, at.Node, node.OpDelete("shop.b"))
 	at.awaitVerdict("sealed value of shared.b")
 	a.ranWith(merged)
+}
+
+// emptyMapOverSealed: {} leaves a map, and replaces any other value, also if it comes or goes later.
+func emptyMapOverSealed(t *testing.T, s service) {
+	identity, seal := newIdentity(t)
+	const db = "{ }" // the programs of run and sync cannot print quotes
+	at := s.newSite(with(with(inLayers, "shared.a", seal("shared.a", db)), "shop.b", seal("shop.b", "secret")))
+	putForm(t, at.Node, "region.eu.a", "{}", "type=json")
+	a, opened := s.open(at.url, conditions{identity: identity}), with(with(merged, "a", db), "b", "secret")
+	a.awaitCurrent(opened)
+	putForm(t, at.Node, "region.eu.b", "{}", "type=json")
+	a.awaitCurrent(with(opened, "b", "{}"))
+	batch(t, at.Node, node.OpDelete("region.eu.b"))
+	a.awaitCurrent(opened)
 }
 
 // layersOfAnotherCluster: one complete layer is not enough, and one missing layer is no obstacle.

@@ -7,8 +7,8 @@ import { decode } from "./values.js";
 
 /**
  * The type of a value, and the spelling of its key, which lists the dots that are inside a name, from the end. A blank is
- * a null that its file did not spell out.
- * @typedef {{type?: import("./values.js").Type, spelling?: string, blank?: boolean}} Form
+ * a null that its file did not spell out. An opened map was sealed, so it is a string, but layers treat it as a map.
+ * @typedef {{type?: import("./values.js").Type, spelling?: string, blank?: boolean, openedMap?: boolean}} Form
  */
 
 /** @typedef {{stored: Stored, revision: number, layer: number, checksum: number} & Form} Value */
@@ -17,6 +17,8 @@ import { decode } from "./values.js";
  * The keys and values of a mirror. storedKey returns the key that provides a name, such as shop.db.port for db.port.
  * @typedef {Map<string, any> & {storedKey(name: string): string}} State
  */
+
+export const sealedPrefix = "watchcast-sealed:";
 
 const maxLayers = 16;
 const nullText = /^([ \t\r\n]*null[ \t\r\n]*)?$/; // of type json
@@ -253,10 +255,19 @@ function isEmpty(value) {
  * @param {Value} below
  */
 function yields(value, below) {
-  if (!isEmpty(value)) return false;
-  if (value.blank) return true;
-  const earlier = decode(below.stored, true, below.type);
-  return typeof earlier === "object" && earlier !== null && !Array.isArray(earlier);
+  return isEmpty(value) && (value.blank || below.openedMap || mayBeMap(below.stored, below.type));
+}
+
+/**
+ * Reports whether a value is a JSON map, or is sealed and may open to one.
+ * @param {Stored} stored
+ * @param {Form["type"]} type
+ * @returns {boolean}
+ */
+export function mayBeMap(stored, type) {
+  if (type !== "string" && decode(stored, false).startsWith(sealedPrefix)) return true;
+  const value = decode(stored, true, type);
+  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 /**

@@ -1,6 +1,7 @@
 // Opens sealed values just before the application gets them, so that cache files and reports hold no clear text.
 
 import { same, subjectForm } from "./encoding.js";
+import { mayBeMap, sealedPrefix } from "./layers.js";
 import { decode } from "./values.js";
 
 /** @typedef {import("./encoding.js").Stored} Stored */
@@ -15,8 +16,7 @@ import { decode } from "./values.js";
  * @property {string} [stack] is also logged
  */
 
-const prefix = "watchcast-sealed:";
-const embedded = `${prefix}YWdlLWVuY3J5cHRpb24`; // with the start of an age file, which a mere mention of the prefix lacks
+const embedded = `${sealedPrefix}YWdlLWVuY3J5cHRpb24`; // with the start of an age file, which a mere mention lacks
 const maxSuspects = 3; // keys that a rejection names
 const onlyInLog = "the reason is only in the consumer's log, because it may quote a sealed value";
 
@@ -26,7 +26,7 @@ const onlyInLog = "the reason is only in the consumer's log, because it may quot
  */
 export function holdsSealed(stored) {
   const text = textOf(stored);
-  return text.startsWith(prefix) || text.includes(embedded);
+  return text.startsWith(sealedPrefix) || text.includes(embedded);
 }
 
 /** Opens successive states, and passes only new values to the application's function. */
@@ -69,7 +69,7 @@ export class Opener {
       this.#results.set(key, { sealed: value.stored, clear });
       if (same(clear, value.stored)) continue;
       if (opened === values) opened = new Map(values);
-      opened.set(key, { ...value, stored: clear, type: "string" });
+      opened.set(key, { ...value, stored: clear, type: "string", openedMap: mayBeMap(clear, value.type) });
     }
     return opened;
   }

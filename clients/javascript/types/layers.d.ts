@@ -1,5 +1,7 @@
 export function withForm(value: Value, { type, spelling, blank }: Form): Value;
 export function sameContent(a: Value | undefined, b: Value | undefined): boolean;
+export function mayBeMap(stored: Stored, type: Form["type"]): boolean;
+export const sealedPrefix: "watchcast-sealed:";
 export class Layers {
     constructor(match: string | readonly string[]);
     patterns: string[];
@@ -20,6 +22,7 @@ export type Form = {
     type?: import("./values.js").Type;
     spelling?: string;
     blank?: boolean;
+    openedMap?: boolean;
 };
 export type Value = {
     stored: Stored;

@@ -16,6 +16,7 @@ from .encoding import canonical, check_pattern
 from .values import Type, decode
 
 MAX_LAYERS = 16
+SEALED_PREFIX = b"watchcast-sealed:"
 WILDCARDS = {"*": "[^.]+", ">": ".+"}  # as regular expressions
 
 _NULL = re.compile(rb"([ \t\r\n]*null[ \t\r\n]*)?")  # of type json
@@ -29,6 +30,8 @@ class Form(NamedTuple):
     spelling: str | None = None
     blank: bool = False
     """The value is a null that its file did not spell out."""
+    opened_map: bool = False
+    """The value was sealed, so it is a string, but layers treat it as the map that it holds."""
 
 
 NO_FORM = Form()
@@ -229,7 +232,12 @@ def _is_empty(stored: Stored) -> bool:
 
 def _yields(stored: Stored, below: Stored) -> bool:
     """Reports whether a value leaves the one below it in place: it is a blank, or {} over a JSON map."""
-    return stored.form.blank or _is_empty(stored) and isinstance(decode(below.data, True, below.form.type), dict)
+    return stored.form.blank or _is_empty(stored) and (below.form.opened_map or may_be_map(below.data, below.form.type))
+
+
+def may_be_map(data: bytes, kind: Type | None) -> bool:
+    """Reports whether a value is a JSON map, or is sealed and may open to one."""
+    return kind != "string" and data.startswith(SEALED_PREFIX) or isinstance(decode(data, True, kind), dict)
 
 
 def _is_inner_dot(form: Form, dot: int) -> bool:

@@ -20,10 +20,10 @@ from .background import Signal, deadline_after, log, spawn
 from .cache import SAVE_TIMEOUT, Cache, Path, Snapshot
 from .encoding import bytes_of, key_of, subject_form
 from .errors import Error, Rejected, Unavailable
-from .layers import WILDCARDS, Content, Layers, MergedState, Stored, content, form_of
+from .layers import SEALED_PREFIX, WILDCARDS, Content, Layers, MergedState, Stored, content, form_of
 from .nodes import Limits, Nodes
 from .report import CLOSE_TIMEOUT, Digest, Reporter, check_prefix, checksum
-from .sealed import PREFIX, Opener, OpenSealed, Rejection, holds_sealed
+from .sealed import Opener, OpenSealed, Rejection, holds_sealed
 from .stream import ARRIVING, FIRST_SILENCE, Stream, Update
 from .values import Type, decode
 
@@ -81,7 +81,7 @@ class _Parser:
 
     def warn_if_sealed(self, values: Mapping[str, Stored | None]) -> None:
         """Warns once per mirror, because the application may mistake the ciphertext for a password."""
-        if not self._warns_of_sealed or PREFIX not in b"".join([stored.data for stored in values.values() if stored]):
+        if not self._warns_of_sealed or SEALED_PREFIX not in b"".join([s.data for s in values.values() if s]):
             return
         for key, stored in values.items():
             if stored and holds_sealed(stored.data):

@@ -6,10 +6,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
 from .encoding import subject_form
-from .layers import Layers, Stored
+from .layers import SEALED_PREFIX, Layers, Stored, may_be_map
 
-PREFIX = b"watchcast-sealed:"
-EMBEDDED = PREFIX + b"YWdlLWVuY3J5cHRpb24"  # with the start of an age file, which a mere mention of the prefix lacks
+EMBEDDED = SEALED_PREFIX + b"YWdlLWVuY3J5cHRpb24"  # with the start of an age file, which a mere mention lacks
 MAX_SUSPECTS = 3  # keys that a rejection names
 ONLY_IN_LOG = "the reason is only in the consumer's log, because it may quote a sealed value"
 
@@ -29,7 +28,7 @@ class Rejection:
 
 def holds_sealed(data: bytes) -> bool:
     """Reports whether a value is sealed, or contains one that is, as a list or a URL may."""
-    return PREFIX in data and (data.startswith(PREFIX) or EMBEDDED in data)
+    return SEALED_PREFIX in data and (data.startswith(SEALED_PREFIX) or EMBEDDED in data)
 
 
 class Opener:
@@ -55,7 +54,8 @@ class Opener:
             if clear is not None:
                 self._results[key, stored.data] = clear
                 if clear != stored.data:
-                    opened[key] = replace(stored, data=clear).with_form(stored.form._replace(type="string"))
+                    form = stored.form._replace(type="string", opened_map=may_be_map(clear, stored.form.type))
+                    opened[key] = replace(stored, data=clear).with_form(form)
         return values | opened if opened else values
 
     def explain(self, error: BaseException, changed: Iterable[str]) -> Rejection:

@@ -55,6 +55,8 @@ type result struct {
 	stored *fanout.Event
 	opened *fanout.Event // stored, unless it was opened
 	err    error
+	// overridden is set if opened is the {} of a later layer, and so holds no secret.
+	overridden bool
 }
 
 // Open returns s with each sealed value in clear text, or an [Error] if any cannot be opened.
@@ -108,6 +110,8 @@ func (o *Opener) Event(e *fanout.Event) (*fanout.Event, error) {
 		r.err = Error{NoIdentity(r.key)}
 	} else if value, err := o.Identity.Open(r.key, e.Value); err != nil {
 		r.err = Error{err}
+	} else if empty := fanout.Internal(private.Key{}).Override(o.state, e, value); empty != nil {
+		r.opened, r.overridden = empty, true
 	} else if !bytes.Equal(value, e.Value) { // otherwise the application has asked for ciphertext
 		r.opened = new(*e)
 		r.opened.Value = value
@@ -141,7 +145,7 @@ func (o *Opener) Opened() []string { return o.keys(false) }
 
 func (o *Opener) keys(failed bool) (keys []string) {
 	for key, r := range o.results {
-		if failed && r.err != nil || !failed && r.opened != r.stored {
+		if failed && r.err != nil || !failed && r.opened != r.stored && !r.overridden {
 			keys = append(keys, key)
 		}
 	}

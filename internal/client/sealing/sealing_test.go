@@ -31,3 +31,34 @@ func TestOpenedValueIsAString(t *testing.T) {
 		}
 	}
 }
+
+// unprefixed opens a value to what follows the prefix.
+type unprefixed struct{}
+
+func (unprefixed) Open(_ string, value []byte) ([]byte, error) {
+	return value[len(typed.SealedPrefix):], nil
+}
+
+func TestSealingChangesNothingUnderAnEmptyMap(t *testing.T) {
+	stateOf := func(value string, t form.Type) *fanout.State {
+		return fanout.Internal(private.Key{}).NewState(2, []*fanout.Event{
+			{Op: fanout.Put, Revision: 1, Key: "a.db", Value: []byte(value), Form: form.Form{Type: t}},
+			{Op: fanout.Put, Revision: 2, Key: "b.db", Value: []byte("{}"), Form: form.Form{Type: form.JSON}},
+		}, "a.>", "b.>")
+	}
+	for _, value := range []string{`{"user":"shop"}`, "[1]", "secret"} {
+		for _, typ := range []form.Type{0, form.JSON, form.String} {
+			opener, want := &Opener{Identity: unprefixed{}}, stateOf(value, typ)
+			got, err := opener.Open(stateOf(typed.SealedPrefix+value, typ))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if string(got.Entry("db").Value) != string(want.Entry("db").Value) || got.StoredKey("db") != want.StoredKey("db") {
+				t.Errorf("%s of type %q gives %s from %s; want %s", value, typ, got.Entry("db").Value, got.StoredKey("db"), want.Entry("db").Value)
+			}
+			if holdsSecret := want.StoredKey("db") == "a.db"; holdsSecret != (len(opener.Opened()) > 0) {
+				t.Errorf("for %s of type %q, the opened keys are %q", value, typ, opener.Opened())
+			}
+		}
+	}
+}
