@@ -80,3 +80,30 @@ func wholeFile(names ...string) Entry {
 	spelling, _ := SpellingOf(names)
 	return Entry{Key: strings.Join(names, "."), Form: form.Fields{Type: form.String, Spelling: spelling, Place: form.WholeFile}.Form()}
 }
+
+func TestFileBelongsToAPatternOnlyWithItsWholeName(t *testing.T) {
+	for _, c := range []struct {
+		pattern, path string
+		isNeighbors   bool
+	}{
+		{"shop.web.>", "shop/web.py", true},
+		{"shop.web.*", "shop/web.py", true},
+		{"shop.web.>", "shop/web.yaml.example", true},
+		{"shop.web.yaml.>", "shop/web.yaml.example", true},
+		{"web.>", "web.py", true},
+		{"shop.web.py", "shop/web.py", false},
+		{"shop.>", "shop/web.py", false},
+		{"shop.*.py", "shop/web.py", false},
+		{"shop.web.>", "shop/web/py", false},
+		{"shop.web.>", "shop/web/.htaccess", false},
+		{"shop.conf.>", "shop/conf.d/a.conf", false},
+	} {
+		e := wholeFile(strings.Split(c.path, "/")...)
+		if got := IsNeighborsFile(c.pattern, e.Key, e.Form); got != c.isNeighbors {
+			t.Errorf("IsNeighborsFile(%s, %s) = %v", c.pattern, c.path, got)
+		}
+		if e.SetPlace(1); IsNeighborsFile(c.pattern, e.Key, e.Form) {
+			t.Errorf("%s omits %s, although it is an entry of a parsed file", c.pattern, e.Key)
+		}
+	}
+}

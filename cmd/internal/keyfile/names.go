@@ -41,6 +41,21 @@ func Short(pattern, key string) string {
 	return short
 }
 
+// IsNeighborsFile reports whether a key that matches pattern is a whole file whose name starts in the
+// pattern's prefix, as web.py does for shop.web.>. Files and variables omit such a key, unless the
+// pattern is the key itself.
+func IsNeighborsFile(pattern, key string, f form.Form) bool {
+	if f.Place() != form.WholeFile || !strings.ContainsAny(pattern, "*>") {
+		return false
+	}
+	for dot := strings.Count(Short(pattern, key), ".") + 1; dot > 0; dot-- {
+		if !f.Spelling.IsInnerDot(dot) {
+			return false
+		}
+	}
+	return true
+}
+
 // SameNameError means that two keys have the same name in the environment or in a file.
 type SameNameError struct {
 	Name string
