@@ -11,6 +11,8 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
+	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node"
 	"github.com/watchcast/watchcast/node/nodetest"
 )
@@ -85,4 +87,30 @@ func TestSyncWritesTheLocksThatItsPatternAsksFor(t *testing.T) {
 	if got := files(t, dir); got != "jobs.lock.x7=holder " {
 		t.Errorf("the directory has %s", got)
 	}
+}
+
+// TestSyncOmitsTheFilesOfNeighbors: such a file neither hides a setting of another layer, nor passes
+// its form on to one.
+func TestSyncOmitsTheFilesOfNeighbors(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	storeFiles(t, n, "base.conf=file", "web.py=file", "web.yaml.example=file", "web/site.conf=1")
+	for patterns, want := range map[string]string{
+		"app.web.>": "site.conf=1 ", "app.web.py": "py=file ",
+	} {
+		dir := t.TempDir()
+		if mustSync(t, n, append(strings.Fields(patterns), dir)...); files(t, dir) != want {
+			t.Errorf("with %s, the directory has %s; want %s", patterns, files(t, dir), want)
+		}
+	}
+
+	dir := t.TempDir()
+	s := startSync(t, n.NATSURL(), "app.base.>", "app.web.>", dir)
+	await := func(want string) { s.Await(want, func() bool { return tree(dir) == want }) }
+	await("site.conf=1")
+	commit(t, n, nats.Operation{Key: "app.base.py", Value: []byte("2")}, nats.Operation{Key: "app.web.conf", Value: []byte("3")})
+	await("conf=3 py=2 site.conf=1")
+	commit(t, n, nats.Operation{Key: "app.web.py", Value: []byte("4"), Form: form.Fields{Spelling: form.Plain, Place: form.NoPlace}.Form()})
+	await("conf=3 py=4 site.conf=1")
+	s.Stop()
 }

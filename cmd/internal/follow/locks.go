@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/base/timing"
@@ -25,16 +26,17 @@ const maxLookups = 16
 
 // lockFilter removes the keys of locks from successive states. Only its TTL distinguishes such a key
 // from a setting such as db.lock.timeout, and events carry none, so the filter lists each version of
-// a key with such a name once. It also removes the records of deploys, which it knows by their names.
+// a key with such a name once. It also removes the records of deploys, which it knows by their names,
+// and the whole files of neighbors.
 type lockFilter struct {
 	scope   mirror.Scope
 	seen    *fanout.State
-	unknown map[string]*fanout.Event // named like a lock and not listed yet, by stored key
-	locks   map[string]*fanout.Event // by stored key
+	unknown map[string]string // the pattern of each stored key that is named like a lock, and not listed yet
+	locks   map[string]string // the pattern of each stored key to remove
 }
 
 func newLockFilter(scope mirror.Scope) *lockFilter {
-	return &lockFilter{scope: scope, unknown: make(map[string]*fanout.Event), locks: make(map[string]*fanout.Event)}
+	return &lockFilter{scope: scope, unknown: make(map[string]string), locks: make(map[string]string)}
 }
 
 // apply returns keys without those of locks. After an error, they may still include some.
@@ -46,7 +48,7 @@ func (f *lockFilter) apply(ctx context.Context, session *connect.Session, keys *
 	filtered := *keys
 	filtered.WithLocks = keys.State
 	if len(f.locks) > 0 {
-		filtered.State = hooks.Edit(keys.State, nil, slices.Collect(maps.Values(f.locks)))
+		filtered.State = hooks.Edit(keys.State, nil, slices.Collect(maps.Keys(f.locks)))
 	}
 	return &filtered, err
 }
@@ -54,20 +56,19 @@ func (f *lockFilter) apply(ctx context.Context, session *connect.Session, keys *
 // advance finds the keys of s that have changed and are named like a lock.
 func (f *lockFilter) advance(s *fanout.State) {
 	const anyTTL = time.Second
-	for old, e := range hooks.Diff(f.seen, s) {
-		if old != nil {
-			key := f.seen.StoredKey(old.Key)
-			delete(f.unknown, key)
-			delete(f.locks, key)
-		}
-		if e == nil {
-			continue
-		}
-		switch pattern, key := f.scope.Patterns[hooks.Layer(e)], s.StoredKey(e.Key); {
-		case deploykey.IsUnwantedRecord(pattern, key):
-			f.locks[key] = e
-		case lockkey.IsUnwantedLock(pattern, key, anyTTL):
-			f.unknown[key] = e
+	for i, pattern := range f.scope.Patterns { // before they merge, because an override inherits the form of a file
+		for old, e := range hooks.Diff(hooks.LayerKeys(f.seen, i), hooks.LayerKeys(s, i)) {
+			if old != nil {
+				delete(f.unknown, old.Key)
+				delete(f.locks, old.Key)
+			}
+			switch {
+			case e == nil:
+			case deploykey.IsUnwantedRecord(pattern, e.Key), keyfile.IsNeighborsFile(pattern, e.Key, e.Form):
+				f.locks[e.Key] = pattern
+			case lockkey.IsUnwantedLock(pattern, e.Key, anyTTL):
+				f.unknown[e.Key] = pattern
+			}
 		}
 	}
 	f.seen = s
@@ -77,8 +78,7 @@ func (f *lockFilter) advance(s *fanout.State) {
 // lock, and its deletion is about to arrive anyway.
 func (f *lockFilter) lookUp(ctx context.Context, session *connect.Session, fromLeader bool) error {
 	byLayer := make(map[string][]string)
-	for key, e := range f.unknown {
-		layer := f.scope.Patterns[hooks.Layer(e)]
+	for key, layer := range f.unknown {
 		byLayer[layer] = append(byLayer[layer], fanout.SubjectForm(key))
 	}
 	internal := nats.Internal(private.Key{})
