@@ -147,7 +147,7 @@ func (f *exportFlags) read(ctx context.Context, c *nats.Client, reporter *connec
 			return nil, 0, err
 		}
 		switch {
-		case deploykey.IsUnwantedRecord(f.Pattern, e.Key):
+		case deploykey.IsUnwantedRecord(f.Pattern, e.Key), keyfile.IsNeighborsFile(f.Pattern, e.Key, e.Form):
 			continue
 		case lockkey.IsUnwantedLock(f.Pattern, e.Key, e.TTL):
 			locks = append(locks, e.Key)
