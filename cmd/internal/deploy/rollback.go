@@ -40,14 +40,14 @@ func (d *deployment) rollBack(ctx context.Context) error {
 		}
 		return fmt.Errorf("the rollback failed, so revision %d is still deployed: %s", deployed, connect.ErrorText(err))
 	}
-	d.saveRecord(ctx, d.last.afterRollback(deployed, r.steps).at(r.revision))
+	d.warn(ctx, d.store.save(ctx, d.held, d.records.own().afterRollback(d.next, r.steps).at(r.revision)))
 	if len(r.kept) > 0 {
 		d.Reporter.Printf("keeping %s, which somebody has changed since", show.Keys(r.kept))
 	}
 	if keys := planner.UnsealedBy(r.steps); len(keys) > 0 {
 		d.Reporter.Printf("restored the clear text of %s, which this deploy had sealed", show.Keys(keys))
 	}
-	change := d.change(d.written)
+	change := changeOf(d.written)
 	for key := range change.Keys {
 		change.Keys[key] = r.revision
 	}
@@ -85,9 +85,9 @@ func (d *deployment) writeRollback(ctx context.Context) (*rollback, error) {
 		if len(r.steps) == 0 {
 			return nil
 		}
-		marked := d.nextRecord(d.written).at(deployed)
-		marked.Writing = &intent{Key: fanout.SubjectForm(r.steps[0].Key), After: r.planned, Then: d.last.afterRollback(deployed, r.steps)}
-		if err := d.records.save(ctx, d.held, marked); errors.Is(err, errLockLost) { // no other failure may keep a bad tree deployed
+		marked := d.next
+		marked.Writing = &intent{Key: fanout.SubjectForm(r.steps[0].Key), After: r.planned, Then: d.records.own().afterRollback(d.next, r.steps)}
+		if err := d.store.save(ctx, d.held, marked); errors.Is(err, errLockLost) { // no other failure may keep a bad tree deployed
 			return err
 		}
 		r.revision, err = d.SendAsOne(nats.WithMessage(ctx, fmt.Sprintf("rollback of revision %d", deployed)), d.client, planner.RollbackOperations(r.steps))
@@ -105,14 +105,14 @@ func (d *deployment) regainTurn(ctx context.Context) error {
 	if _, err := d.client.Get(ctx, d.held.Key()); !errors.Is(err, nats.ErrNotFound) && d.held.Context().Err() == nil {
 		return nil
 	}
-	if d.records.unavailable {
+	if d.store.written == 0 {
 		return errLockLost
 	}
 	d.Reporter.Printf("%v; taking it again", errLockLost)
 	d.held.Release()
 	checkRecord := func() error {
-		_, err := d.records.load(ctx)
-		if err == nil && (d.records.stored == nil || d.records.newest != d.records.written) {
+		_, err := d.store.load(ctx)
+		if err == nil && (d.store.stored == nil || d.store.newest != d.store.written) {
 			return errOvertaken
 		}
 		return err

@@ -11,7 +11,7 @@ import (
 // treeFlags select the files of a deploy.
 type treeFlags struct {
 	Raw  []string `env:"-" sep:"none" placeholder:"GLOB" help:"Store each file whose path in the tree or base name matches as one key, whatever its format. May be repeated."`
-	From string   `arg:"" name:"path" help:"Directory or file."`
+	From string   `arg:"" optional:"" name:"path" help:"Directory or file."`
 }
 
 // readTree reads the files for a prefix, and names those that it skips or rejects.

@@ -248,8 +248,3 @@ func (c Change) OnlyAddsRank() bool {
 	unranked.SetPlace(0)
 	return c.Exists && c.Place().IsRank() && c.OldForm == unranked && c.TTL == 0 && c.OldTTL == 0 && bytes.Equal(c.Old, c.Value)
 }
-
-// FoundNoKeys reports whether the prefix was empty, apart from keys with a TTL.
-func (d *Plan) FoundNoKeys() bool {
-	return d.Unchanged == 0 && len(d.Sealed) == 0 && !slices.ContainsFunc(d.Changes, func(c Change) bool { return c.Exists && c.OldTTL == 0 })
-}

@@ -23,7 +23,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// Plan are the changes that make the stored keys match a file.
+// Plan holds the changes that make the stored keys match a file.
 type Plan struct {
 	Changes   []Change
 	Unchanged int      // keys that already match
@@ -41,8 +41,8 @@ type Plan struct {
 	Pattern  string                 // covers the keys that were compared
 	Revision uint64                 // of the store at the time of the comparison
 
-	Sealed []nats.Change     // the stored keys that are sealed and have no TTL, if others are to be deleted
-	Undoes map[string]Hotfix // by key; a deploy's dry run marks them
+	Sealed []nats.Change    // the stored keys that are sealed and have no TTL, if others are to be deleted
+	Undoes map[string]Write // by key; a deploy's dry run marks them
 
 	withoutForms bool // the cluster cannot store forms, so the changes have none
 }
@@ -151,7 +151,7 @@ func compareWith(ctx context.Context, l request.Lookup, wanted map[string]keyfil
 			d.keptTTL = append(d.keptTTL, old.Key)
 		case ok:
 			d.Change(old, putOf(e, old))
-		case !deletes:
+		case !deletes, keyfile.IsNeighborsFile(l.Within, old.Key, old.Form):
 		case isLock, old.TTL != 0 && ttl != IncludeTTL:
 			d.WithTTL = append(d.WithTTL, old.Key)
 		case typed.HoldsSealed(old.Value):

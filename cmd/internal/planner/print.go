@@ -96,7 +96,7 @@ type plannedChange struct {
 	Blank    bool      `json:"blank,omitzero"`
 	OldTTL   string    `json:"old_ttl,omitempty"`
 	TTL      string    `json:"ttl,omitempty"`
-	Undoes   Hotfix    `json:"undoes,omitzero"`
+	Undoes   Write     `json:"undoes,omitzero"`
 }
 
 // printJSON prints the plan as one JSON object, with complete values.
@@ -269,24 +269,20 @@ func (d *Plan) andKept() string {
 	return fmt.Sprintf(", %d kept", *d.kept)
 }
 
-// Hotfix is a change to a key that somebody else has made since the last deploy.
-type Hotfix struct {
+// Write says when and by whom a key was written.
+type Write struct {
 	Revision uint64 `json:"revision"`
 	Author   string `json:"author,omitempty"`
 	Message  string `json:"message,omitempty"`
-
-	Key        string
-	Superseded bool // the tree wins
-	Restores   bool // the value that the key had before some deploy
 }
 
-func (h Hotfix) String() string {
-	text := fmt.Sprintf("revision %d", h.Revision)
-	if h.Author != "" {
-		text += " by " + h.Author
+func (w Write) String() string {
+	text := fmt.Sprintf("revision %d", w.Revision)
+	if w.Author != "" {
+		text += " by " + w.Author
 	}
-	if h.Message != "" {
-		text += fmt.Sprintf(": %q", h.Message)
+	if w.Message != "" {
+		text += fmt.Sprintf(": %q", w.Message)
 	}
 	return text
 }

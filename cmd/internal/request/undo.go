@@ -66,15 +66,18 @@ func (r *Request) PrintPurgeHint(reporter *connect.Reporter, key string) {
 // long.
 func (r *Request) AdviceTimeout() time.Duration { return r.Timeout / 4 }
 
-// suggest returns a command for a key or pattern on the cluster that r connects to. It repeats the
-// connection flags, but not passwords or tokens.
+// Command returns a command line for the cluster that r connects to. It repeats the connection flags,
+// but not passwords or tokens. The words must be quoted.
+func (r *Request) Command(words ...string) string {
+	return strings.Join(slices.Concat([]string{"watchcast"}, words, r.connectionFlags), " ")
+}
+
+// suggest returns a [Request.Command] for a key or pattern.
 func (r *Request) suggest(command, pattern string, flags ...string) string {
-	words := []string{"watchcast", command}
-	flags = slices.Concat(flags, r.connectionFlags)
 	if strings.HasPrefix(pattern, "-") {
-		return strings.Join(append(append(words, flags...), "--", cli.ShellQuote(pattern)), " ")
+		return r.Command(append([]string{command}, flags...)...) + " -- " + cli.ShellQuote(pattern)
 	}
-	return strings.Join(append(append(words, cli.ShellQuote(pattern)), flags...), " ")
+	return r.Command(append([]string{command, cli.ShellQuote(pattern)}, flags...)...)
 }
 
 // UndoPoint locates a command's writes in the history.

@@ -1,9 +1,11 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -19,7 +21,7 @@ import (
 type DeployFlags struct {
 	Rollout []string      `env:"-" sep:"none" placeholder:"PREFIX" help:"Wait for the consumers that report under this prefix, and roll back if one fails. May be repeated."`
 	Wait    time.Duration `env:"-" placeholder:"TIME" default:"1m" help:"How long consumers may take to apply the change, and again for a rollback (default: ${default})."`
-	Expect  int           `env:"-" placeholder:"N" help:"Also roll back unless at least this many consumers report, whether or not the change affects them."`
+	Expect  int           `env:"-" placeholder:"N" help:"Succeed only if at least this many consumers report, whether or not the change affects them."`
 }
 
 // Check returns an error if the flags are invalid.
@@ -41,46 +43,84 @@ func (f DeployFlags) Check() error {
 }
 
 // Consumers follows the reports during one deploy. Call Prepare before the write, Await after it,
-// and AwaitRollback after undoing it, all from one goroutine.
+// and then either AwaitOthers or AwaitRollback, all from one goroutine.
 type Consumers struct {
-	fleet    *fleet
-	wait     rolloutFlags
-	prefixes []string
+	fleet *fleet
+	wait  rolloutFlags
 
 	// The maps are by the key of a report, in subject form.
-	before      map[string]status // of the consumers that were alive before the write
-	responded   map[string]bool   // it has reported on the deploy's revision or a later one
-	down        map[host]bool     // those that had failed before the write, and whose reports had not expired yet
-	anyAffected bool              // the change affects one of those in before
-	anyDown     bool              // it affects one of those in down, which then has to confirm it
-	deployed    *scope
+	before    map[string]verdict   // of the consumers that were alive before the write
+	lost      map[string]*consumer // whose reports had expired by then; the last one of each host
+	responded map[string]bool      // it has reported on the deploy's revision or a later one
+
+	down     map[string]bool // the hosts that had failed or were lost before the write, by [verdict.hostKey]
+	read     map[string]bool // the affected patterns of those in before
+	deployed *scope
 }
+
+// Report is what a deploy knows about one consumer.
+type Report struct {
+	Key      string // in subject form
+	Name     string
+	Patterns []string
+	State    State
+	Expired  uint64 // the revision at which the report expired, if that was before the deploy; it then has no patterns
+}
+
+// State says whether a consumer has the deployed keys.
+type State int
+
+// The states of a [Report].
+const (
+	Current  State = iota
+	Lagging        // it is behind, or has rejected its keys
+	Starting       // it has started since the write, and has no result yet
+	Gone           // it has exited after a failure, or its report has expired
+)
 
 // Follow starts to read the reports and the keys that they describe, until stop is called. timeout
 // limits each read.
 func (f DeployFlags) Follow(ctx context.Context, client *nats.Client, timeout time.Duration, reporter *connect.Reporter) (_ *Consumers, stop func()) {
 	all, stop := follow(ctx, client, reporter, f.Rollout...)
 	wait := rolloutFlags{Wait: f.Wait, Expect: f.Expect, Timeout: timeout}
-	return &Consumers{fleet: all, wait: wait, prefixes: f.Rollout, responded: make(map[string]bool)}, stop
+	return &Consumers{fleet: all, wait: wait, responded: make(map[string]bool)}, stop
 }
 
-// Prepare notes which consumers are alive, and which are down. It fails if Await could not judge a change, because a
-// prefix has no reports, or the keys of an affected consumer cannot be read. It ignores the change's
+// Prepare notes which consumers are alive, and returns all reports, including those that have
+// expired. It fails if it cannot read the keys of an affected consumer. It ignores the change's
 // revisions.
-func (c *Consumers) Prepare(ctx context.Context, change Change) error {
+func (c *Consumers) Prepare(ctx context.Context, change Change) ([]Report, error) {
 	planned, limit := newScope(change, nil), time.After(c.wait.Timeout)
 	for {
-		if done, err := c.tryPrepare(planned); done || err != nil {
-			return err
+		if done, err := c.tryPrepare(planned); err != nil {
+			return nil, err
+		} else if done {
+			break
 		}
 		select {
 		case <-c.fleet.changed:
 		case <-limit:
-			return fmt.Errorf("the reports and their keys were not read within %v", c.wait.Timeout)
+			return nil, fmt.Errorf("the reports and their keys were not read within %v", c.wait.Timeout)
 		case <-ctx.Done():
-			return context.Cause(ctx)
+			return nil, context.Cause(ctx)
 		}
 	}
+	if err := c.wait.read(ctx, c.findLost); err != nil {
+		return nil, err
+	}
+	c.fleet.mu.Lock()
+	defer c.fleet.mu.Unlock()
+	all := c.fleet.verdicts()
+	for key, lost := range c.lost {
+		all = append(all, verdict{Key: key, Name: lost.Name, consumer: lost})
+	}
+	c.down = make(map[string]bool)
+	for _, v := range all {
+		if v.consumer.hasEnded() {
+			c.down[v.hostKey()] = true
+		}
+	}
+	return c.reports(all), nil
 }
 
 func (c *Consumers) tryPrepare(planned *scope) (done bool, _ error) {
@@ -90,29 +130,20 @@ func (c *Consumers) tryPrepare(planned *scope) (done bool, _ error) {
 	if f.err != nil || !f.loaded {
 		return false, f.err
 	}
-	c.before, c.anyAffected = make(map[string]status), false
-	c.down = make(map[host]bool)
-	silent := slices.Clone(c.prefixes)
-	for key, consumer := range f.consumers {
-		if consumer.invalid != nil || consumer.expired {
+	c.before, c.read = make(map[string]verdict), make(map[string]bool)
+	for _, v := range f.verdicts() {
+		if !v.consumer.isAlive() {
 			continue
 		}
-		key = fanout.SubjectForm(key)
-		was, detail := f.judge(consumer)
-		if consumer.Exited {
-			c.down[consumer.host()] = true
-		} else {
-			c.before[key] = was
-		}
-		silent = slices.DeleteFunc(silent, func(prefix string) bool { return strings.HasPrefix(key, prefix+".") })
-		if !planned.concerns(consumer, c.before[key]) {
-			if planned.affects(consumer) && detail == stillLoading { // it may turn out to be current
+		c.before[v.Key] = v
+		if !planned.concerns(v.consumer, v.Status) {
+			if planned.affects(v.consumer) && v.Detail == stillLoading { // it may turn out to be current
 				return false, nil
 			}
 			continue
 		}
-		c.anyAffected = c.anyAffected || !consumer.Exited
-		for _, pattern := range consumer.patterns {
+		for _, pattern := range v.consumer.patterns {
+			c.read[pattern] = planned.effectOn(pattern).affected
 			switch h := f.patterns[pattern]; {
 			case h == nil:
 				return false, fmt.Errorf("the reports contain more than %d patterns", maxPatterns)
@@ -123,22 +154,64 @@ func (c *Consumers) tryPrepare(planned *scope) (done bool, _ error) {
 			}
 		}
 	}
-	if len(silent) > 0 {
-		return false, fmt.Errorf("no consumer reports under %s; check that prefix, or start the consumers with --report %[1]s", silent[0])
-	}
 	return true, nil
 }
 
-// Layers returns the patterns of each consumer that has a report. Call Prepare first.
-func (c *Consumers) Layers() (all [][]string) {
-	c.fleet.mu.Lock()
-	defer c.fleet.mu.Unlock()
-	for _, consumer := range c.fleet.consumers {
-		if consumer.invalid == nil && !consumer.expired {
-			all = append(all, consumer.patterns)
+// findLost sets c.lost.
+func (c *Consumers) findLost(ctx context.Context) error {
+	last := make(map[string]verdict)
+	for _, prefix := range c.fleet.prefixes {
+		_, err := c.fleet.eachChange(ctx, prefix+".>", func(e nats.Change) {
+			if e.Op != fanout.Expire {
+				return
+			}
+			v := verdict{Key: fanout.SubjectForm(e.Key), Revision: e.Revision, consumer: c.fleet.lostConsumer(e)}
+			if v.Revision > last[v.hostKey()].Revision {
+				last[v.hostKey()] = v
+			}
+		})
+		if err != nil {
+			return err
 		}
 	}
-	return all
+	c.lost = make(map[string]*consumer)
+	for _, v := range last {
+		c.lost[v.Key] = v.consumer
+	}
+	return nil
+}
+
+// hostKey returns the part of a report's key that stays when its consumer restarts. An expiry leaves
+// only the key, in which a name may be spelled differently.
+func (v verdict) hostKey() string { return strings.TrimSuffix(v.Key, v.consumer.id) }
+
+// reports omits the consumers that have ended, if their hosts have restarted and are current. A
+// crash loop leaves several reports, and one successor would replace only one of them.
+func (c *Consumers) reports(all []verdict) (reports []Report) {
+	restarted := make(map[string]time.Time)
+	for _, v := range all {
+		if start := v.consumer.start.time; v.Status == current && start.After(restarted[v.hostKey()]) {
+			restarted[v.hostKey()] = start
+		}
+	}
+	for _, v := range all {
+		r := Report{Key: v.Key, Name: cmp.Or(v.Name, shortKey(v.Key, c.fleet.prefix)), Patterns: v.consumer.patterns, State: Lagging}
+		_, wasAlive := c.before[v.Key]
+		switch {
+		case v.consumer.hasEnded() && restarted[v.hostKey()].After(v.consumer.lastHeard):
+			continue
+		case v.consumer == c.lost[v.Key]:
+			r.State, r.Expired = Gone, v.consumer.revision
+		case v.consumer.hasEnded():
+			r.State = Gone
+		case v.Status == current:
+			r.State = Current
+		case !wasAlive && !v.hasResult():
+			r.State = Starting
+		}
+		reports = append(reports, r)
+	}
+	return reports
 }
 
 // Result is the outcome of a wait.
@@ -146,103 +219,76 @@ type Result struct {
 	Code    int    // cli.OK; cli.Failing or cli.Behind, which call for a rollback; or cli.Unconfirmed
 	Awaited int    // how many consumers counted
 	Text    string // how many are current, and a line for each of the others
-
-	// OnlyEarlier qualifies cli.Unconfirmed: the change itself is confirmed, but an earlier one is not.
-	OnlyEarlier bool
 }
 
-// Await waits until the affected consumers are current, one has rejected the change, or --wait has
-// passed. It then spends the rest of that time on those that a rollback would not help: first the
-// affected ones that were down, and then the consumers of earlier changes.
-func (c *Consumers) Await(ctx context.Context, change Change, earlier []Change) (Result, error) {
-	began := time.Now()
+// Await waits until the affected consumers that were alive before the write are current, one has
+// rejected the change, or --wait has passed since began.
+func (c *Consumers) Await(ctx context.Context, change Change, began time.Time) (Result, error) {
 	c.deployed = newScope(change, c.countsForDeploy)
-	c.deployed.needsConfirmation = c.anyAffected
-	c.deployed.excuses = func(v verdict) bool { return c.isDown(v) && c.deployed.concerns(v.consumer, c.before[v.Key]) }
-	result, err := c.await(ctx, c.deployed, began)
-	if err != nil || result.Code != cli.OK {
-		return result, err
+	c.deployed.survey = func([]verdict) (expect int, unmet bool) {
+		return min(c.wait.Expect, countAlive(slices.Collect(maps.Values(c.before)))), false // a rollback brings back no others
 	}
-	returning := func(v verdict) bool {
-		return c.countsForDeploy(v) || c.deployed.excuses(v) && !c.hasReturned(v)
-	}
-	result, err = c.awaitOthers(ctx, newScope(change, returning), began, result)
-	if err != nil || result.Code != cli.OK || len(earlier) == 0 {
-		return result, err
-	}
-	var scopes []*scope
-	for _, change := range earlier {
-		scopes = append(scopes, newScope(change, nil))
-	}
-	result, err = c.awaitOthers(ctx, newScope(change, func(v verdict) bool {
-		_, wasAlive := c.before[v.Key]
-		reads := slices.ContainsFunc(scopes, func(s *scope) bool { return s.affects(v.consumer) })
-		return returning(v) || reads && (wasAlive || v.hasResult() || c.isDown(v) && !c.hasReturned(v))
-	}), began, result)
-	result.OnlyEarlier = true
-	return result, err
+	return c.await(ctx, c.deployed, began)
 }
 
-// awaitOthers extends a successful wait to a wider scope.
-func (c *Consumers) awaitOthers(ctx context.Context, wider *scope, began time.Time, sofar Result) (Result, error) {
-	wider.needsConfirmation = c.anyDown
-	c.setScope(wider)
-	if s, err := c.fleet.summarize(c.wait.Expect); err == nil && s.allCurrent() && s.Total == sofar.Awaited {
-		return sofar, nil
+// Rule selects the reports, by key, whose consumers a deploy still waits for, and says whether it also
+// waits for some that have no report. expectMet means that --expect is set, and that many are alive.
+type Rule func(reports []Report, expectMet bool) (awaited map[string]bool, unmet bool)
+
+// AwaitOthers spends the rest of --wait on the consumers that a rollback would not help. It shows the
+// rule only those of the expired reports that isNews selects. Its last call is the final one.
+func (c *Consumers) AwaitOthers(ctx context.Context, began time.Time, isNews func(Report) bool, rule Rule) (Result, error) {
+	c.fleet.mu.Lock()
+	for subject, lost := range c.lost {
+		key, _ := fanout.ParseSubjectForm(subject) // it came from SubjectForm
+		if c.fleet.consumers[key] == nil && isNews(Report{Key: subject, Expired: lost.revision}) {
+			c.fleet.consumers[key] = lost
+		}
+	}
+	c.fleet.mu.Unlock()
+	var awaited map[string]bool
+	var rejected bool
+	wider := newScope(c.deployed.change, func(v verdict) bool { return awaited[v.Key] || c.countsForDeploy(v) })
+	wider.survey = func(all []verdict) (expect int, unmet bool) {
+		rejected = slices.ContainsFunc(all, func(v verdict) bool { return v.Status == failing && c.countsForDeploy(v) })
+		awaited, unmet = rule(c.reports(all), c.wait.Expect > 0 && countAlive(all) >= c.wait.Expect)
+		return c.wait.Expect, unmet
 	}
 	result, err := c.await(ctx, wider, began)
-	if result.Code == cli.OK {
-		return result, err
-	}
-	c.setScope(c.deployed) // a consumer that has returned may have rejected the change
-	own, failure := c.fleet.summarize(c.wait.Expect)
-	if result.Code = own.exitCode(); result.Code == cli.OK || failure != nil {
+	if result.Code != cli.OK && !rejected {
 		result.Code = cli.Unconfirmed
 	}
 	return result, err
 }
 
-// countsForDeploy selects the affected consumers that were running before the write. One that has
-// started since counts once it has a result, so that a slow start does not fail the deploy.
+// countAlive returns the number of running processes.
+func countAlive(all []verdict) int {
+	alive := make(map[process]bool)
+	for _, v := range all {
+		if v.consumer.isAlive() {
+			alive[v.process()] = true
+		}
+	}
+	return len(alive)
+}
+
+// countsForDeploy selects the consumers that a rollback would help: the affected ones that were
+// running before the write. One that joins them counts once it has a result, so that a slow start does
+// not fail the deploy.
 func (c *Consumers) countsForDeploy(v verdict) bool {
 	c.noteResponse(v)
 	was, wasAlive := c.before[v.Key]
-	if wasAlive && was != current && v.consumer.Exited && v.Status == gone { // in a crash loop, it has failed on the old keys again
+	if wasAlive && was.Status != current && v.consumer.Exited && v.Status == gone { // in a crash loop, it has failed on the old keys again
 		delete(c.before, v.Key)
-		c.down[v.consumer.host()], wasAlive = true, false
+		c.down[v.hostKey()], wasAlive = true, false
 	}
-	if !c.deployed.concerns(v.consumer, c.before[v.Key]) {
-		return wasAlive && v.consumer.hidesPatterns()
+	if wasAlive {
+		return c.deployed.concerns(v.consumer, was.Status) || v.consumer.hidesPatterns()
 	}
-	c.anyDown = c.anyDown || c.isDown(v)
-	c.deployed.needsConfirmation = (c.deployed.needsConfirmation || wasAlive) && !c.anyDown
-	return wasAlive || v.hasResult()
+	return v.hasResult() && !c.down[v.hostKey()] && slices.ContainsFunc(v.consumer.patterns, func(pattern string) bool { return c.read[pattern] })
 }
 
 func (v verdict) hasResult() bool { return v.Status == failing || v.Status == current }
-
-// isDown reports whether a consumer had failed before the write, or succeeds one that had.
-func (c *Consumers) isDown(v verdict) bool {
-	_, wasAlive := c.before[v.Key]
-	return !wasAlive && c.down[v.consumer.host()]
-}
-
-// hasReturned reports whether a consumer is gone, but has restarted and is current. A crash loop
-// leaves several reports, and one successor would replace only one of them. The caller must hold
-// fleet.mu.
-func (c *Consumers) hasReturned(v verdict) bool {
-	if v.Status != gone {
-		return false
-	}
-	for _, next := range c.fleet.consumers {
-		if next.host() == v.consumer.host() && next.start.time.After(v.consumer.lastHeard) {
-			if s, _ := c.fleet.judge(next); s == current {
-				return true
-			}
-		}
-	}
-	return false
-}
 
 func (c *Consumers) noteResponse(v verdict) {
 	for pattern, digest := range v.consumer.Digests {
@@ -257,7 +303,7 @@ func (c *Consumers) noteResponse(v verdict) {
 func (c *Consumers) AwaitRollback(ctx context.Context, rollback Change) (_ Result, others string, _ error) {
 	awaited := func(v verdict) bool {
 		c.noteResponse(v)
-		return c.before[v.Key] == current && c.responded[v.Key]
+		return c.before[v.Key].Status == current && c.responded[v.Key]
 	}
 	c.wait.Expect = 0
 	result, err := c.await(ctx, newScope(rollback, awaited), time.Now())

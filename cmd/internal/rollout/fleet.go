@@ -412,7 +412,8 @@ type summary struct {
 
 	processes  int // that Consumers belong to
 	loaded     bool
-	mayBeEmpty bool // a deploy needs no confirmation
+	mayBeEmpty bool // a deploy may affect no consumer
+	unmet      bool // it waits for one that has no report
 	unsettled  bool // a verdict is about to change
 	unsearched bool // a failing consumer's keys or report arrived after the last findDeletions, so its revision may be wrong
 	failing    bool
@@ -422,24 +423,32 @@ type summary struct {
 	probation time.Duration // the longest that a consumer on probation has announced; it extends the wait
 }
 
-// summarize judges all consumers, of which at least expect must have a report.
-func (f *fleet) summarize(expect int) (summary, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	s := summary{Consumers: make([]verdict, 0, len(f.consumers)), loaded: f.loaded, unsettled: !f.loaded}
+// verdicts judges all consumers. The caller must hold f.mu.
+func (f *fleet) verdicts() []verdict {
+	all := make([]verdict, 0, len(f.consumers))
 	for key, c := range f.consumers {
 		v := verdict{Name: c.Name, Key: fanout.SubjectForm(key), Revision: c.Revision, consumer: c}
 		if v.Status, v.Detail = f.judge(c); v.Status == failing {
 			v.Revision = f.rejectedChange(c)
-			s.unsearched = s.unsearched || slices.ContainsFunc(c.patterns, func(p string) bool { return !f.patterns[p].tried })
 		}
-		s.Consumers = append(s.Consumers, v)
+		all = append(all, v)
 	}
+	return all
+}
+
+// summarize judges all consumers, of which at least expect must have a report.
+func (f *fleet) summarize(expect int) (summary, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	s := summary{Consumers: f.verdicts(), loaded: f.loaded, unsettled: !f.loaded}
+	s.unsearched = slices.ContainsFunc(s.Consumers, func(v verdict) bool {
+		return v.Status == failing && slices.ContainsFunc(v.consumer.patterns, func(p string) bool { return !f.patterns[p].tried })
+	})
 	var replaced []verdict
 	s.Consumers, replaced = withoutReplaced(s.Consumers, expect > 0, f.scope != nil) // the count then guards against a wrong guess
 	if f.scope != nil {
-		s.Consumers, expect = f.scope.narrow(s.Consumers, expect)
-		s.mayBeEmpty = !f.scope.needsConfirmation
+		s.Consumers, expect, s.unmet = f.scope.narrow(s.Consumers)
+		s.mayBeEmpty = true
 	}
 	all, reporting, lagging := make(map[process]bool), make(map[process]bool), make(map[process]bool)
 	for _, v := range s.Consumers {
@@ -490,5 +499,5 @@ func (s summary) arrange(prefix string) {
 }
 
 func (s summary) allCurrent() bool {
-	return s.loaded && (s.Total > 0 || s.mayBeEmpty) && s.Current == s.Total
+	return s.loaded && !s.unmet && (s.Total > 0 || s.mayBeEmpty) && s.Current == s.Total
 }

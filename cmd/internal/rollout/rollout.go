@@ -129,7 +129,7 @@ func (f *rolloutFlags) await(ctx context.Context, all *fleet, began time.Time) (
 		defer progress("")
 	}
 	extended := false
-	for recalled := all.scope != nil; ; { // a deploy ignores earlier losses
+	for recalled := all.scope != nil; ; { // a deploy finds earlier losses itself
 		s, err := all.summarize(f.Expect)
 		if err == nil && s.loaded && !recalled {
 			recalled = true

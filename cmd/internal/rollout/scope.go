@@ -14,8 +14,6 @@ type Change struct {
 	// Incidental holds those of the keys that only get their first rank, as all do after an upgrade.
 	// That can reorder a consumer's files, but is no reason to wait for one that was not current before.
 	Incidental map[string]bool
-	// Prefix, in subject form, stands in for the keys if there are none.
-	Prefix string
 }
 
 // scope limits a fleet's summary to the consumers that a deploy waits for. fleet.mu guards it.
@@ -23,11 +21,9 @@ type scope struct {
 	change  Change
 	effects map[string]effect // by pattern
 	counts  func(verdict) bool
-	excuses func(verdict) bool // selects those that are down, and yet not missing; may be nil
-
-	// needsConfirmation is set once a consumer is known to be affected. It stays set if that one
-	// stops, because then nobody has tested the change.
-	needsConfirmation bool
+	// survey sees all verdicts before counts does. It returns how many processes must report, and
+	// whether the deploy waits for one that has no report. It may be nil.
+	survey func([]verdict) (expect int, unmet bool)
 }
 
 // effect is what a change means for the consumers of a pattern.
@@ -46,8 +42,6 @@ func (s *scope) effectOn(pattern string) effect {
 	if known {
 		return e
 	}
-	e.affected = len(s.change.Keys) == 0 && protocol.CanMatchUnder(pattern, s.change.Prefix)
-	e.needed = e.affected
 	filter, _ := fanout.PatternFilter(pattern) // ParseReport has checked it
 	for key, revision := range s.change.Keys {
 		if filter.Match(key) {
@@ -78,24 +72,27 @@ func (s *scope) concerns(c *consumer, before status) bool {
 
 // narrow returns the verdicts that count, and how many of the expected processes must be among
 // them, given the others that report.
-func (s *scope) narrow(all []verdict, expect int) (counted []verdict, remaining int) {
-	others, excused := make(map[process]bool), make(map[host]bool)
+func (s *scope) narrow(all []verdict) (counted []verdict, expect int, unmet bool) {
+	if s.survey != nil {
+		expect, unmet = s.survey(all)
+	}
+	others := make(map[process]bool)
 	for _, v := range all {
 		if s.counts(v) {
 			counted = append(counted, v)
 		} else if v.consumer.isAlive() {
 			others[v.process()] = true
-		} else if s.excuses != nil && s.excuses(v) {
-			excused[v.consumer.host()] = true
 		}
 	}
 	for _, v := range counted {
 		delete(others, v.process())
 	}
-	return counted, max(expect-len(others)-len(excused), 0)
+	return counted, max(expect-len(others), 0), unmet
 }
 
-func (c *consumer) isAlive() bool { return c.invalid == nil && !c.expired && !c.Exited }
+func (c *consumer) isAlive() bool { return c.invalid == nil && !c.hasEnded() }
+
+func (c *consumer) hasEnded() bool { return c.expired || c.Exited }
 
 // hidesPatterns reports whether a report does not show which keys its consumer reads. A pending one
 // need not.

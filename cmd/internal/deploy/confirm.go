@@ -1,0 +1,114 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/planner"
+	"github.com/watchcast/watchcast/cmd/internal/request"
+	"github.com/watchcast/watchcast/cmd/internal/rollout"
+	"github.com/watchcast/watchcast/fanout"
+)
+
+// confirm waits for the consumers, and rolls the deploy back if that would help them.
+func (d *deployment) confirm(ctx context.Context) (code int, _ error) {
+	revision := d.written.WrittenAt
+	if revision != 0 {
+		d.warn(ctx, d.store.save(ctx, d.held, d.next))
+		d.Reporter.Printf("wrote revision %d; waiting for the consumers", revision)
+	}
+	result, v, err := d.await(ctx)
+	switch {
+	case ctx.Err() != nil:
+		d.printUndo(ctx, ctx.Err())
+		return 0, request.Partial(errors.New("interrupted; the tree is deployed, but its consumers have not confirmed it"))
+	case err != nil:
+		d.Reporter.Printf("%s", connect.ErrorText(err))
+	case result.Awaited > 0:
+		d.printResult(result.Text)
+	}
+	if revision != 0 && (result.Code == cli.Failing || result.Code == cli.Behind) {
+		if err := d.rollBack(ctx); err != nil {
+			return cli.NoRollback, request.Partial(err)
+		}
+		d.printEarlierUndos(d.records.own())
+		return result.Code, nil
+	}
+	silent := d.next.Audiences.silent(d.flags.Rollout, d.reports)
+	if v.next != nil {
+		d.next.Audiences, d.next.Interrupted = v.next, nil
+	}
+	if result.Code == cli.OK && len(v.gone) == 0 && silent == "" {
+		d.next.Unconfirmed = 0
+		if result.Awaited == 0 && revision == 0 {
+			d.Reporter.Printf("no reporting consumer reads a key under %s", fanout.SubjectForm(d.Root))
+		} else if result.Awaited == 0 {
+			d.Reporter.Printf("no reporting consumer reads a changed key")
+		}
+		d.finish(ctx)
+		return cli.OK, nil
+	}
+	d.printMissingConsumers(v, silent)
+	d.finish(ctx)
+	d.printEarlierUndos(d.next)
+	if revision == 0 {
+		return cli.Unconfirmed, errors.New("the tree was already deployed, but its consumers have not confirmed it")
+	}
+	return cli.Unconfirmed, errors.New("the tree is deployed, but not confirmed; a rollback would not help these consumers")
+}
+
+// await first waits for the consumers that a rollback would help, and then for all that the second
+// rule names. The verdict is zero if it did not get that far.
+func (d *deployment) await(ctx context.Context) (_ rollout.Result, v verdict, _ error) {
+	began := time.Now()
+	result, err := d.consumers.Await(ctx, changeOf(d.written), began)
+	if err != nil || result.Code != cli.OK {
+		return result, v, err
+	}
+	effect, known := d.effectOf(d.written, d.written.WrittenAt), d.next.Audiences
+	result, err = d.consumers.AwaitOthers(ctx, began, known.isNews, func(reports []rollout.Report, expectMet bool) (map[string]bool, bool) {
+		known.note(d.flags.Rollout, reports, effect)
+		v = known.judge(d.flags.Rollout, reports, effect, expectMet)
+		return v.awaited, len(v.deserted) > 0
+	})
+	v.next.passOver(d.flags.Rollout, d.reports)
+	return result, v, err
+}
+
+func changeOf(plan *planner.Plan) rollout.Change {
+	change := rollout.Change{Keys: make(map[string]uint64, len(plan.Changes)), Incidental: make(map[string]bool)}
+	for _, c := range plan.Changes {
+		change.Keys[c.Key], change.Incidental[c.Key] = plan.WrittenAt, c.OnlyAddsRank()
+	}
+	return change
+}
+
+// effectOf describes a plan that is written at a revision.
+func (d *deployment) effectOf(plan *planner.Plan, revision uint64) effect {
+	e := effect{root: d.Root, tree: treeKeys(d.tree), revision: revision}
+	e.changed = changedKeys(plan, func(c planner.Change) bool { return !c.OnlyAddsRank() })
+	if interrupted := d.records.own().Interrupted; len(interrupted) > 0 {
+		e.interrupted = interrupted[0]
+	}
+	return e
+}
+
+// printEarlierUndos prints the commands that undo the unconfirmed deploys before this one, newest
+// first.
+func (d *deployment) printEarlierUndos(r record) {
+	revisions := slices.Concat(r.Interrupted, r.Audiences.unconfirmed())
+	if d.written.WrittenAt == 0 {
+		revisions = append(revisions, r.Unconfirmed)
+	}
+	slices.Sort(revisions)
+	for _, revision := range slices.Backward(slices.Compact(revisions)) {
+		if revision != 0 && revision != d.written.WrittenAt && !slices.Contains(r.RolledBack, revision) {
+			d.Reporter.Printf("to undo the unconfirmed deploy of revision %d: %s", revision, d.RevertCommand(d.written.Pattern, "--only", fmt.Sprint(revision)))
+		}
+	}
+}

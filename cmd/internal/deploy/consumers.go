@@ -1,0 +1,192 @@
+package deploy
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/rollout"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
+)
+
+// audiences are what a record knows about the consumers, by the prefix under which they report. An
+// expired report leaves only its key, so their patterns could not be found later.
+type audiences map[string]*audience
+
+type audience struct {
+	// Patterns lists those for which the tree has keys, each with the revision of its first change that
+	// is not confirmed, or 0.
+	Patterns map[string]uint64 `json:"patterns,omitempty"`
+	// Expired is the revision up to which earlier deploys have dealt with expired reports.
+	Expired uint64 `json:"expired,omitempty"`
+	// Gone lists the reports, sorted, that were dealt with although they expired after that, or have
+	// not yet.
+	Gone []string `json:"gone,omitempty"`
+}
+
+// unknownPattern stands for the patterns of an audience whose reports had all expired before a deploy
+// could read one. No consumer has it, because it would match its own report.
+const unknownPattern = ">"
+
+// effect is what a deploy does to the keys.
+type effect struct {
+	root          string
+	tree, changed keySet
+	revision      uint64
+	interrupted   uint64 // the first earlier deploy that never finished its wait, or 0
+}
+
+func (e effect) on(pattern string) (revision uint64) {
+	if e.changed.has(pattern) {
+		return e.revision
+	}
+	return 0
+}
+
+// mapped returns a copy in which f has replaced the revision of each pattern, or dropped the pattern.
+func (all audiences) mapped(f func(pattern string, revision uint64) (_ uint64, keep bool)) audiences {
+	next := make(audiences, len(all))
+	for prefix, a := range all {
+		next[prefix] = &audience{Patterns: make(map[string]uint64, len(a.Patterns)), Expired: a.Expired, Gone: a.Gone}
+		for pattern, revision := range a.Patterns {
+			if revision, keep := f(pattern, revision); keep {
+				next[prefix].Patterns[pattern] = revision
+			}
+		}
+	}
+	return next
+}
+
+// after returns the audiences once a deploy is written.
+func (all audiences) after(e effect) audiences {
+	return all.mapped(func(pattern string, revision uint64) (uint64, bool) {
+		return cmp.Or(revision, e.on(pattern)), e.tree.has(pattern)
+	})
+}
+
+// note adds the patterns that are new in the reports under some prefixes.
+func (all audiences) note(prefixes []string, reports []rollout.Report, e effect) {
+	for _, prefix := range prefixes {
+		for _, r := range reports {
+			if !isUnder(r.Key, prefix) || r.State == rollout.Gone && !all.isNews(r) {
+				continue
+			}
+			if all[prefix] == nil {
+				all[prefix] = &audience{Patterns: map[string]uint64{unknownPattern: e.on(unknownPattern)}}
+			}
+			known := all[prefix].Patterns
+			if r.Expired == 0 {
+				delete(known, unknownPattern)
+			}
+			for _, pattern := range r.Patterns {
+				if _, listed := known[pattern]; !listed && e.tree.has(pattern) {
+					known[pattern] = cmp.Or(e.interrupted, e.on(pattern))
+				}
+			}
+		}
+	}
+}
+
+// isNews reports whether no earlier deploy has dealt with a consumer that is gone.
+func (all audiences) isNews(r rollout.Report) bool {
+	for prefix, a := range all {
+		if _, named := slices.BinarySearch(a.Gone, r.Key); named || isUnder(r.Key, prefix) && r.Expired != 0 && r.Expired <= a.Expired {
+			return false
+		}
+	}
+	return true
+}
+
+// covers reports whether a deploy that follows some prefixes sees all reports under another.
+func covers(prefixes []string, other string) bool {
+	return slices.ContainsFunc(prefixes, func(prefix string) bool { return other == prefix || isUnder(other, prefix) })
+}
+
+// silent returns the first of the prefixes that is probably a typo, or "".
+func (all audiences) silent(prefixes []string, reports []rollout.Report) string {
+	for _, prefix := range prefixes {
+		isListed := slices.ContainsFunc(slices.Collect(maps.Keys(all)), func(listed string) bool { return covers([]string{prefix}, listed) })
+		if !isListed && !slices.ContainsFunc(reports, func(r rollout.Report) bool { return isUnder(r.Key, prefix) }) {
+			return prefix
+		}
+	}
+	return ""
+}
+
+// verdict says what stands between a deploy and exit code 0.
+type verdict struct {
+	awaited  map[string]bool // the reports that must be current
+	deserted []string        // the patterns with an unconfirmed change and no live consumer, sorted
+	gone     []string        // the names of the consumers that are gone, unless a deploy has named them; sorted
+	next     audiences       // for the record, if the deploy ends now
+}
+
+// judge is the second rule: exit code 0 means that every known consumer of a deploy's keys is current.
+// Its keys are those with an unconfirmed change or, if it changes nothing, all of them.
+func (all audiences) judge(prefixes []string, reports []rollout.Report, e effect, expectMet bool) verdict {
+	v := verdict{awaited: make(map[string]bool), next: all.mapped(func(_ string, revision uint64) (uint64, bool) { return revision, true })}
+	gone, root := make(map[string]string), fanout.SubjectForm(e.root)
+	for prefix, a := range all {
+		if !covers(prefixes, prefix) {
+			continue
+		}
+		next := v.next[prefix]
+		next.Gone = nil
+		matters := func(pattern string) bool {
+			return a.Patterns[pattern] != 0 || len(e.changed) == 0 && protocol.CanMatchUnder(pattern, root)
+		}
+		isCurrent := make(map[string]bool) // by pattern: all its live consumers are
+		for _, r := range reports {
+			switch {
+			case !isUnder(r.Key, prefix), r.State == rollout.Starting:
+			case r.State != rollout.Gone:
+				v.awaited[r.Key] = v.awaited[r.Key] || slices.ContainsFunc(r.Patterns, matters)
+				for _, pattern := range r.Patterns {
+					sofar, seen := isCurrent[pattern]
+					isCurrent[pattern] = r.State == rollout.Current && (sofar || !seen)
+				}
+			case !all.isNews(r):
+				next.Gone = append(next.Gone, r.Key)
+			case r.Expired != 0, slices.ContainsFunc(r.Patterns, matters):
+				if r.Expired == 0 {
+					next.Gone = append(next.Gone, r.Key)
+				}
+				if !expectMet {
+					gone[r.Key], v.awaited[r.Key] = r.Name, r.Expired == 0 // a supervisor may be about to restart it
+				}
+			}
+		}
+		slices.Sort(next.Gone)
+		for pattern, revision := range a.Patterns {
+			if confirmed, isRead := isCurrent[pattern]; confirmed {
+				next.Patterns[pattern] = 0
+			} else if !isRead && revision != 0 {
+				v.deserted = append(v.deserted, pattern)
+			}
+		}
+	}
+	slices.SortFunc(v.deserted, strings.Compare)
+	v.deserted, v.gone = slices.Compact(v.deserted), slices.Compact(slices.Sorted(maps.Values(gone)))
+	return v
+}
+
+// passOver notes that a deploy has dealt with the reports that had expired before it.
+func (all audiences) passOver(prefixes []string, reports []rollout.Report) {
+	for prefix, a := range all {
+		for _, r := range reports {
+			if covers(prefixes, prefix) && isUnder(r.Key, prefix) {
+				a.Expired = max(a.Expired, r.Expired)
+			}
+		}
+	}
+}
+
+// unconfirmed returns the revision of each pattern, which may be 0.
+func (all audiences) unconfirmed() (revisions []uint64) {
+	for _, a := range all {
+		revisions = slices.AppendSeq(revisions, maps.Values(a.Patterns))
+	}
+	return revisions
+}

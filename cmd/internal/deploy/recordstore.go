@@ -1,0 +1,240 @@
+package deploy
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/connect"
+	"github.com/watchcast/watchcast/cmd/internal/request"
+	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/base/private"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
+	"github.com/watchcast/watchcast/internal/kv/deploykey"
+	"github.com/watchcast/watchcast/internal/kv/kverr"
+	"github.com/watchcast/watchcast/nats"
+	"github.com/watchcast/watchcast/nats/lock"
+)
+
+// recordStore reads and writes the records for the deploy of one prefix.
+type recordStore struct {
+	session *connect.Session
+	root    string
+
+	// Set by load.
+	position clusterid.Position
+	stored   []byte   // the prefix's own record; nil if there is none
+	newest   uint64   // revision of the newest record of root, or of a prefix above or under it
+	unused   []string // the other prefixes under the lock that have a record, but no keys
+
+	last    []byte // the record as this deploy last wrote it
+	written uint64 // revision of that write
+	denied  error  // why the user may not read or write it; asking again would only fill the nodes' logs
+}
+
+// recoveryJump is the least by which a recovery from a backup raises the store's revision. The keys
+// keep theirs, unlike those that a restore or an import copies from another cluster.
+const recoveryJump = 1 << 32
+
+// load returns the records that count.
+func (s *recordStore) load(ctx context.Context) (records, error) {
+	all := records{root: s.root, hasKeys: true, byPrefix: make(map[string]record)}
+	list, err := s.session.Client.List(ctx, fanout.SubjectForm(deploykey.Lock(s.root))+".record.>")
+	if err != nil {
+		return all, s.failure("read", err)
+	}
+	s.position, _ = clusterid.ParsePosition(list.Position()) // the client has formatted it
+	s.stored, s.newest = nil, 0
+	found := map[string]record{s.root: {}}
+	err = request.VisitAll(list, func(c nats.Change) error {
+		prefix, ok := deploykey.PrefixOf(c.Key)
+		if !ok {
+			return nil
+		}
+		var r record
+		if json.Unmarshal(c.Value, &r) != nil || !r.isValid(c.Revision, s.position) {
+			r = record{}
+		}
+		found[prefix] = r
+		if prefix == s.root {
+			s.stored = c.Value
+		}
+		if s.isRelated(prefix) {
+			s.newest = max(s.newest, c.Revision)
+		}
+		return nil
+	})
+	if err == nil {
+		s.unused, err = s.withoutKeys(ctx, slices.Sorted(maps.Keys(found)))
+	}
+	if err != nil {
+		return all, err
+	}
+	if i := slices.Index(s.unused, s.root); i >= 0 {
+		s.unused, all.hasKeys = slices.Delete(s.unused, i, i+1), false
+		return all, nil
+	}
+	for prefix, r := range found {
+		if s.isRelated(prefix) && !slices.Contains(s.unused, prefix) {
+			if all.byPrefix[prefix], err = s.settle(ctx, prefix, r); err != nil {
+				return all, err
+			}
+		}
+	}
+	return all, nil
+}
+
+// isValid reports whether the revisions in a record, which is stored at a revision, are this cluster's.
+func (r record) isValid(storedAt uint64, now clusterid.Position) bool {
+	hasNull := func(r record) bool { return slices.Contains(slices.Collect(maps.Values(r.Audiences)), nil) }
+	if hasNull(r) || r.Writing != nil && hasNull(r.Writing.Then) {
+		return false
+	}
+	return r.Revision <= storedAt && (r.Cluster == now.Cluster || now.Revision-storedAt >= recoveryJump)
+}
+
+func (s *recordStore) isRelated(prefix string) bool {
+	return prefix == s.root || isUnder(prefix, s.root) || isUnder(s.root, prefix)
+}
+
+// withoutKeys returns the prefixes that have no keys, among those that the user may read.
+func (s *recordStore) withoutKeys(ctx context.Context, prefixes []string) (unused []string, _ error) {
+	mayReadAll := len(prefixes) == 1 || s.session.MayRead(ctx, firstToken(s.root))
+	prefixes = slices.DeleteFunc(prefixes, func(prefix string) bool { return !mayReadAll && prefix != s.root && !isUnder(prefix, s.root) })
+	isEmpty := make([]bool, len(prefixes))
+	err := request.InParallel(len(prefixes), func(i int) error {
+		list, err := s.session.Client.List(ctx, fanout.SubjectForm(prefixes[i])+".>", nats.Internal(private.Key{}).WithoutValues())
+		if err == nil {
+			err = request.VisitAll(list, func(nats.Change) error { return request.ErrEnough })
+		}
+		if isEmpty[i] = err == nil; isEmpty[i] || errors.Is(err, request.ErrEnough) || prefixes[i] != s.root && isUnknowable(err) {
+			return nil
+		}
+		return err
+	})
+	for i, prefix := range prefixes {
+		if isEmpty[i] {
+			unused = append(unused, prefix)
+		}
+	}
+	return unused, err
+}
+
+func firstToken(key string) string {
+	token, _, _ := strings.Cut(key, ".")
+	return token
+}
+
+// settle returns the record after its announced write if that took effect, and otherwise the record
+// before it.
+func (s *recordStore) settle(ctx context.Context, prefix string, r record) (record, error) {
+	w := r.Writing
+	if r = r.at(0); w == nil {
+		return r, nil
+	}
+	key, err := fanout.ParseSubjectForm(w.Key)
+	if err != nil || !isUnder(key, prefix) {
+		return record{}, nil
+	}
+	var revision uint64
+	versions, err := s.session.Client.History(ctx, key)
+	for _, v := range versions { // newest first
+		if v.Revision > w.After {
+			revision = v.Revision
+		}
+	}
+	if revision == 0 && (err == nil || isUnknowable(err)) {
+		err = request.NewLookup(s.session.Client, fanout.SubjectForm(prefix)+".>", []string{w.Key}).Since(ctx, w.After, func(c nats.Change) error {
+			revision = c.Revision
+			return nil
+		})
+	}
+	switch {
+	case revision != 0:
+		return w.Then.at(revision), nil
+	case isUnknowable(err): // if it did take effect, its keys conflict, which loses nothing
+		return r, nil
+	}
+	return r, err
+}
+
+var errLockLost = errors.New("the lock was lost")
+
+// save writes the prefix's record, and deletes those of the replaced prefixes.
+func (s *recordStore) save(ctx context.Context, held *lock.Lock, r record, replaced ...string) error {
+	r.Cluster = s.position.Cluster
+	value, _ := json.Marshal(r) // cannot fail for these types
+	if bytes.Equal(value, s.last) && len(replaced) == 0 {
+		return nil
+	}
+	return s.apply(ctx, held, nats.Operation{Value: value}, replaced)
+}
+
+// restore takes back the record of a deploy that has written nothing.
+func (s *recordStore) restore(ctx context.Context, held *lock.Lock) error {
+	if s.written == 0 {
+		return nil
+	}
+	return s.apply(ctx, held, nats.Operation{Value: s.stored, Delete: s.stored == nil}, nil)
+}
+
+// apply fails with errLockLost unless the lock is still held.
+func (s *recordStore) apply(ctx context.Context, held *lock.Lock, own nats.Operation, replaced []string) error {
+	if held.Context().Err() != nil {
+		return errLockLost
+	}
+	if s.denied != nil {
+		return s.denied
+	}
+	client := s.session.Client
+	own.Key = deploykey.Record(s.root)
+	revision, err := client.Batch(ctx, append(deletesOf(replaced), own, held.Held()))
+	if request.Rejected(err, nats.ErrRequestForbidden) { // the user may still send puts and deletes
+		if own.Delete {
+			revision, err = client.Delete(ctx, own.Key)
+		} else {
+			revision, err = client.Put(ctx, own.Key, own.Value)
+		}
+	}
+	switch {
+	case err == nil:
+		s.written, s.last = revision, own.Value
+		return nil
+	case request.Rejected(err, nats.ErrConflict):
+		return errLockLost
+	}
+	return s.failure("write", err)
+}
+
+// failure describes an error of reading or writing the prefix's record.
+func (s *recordStore) failure(verb string, err error) error {
+	key := fanout.SubjectForm(deploykey.Record(s.root))
+	if !errors.Is(err, nats.ErrRequestForbidden) {
+		return kverr.New(fmt.Sprintf("cannot %s the deploy's record, %s: %s", verb, key, connect.ErrorText(err)), err)
+	}
+	s.denied = kverr.New(fmt.Sprintf("this user may not %s the deploy's record, %s; add %q to the prefixes that it may %[1]s",
+		verb, key, fanout.SubjectForm(deploykey.Lock(s.root))), nats.ErrRequestForbidden)
+	return s.denied
+}
+
+// deleteUnused deletes the records of other prefixes that have no keys, as after a pull request's
+// preview. A failure only leaves them to the next deploy.
+func (s *recordStore) deleteUnused(ctx context.Context, held *lock.Lock) {
+	for prefixes := range slices.Chunk(s.unused, nats.MaxOperations-1) {
+		if _, err := s.session.Client.Batch(ctx, append(deletesOf(prefixes), held.Held())); err != nil {
+			return
+		}
+	}
+}
+
+func deletesOf(prefixes []string) (operations []nats.Operation) {
+	for _, prefix := range prefixes {
+		operations = append(operations, nats.Operation{Key: deploykey.Record(prefix), Delete: true})
+	}
+	return operations
+}
