@@ -1,14 +1,11 @@
 // Package report contains what the commands with --report share: the flags, a running digest of
-// keys, and the part of a check's output that goes into a report. [nats.Reporter] writes the
+// keys, and the text of a failure that goes into a report. [nats.Reporter] writes the
 // reports, and package rollout reads them.
 package report
 
 import (
 	"fmt"
-	"io"
 	"os"
-	"strings"
-	"sync"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
@@ -84,54 +81,4 @@ func (d *RunningDigest) Has(key string) bool {
 // String returns the digest as it appears in a report.
 func (d *RunningDigest) String() string {
 	return protocol.Digest{Keys: len(d.checksums), Sum: d.sum}.String()
-}
-
-// excerptEnd is how many bytes an [Excerpt] keeps at each end. Both ends fit in a reason, after a
-// few words of ours.
-const excerptEnd = 120
-
-// Excerpt keeps the start and the end of a command's output. Compilers and nginx print the cause of
-// a failure first, and Python prints it last.
-type Excerpt struct {
-	mu         sync.Mutex
-	head, tail []byte
-	cut        bool
-}
-
-// Tee returns a writer that adds to the excerpt, and copies to w unless that is nil. It ignores w's
-// errors, so that a closed log does not fail the command.
-func (e *Excerpt) Tee(w io.Writer) io.Writer { return tee{e, w} }
-
-type tee struct {
-	excerpt *Excerpt
-	copy    io.Writer
-}
-
-func (t tee) Write(p []byte) (int, error) {
-	t.excerpt.add(p)
-	if t.copy != nil {
-		t.copy.Write(p)
-	}
-	return len(p), nil
-}
-
-func (e *Excerpt) add(p []byte) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	n := min(len(p), excerptEnd-len(e.head))
-	e.head, e.tail = append(e.head, p[:n]...), append(e.tail, p[n:]...)
-	if extra := len(e.tail) - excerptEnd; extra > 0 {
-		e.tail, e.cut = e.tail[extra:], true
-	}
-}
-
-// String returns the excerpt on one line.
-func (e *Excerpt) String() string {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	gap := ""
-	if e.cut {
-		gap = " … "
-	}
-	return strings.Join(strings.Fields(strings.ToValidUTF8(string(e.head)+gap+string(e.tail), "")), " ")
 }
