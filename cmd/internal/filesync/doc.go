@@ -31,9 +31,9 @@
 //   - The process may be killed at any point. The mark precedes a permanent change, the undo file
 //     precedes unchecked files, and a directory lists a file before it exists. The next start
 //     continues from those side files.
-//   - Without --allow-empty, files are not emptied because no key matches. A directory also keeps
-//     its files if another cluster lacks most of their keys (cluster.go). Neither case is retried
-//     until something changes.
+//   - Without --allow-empty, files are not emptied because no key matches, unless a revision has
+//     deleted the single last key. They also stay if another cluster lacks most of their keys
+//     (cluster.go). Neither case is retried until something changes.
 //   - Keys that no leader has confirmed never replace the files of an earlier run, and nothing is
 //     repaired while the keys are stale.
 //   - In a directory, only listed files and folders are replaced or deleted (folders.go). A single

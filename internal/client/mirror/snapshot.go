@@ -16,6 +16,8 @@ type Snapshot struct {
 
 	// WithLocks is set by a consumer that omits the keys of locks from State. Its reports cover them.
 	WithLocks *fanout.State
+	// Emptied is set by a consumer that has seen a revision delete its single last key.
+	Emptied bool
 
 	// Set only if it was loaded from a file.
 	Saved   time.Time
