@@ -7,12 +7,14 @@ import (
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/follow"
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/atomicfile"
+	"github.com/watchcast/watchcast/internal/client/mirror"
 	"github.com/watchcast/watchcast/internal/kv/clusterid"
 )
 
-// A directory records the ID of the cluster that its files came from. Otherwise, a sync that starts
-// while only a node with the wrong data directory is reachable would delete the files of all keys
+// A target records the ID of the cluster that its files came from. Otherwise, a sync that starts
+// while only a node with the wrong data directory is reachable would drop all keys
 // that this node lacks.
 
 // readCluster returns the recorded ID, or "" if there is none.
@@ -51,4 +53,60 @@ func (d *syncedDir) checkCluster(keys *follow.Keys) error {
 		return nil
 	}
 	return follow.KeptErrorf("the files in %s are from another cluster, and this one lacks %d of their %d keys, so they were left unchanged; check whether a node was started with the wrong data directory, or delete %s to adopt this cluster's keys", d.path, lacks, len(own), f.Path(clusterName))
+}
+
+// origin is where the content of a single file came from.
+type origin struct {
+	path   string // of the side file
+	record []byte // its content: the cluster's ID and the stored keys, one per line
+}
+
+// loadOrigin reads what an earlier process has recorded, unless the file is gone.
+func (t *syncedFile) loadOrigin() {
+	f, err := atomicfile.Lock(t.dir)
+	if err != nil { // the first write reports that
+		return
+	}
+	defer f.Close()
+	name := sideName(clusterRecord, t.name)
+	if record, err := f.ReadFile(name); err == nil && t.exists() {
+		t.origin.Store(&origin{f.Path(name), record})
+	}
+}
+
+// recordOrigin notes that the file holds s. It ignores a failure, which matters only after a restart,
+// because a file that is already correct needs no writable directory.
+func (t *syncedFile) recordOrigin(f *atomicfile.Dir, s *fanout.State, cluster string) {
+	if cluster == "" {
+		return
+	}
+	name, record := sideName(clusterRecord, t.name), []byte(cluster+"\n")
+	for e := range mirror.Stored(s).All() {
+		record = append(append(record, fanout.SubjectForm(e.Key)...), '\n')
+	}
+	t.origin.Store(&origin{f.Path(name), record})
+	writeSideFile(f, name, record)
+}
+
+// checkCluster returns an error from [follow.KeptErrorf] if the file came from another cluster, and
+// this one lacks more of its keys than it holds keys.
+func (t *syncedFile) checkCluster(keys *follow.Keys) error {
+	o := t.origin.Load()
+	if o == nil {
+		return nil
+	}
+	former, names, _ := strings.Cut(string(o.record), "\n")
+	if !clusterid.Differ(former, keys.Cluster) {
+		return nil
+	}
+	stored, lacks := mirror.Stored(keys.State), 0
+	for name := range strings.FieldsSeq(names) {
+		if key, err := fanout.ParseSubjectForm(name); err != nil || stored.Entry(key) == nil {
+			lacks++
+		}
+	}
+	if !clusterid.LacksMost(lacks, stored.Len()) {
+		return nil
+	}
+	return follow.KeptErrorf("the keys in %s are from another cluster, and this one lacks most of them, so it was left unchanged; check whether a node was started with the wrong data directory, or delete %s and restart to adopt this cluster's keys", t.path, o.path)
 }

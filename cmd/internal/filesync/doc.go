@@ -45,7 +45,7 @@
 //
 // One goroutine runs all steps, so changes that arrive during a check or a command are coalesced
 // into the next pass. Two others enter this package: [templateFile.watch] polls the template, and
-// the source of the keys calls [syncedDir.checkCluster]. Steps 4 to 7 hold the directory's lock,
+// the source of the keys calls [syncTarget.checkCluster]. Steps 4 to 7 hold the directory's lock,
 // which orders them with other sync processes. The check of a private copy holds only a lock for
 // its own target (targetlock.go).
 package filesync

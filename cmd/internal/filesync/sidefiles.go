@@ -19,12 +19,13 @@ import (
 // Programs that read a whole directory, such as logrotate, read hidden files but skip
 // subdirectories. Its name cannot collide with the file of a key, which never starts with a dot.
 const (
-	dueMark      = "due"      // files have changed, and the command has not succeeded since
-	undoFile     = "undo"     // the last good files, while unchecked ones are in place
-	rejectedMark = "rejected" // the digest of the last update that failed the check
-	writerLock   = "writer"   // locked by the running sync that writes the target; see claim
-	checkLock    = "checking" // a directory, locked while a private copy is checked; see lockTarget
-	savedCopy    = "saved"    // of a single file: its content before sync first replaced it
+	dueMark       = "due"      // files have changed, and the command has not succeeded since
+	undoFile      = "undo"     // the last good files, while unchecked ones are in place
+	rejectedMark  = "rejected" // the digest of the last update that failed the check
+	writerLock    = "writer"   // locked by the running sync that writes the target; see claim
+	checkLock     = "checking" // a directory, locked while a private copy is checked; see lockTarget
+	savedCopy     = "saved"    // of a single file: its content before sync first replaced it
+	clusterRecord = "cluster"  // the ID of the cluster that the files came from; see origin
 )
 
 // sideName returns the relative path of a side file of a single file, or of a directory if file is
@@ -36,10 +37,10 @@ func sideName(kind, file string) string {
 	return filepath.Join(keyfile.SideFilePrefix+file+".state", kind)
 }
 
-// The side files that only a directory has.
+// The side files of a directory.
 var (
-	listName    = sideName("files", "")   // the files that belong to keys
-	clusterName = sideName("cluster", "") // the ID of the cluster that they came from
+	listName    = sideName("files", "") // the files that belong to keys
+	clusterName = sideName(clusterRecord, "")
 )
 
 // legacySideFiles matches the side files of a target up to 0.19, which lay next to its files. The
