@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"os/signal"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -37,6 +38,27 @@ func CancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 		return ctx, func() {}
 	}
 	return signal.NotifyContext(ctx, syscall.SIGHUP)
+}
+
+// CancelOnTerminalHangup is [CancelOnHangup] for a process that was started in a terminal. Any other
+// survives SIGHUP, which operators send to reload a service, and says so.
+func CancelOnTerminalHangup(ctx context.Context, reporter *Reporter) (context.Context, context.CancelFunc) {
+	if signal.Ignored(syscall.SIGHUP) || IsTerminal(os.Stdin) || IsTerminal(os.Stdout) || IsTerminal(os.Stderr) {
+		return CancelOnHangup(ctx)
+	}
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP) // child processes would inherit signal.Ignore
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for range hangups {
+			reporter.Printf("ignoring SIGHUP; changes take effect without a signal")
+		}
+	})
+	return ctx, sync.OnceFunc(func() {
+		signal.Stop(hangups)
+		close(hangups)
+		WaitAtMost(StopTimeout, wg.Wait) // nobody may be reading the log
+	})
 }
 
 // IgnoreRepeatedSignals keeps a second SIGINT or SIGTERM from killing the process, until stop is
