@@ -73,10 +73,11 @@ func TestCommandEndsWithItsWatch(t *testing.T) {
 	for name, stop := range map[string]syscall.Signal{"stopped": syscall.SIGTERM, "hung up": syscall.SIGHUP} {
 		t.Run(name, func(t *testing.T) {
 			os.Remove(filepath.Join(dir, "pid"))
+			_, terminal := clitest.OpenTerminal(t)
 			watch := watchRuns(t, url, dir, `trap 'kill $PPID' TERM
 				(trap '' TERM; exec sleep 1000) &
 				echo $$. > pid
-				while :; do wait; done`, nil)
+				while :; do wait; done`, func(c *exec.Cmd) { c.Stdin = terminal })
 			wait.Eventually(t, "the command runs", wrote(dir, "pid", "."))
 			text, err := os.ReadFile(filepath.Join(dir, "pid"))
 			if err != nil {

@@ -225,7 +225,7 @@ func TestRunWithoutNode(t *testing.T) {
 	p.wrote("end of second\n")
 }
 
-// TestRunKeepsTheLastValues: when all keys are deleted, the program keeps running.
+// TestRunKeepsTheLastValues: when the last key expires, the program keeps running.
 func TestRunKeepsTheLastValues(t *testing.T) {
 	t.Parallel()
 	url := startNode(t)
@@ -238,7 +238,7 @@ func TestRunKeepsTheLastValues(t *testing.T) {
 		cmd.Stderr = said
 	}, "--settle", "0s")
 	p.wrote("first\n")
-	program(t, cli.OK, "delete", "k", "--server", url)
+	program(t, cli.OK, "put", "k", "first", "--ttl", "1s", "--server", url)
 	wait.Eventually(t, "run logs that the child keeps its values", wrote(p.dir, "said", `no keys match "k" any more; sh keeps its current values`))
 	set(t, url, "first")
 	wait.Eventually(t, "run logs that the child is up to date again", wrote(p.dir, "said", "sh is up to date with the keys again"))

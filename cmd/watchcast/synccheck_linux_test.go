@@ -3,6 +3,7 @@ package main
 import (
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -26,15 +27,33 @@ func TestSyncRecoversFromACrashDuringACheck(t *testing.T) {
 	wait.Eventually(t, "the last good file is restored", wrote(dir, "k.env", "K=good"))
 }
 
+// TestSyncReportsSIGHUP: in a terminal, it exits.
 func TestSyncReportsSIGHUP(t *testing.T) {
 	t.Parallel()
 	url, dir, stderr := startNode(t), t.TempDir(), new(clitest.Buffer)
 	set(t, url, "first")
-	p := &runner{startSelf(t, dir, func(c *exec.Cmd) { c.Stderr = stderr }, "sync", "k", "k.env", "--server", url), t, dir}
+	_, terminal := clitest.OpenTerminal(t)
+	p := &runner{startSelf(t, dir, func(c *exec.Cmd) { c.Stdin, c.Stderr = terminal, stderr }, "sync", "k", "k.env", "--server", url), t, dir}
 	wait.Eventually(t, "the file exists", wrote(dir, "k.env", "K=first"))
 	p.send(syscall.SIGHUP)
 	p.exits(0)
 	if !strings.Contains(stderr.String(), "exiting on SIGHUP") {
 		t.Errorf("stderr %s, want a note that sync exits on SIGHUP", stderr)
+	}
+}
+
+func TestConsumersSurviveSIGHUPWithoutATerminal(t *testing.T) {
+	t.Parallel()
+	for _, args := range [][]string{{"sync", "k", "k.env"}, {"watch", "k", "--", "sh", "-c", "cat > k.env"}} {
+		url, dir, stderr := startNode(t), t.TempDir(), new(clitest.Buffer)
+		set(t, url, "first")
+		p := &runner{startSelf(t, dir, func(c *exec.Cmd) { c.Stderr = stderr }, slices.Insert(args, 1, "--server", url)...), t, dir}
+		wait.Eventually(t, args[0]+" writes the file", wrote(dir, "k.env", "first"))
+		p.send(syscall.SIGHUP)
+		wait.Eventually(t, args[0]+" logs the signal", func() bool { return strings.Contains(stderr.String(), "ignoring SIGHUP") })
+		set(t, url, "second")
+		wait.Eventually(t, args[0]+" applies the next change", wrote(dir, "k.env", "second"))
+		p.send(syscall.SIGTERM)
+		p.exits(0)
 	}
 }

@@ -35,8 +35,8 @@ func TestSecondSyncOfAFileYields(t *testing.T) {
 	green.Await("the second sync takes over", holds("db2"))
 	green.awaitReport(t, "1 of 1")
 	green.Stop()
-	if left, _ := os.ReadDir(dir); len(left) != 1 {
-		t.Errorf("the directory still has %v", left)
+	if left, _ := os.ReadDir(filepath.Join(dir, sideName("", "app.env"))); len(left) != 1 {
+		t.Errorf("the side directory has %v, want only the cluster's record", left)
 	}
 }
 

@@ -55,6 +55,17 @@ func (d *syncedDir) checkCluster(keys *follow.Keys) error {
 	return follow.KeptErrorf("the files in %s are from another cluster, and this one lacks %d of their %d keys, so they were left unchanged; check whether a node was started with the wrong data directory, or delete %s to adopt this cluster's keys", d.path, lacks, len(own), f.Path(clusterName))
 }
 
+func (d *syncedDir) isEmptied(cluster string) bool {
+	f, err := atomicfile.Lock(d.dir)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	former, _ := readCluster(f) // "" after an error, which is no cluster's ID
+	own, _, err := d.list(f)
+	return err == nil && len(own) == 0 && clusterid.Same(former, cluster)
+}
+
 // origin is where the content of a single file came from.
 type origin struct {
 	path   string // of the side file
@@ -69,7 +80,7 @@ func (t *syncedFile) loadOrigin() {
 	}
 	defer f.Close()
 	name := sideName(clusterRecord, t.name)
-	if record, err := f.ReadFile(name); err == nil && t.exists() {
+	if record, err := f.ReadFile(name); err == nil && f.Exists(t.name) {
 		t.origin.Store(&origin{f.Path(name), record})
 	}
 }
@@ -109,4 +120,9 @@ func (t *syncedFile) checkCluster(keys *follow.Keys) error {
 		return nil
 	}
 	return follow.KeptErrorf("the keys in %s are from another cluster, and this one lacks most of them, so it was left unchanged; check whether a node was started with the wrong data directory, or delete %s and restart to adopt this cluster's keys", t.path, o.path)
+}
+
+func (t *syncedFile) isEmptied(cluster string) bool {
+	o := t.origin.Load()
+	return o != nil && string(o.record) == cluster+"\n"
 }

@@ -228,3 +228,25 @@ func TestAnotherClusterIsNoticedBehindRemovedLink(t *testing.T) {
 	s.AwaitStderr("this one lacks 1 of their 1 keys")
 	s.Stop()
 }
+
+// TestRestartedSyncKeepsItsFile: it adopts a wiped cluster only once that has enough keys, or the
+// user has deleted the record.
+func TestRestartedSyncKeepsItsFile(t *testing.T) {
+	t.Parallel()
+	first, wiped, dir := clitest.StartNode(t), clitest.StartNode(t), t.TempDir()
+	file := filepath.Join(dir, "app.env")
+	for _, key := range []string{"app.a", "app.b", "app.c"} {
+		clitest.Put(t, first, key, "good")
+	}
+	mustSync(t, first, "app.>", file)
+	clitest.Put(t, wiped, "app.a", "new")
+	s := startSync(t, wiped.NATSURL(), "app.>", file)
+	s.AwaitStderr("are from another cluster")
+	s.Stop()
+	if got := clitest.ReadFile(file); strings.Count(got, "good") != 3 {
+		t.Errorf("the file holds %q", got)
+	}
+	must(t, os.Remove(filepath.Join(dir, sideName(clusterRecord, "app.env"))))
+	mustSync(t, wiped, "app.>", file)
+	mustSync(t, first, "app.>", file)
+}

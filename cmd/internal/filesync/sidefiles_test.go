@@ -92,12 +92,12 @@ func TestSideFilesStayInTheirDirectory(t *testing.T) {
 	}
 }
 
-func TestEmptySideDirectoryIsRemoved(t *testing.T) {
+func TestOnlyTheClusterRecordRemains(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	clitest.Put(t, n, "app.a", "1")
 	mustSync(t, n, "app.>", dir+"/a.env", "--check", "true", "--", "true")
-	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 1 {
-		t.Errorf("the directory contains %v, %v; want only a.env", entries, err)
+	if entries, err := os.ReadDir(filepath.Join(dir, sideName("", "a.env"))); err != nil || len(entries) != 1 {
+		t.Errorf("the side directory contains %v, %v; want only the cluster's record", entries, err)
 	}
 }
