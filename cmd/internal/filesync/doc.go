@@ -31,9 +31,9 @@
 //   - The process may be killed at any point. The mark precedes a permanent change, the undo file
 //     precedes unchecked files, and a directory lists a file before it exists. The next start
 //     continues from those side files.
-//   - Without --allow-empty, files are not emptied because no key matches. A directory also keeps
-//     its files if another cluster lacks most of their keys (cluster.go). Neither case is retried
-//     until something changes.
+//   - Without --allow-empty, files are not emptied because no key matches, unless a revision has
+//     deleted the single last key. They also stay if another cluster lacks most of their keys
+//     (cluster.go). Neither case is retried until something changes.
 //   - Keys that no leader has confirmed never replace the files of an earlier run, and nothing is
 //     repaired while the keys are stale.
 //   - In a directory, only listed files and folders are replaced or deleted (folders.go). A single
@@ -45,7 +45,7 @@
 //
 // One goroutine runs all steps, so changes that arrive during a check or a command are coalesced
 // into the next pass. Two others enter this package: [templateFile.watch] polls the template, and
-// the source of the keys calls [syncedDir.checkCluster]. Steps 4 to 7 hold the directory's lock,
+// the source of the keys calls [syncTarget.checkCluster]. Steps 4 to 7 hold the directory's lock,
 // which orders them with other sync processes. The check of a private copy holds only a lock for
 // its own target (targetlock.go).
 package filesync
