@@ -3,8 +3,6 @@ package deploy
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
@@ -36,15 +34,14 @@ func (d *deployment) confirm(ctx context.Context) (code int, _ error) {
 		if err := d.rollBack(ctx); err != nil {
 			return cli.NoRollback, request.Partial(err)
 		}
-		d.printEarlierUndos(d.records.own())
+		d.printEarlierUndos(d.records.own().Interrupted)
 		return result.Code, nil
 	}
 	silent := d.next.Audiences.silent(d.flags.Rollout, d.reports)
 	if v.next != nil {
-		d.next.Audiences, d.next.Interrupted = v.next, nil
+		d.next = d.next.afterWait(v.next, revision, d.effectOf(d.written).changed)
 	}
 	if result.Code == cli.OK && len(v.gone) == 0 && silent == "" {
-		d.next.Unconfirmed = 0
 		if result.Awaited == 0 && revision == 0 {
 			d.Reporter.Printf("no reporting consumer reads a key under %s", fanout.SubjectForm(d.Root))
 		} else if result.Awaited == 0 {
@@ -55,7 +52,7 @@ func (d *deployment) confirm(ctx context.Context) (code int, _ error) {
 	}
 	d.printMissingConsumers(v, silent)
 	d.finish(ctx)
-	d.printEarlierUndos(d.next)
+	d.printEarlierUndos(remember(d.next.Interrupted, d.next.Unconfirmed))
 	if revision == 0 {
 		return cli.Unconfirmed, errors.New("the tree was already deployed, but its consumers have not confirmed it")
 	}
@@ -70,7 +67,7 @@ func (d *deployment) await(ctx context.Context) (_ rollout.Result, v verdict, _ 
 	if err != nil || result.Code != cli.OK {
 		return result, v, err
 	}
-	effect, known := d.effectOf(d.written, d.written.WrittenAt), d.next.Audiences
+	effect, known := d.effectOf(d.written), d.next.Audiences
 	result, err = d.consumers.AwaitOthers(ctx, began, known.isNews, func(reports []rollout.Report, expectMet bool) (map[string]bool, bool) {
 		known.note(d.flags.Rollout, reports, effect)
 		v = known.judge(d.flags.Rollout, reports, effect, expectMet)
@@ -88,27 +85,7 @@ func changeOf(plan *planner.Plan) rollout.Change {
 	return change
 }
 
-// effectOf describes a plan that is written at a revision.
-func (d *deployment) effectOf(plan *planner.Plan, revision uint64) effect {
-	e := effect{root: d.Root, tree: treeKeys(d.tree), revision: revision}
-	e.changed = changedKeys(plan, func(c planner.Change) bool { return !c.OnlyAddsRank() })
-	if interrupted := d.records.own().Interrupted; len(interrupted) > 0 {
-		e.interrupted = interrupted[0]
-	}
-	return e
-}
-
-// printEarlierUndos prints the commands that undo the unconfirmed deploys before this one, newest
-// first.
-func (d *deployment) printEarlierUndos(r record) {
-	revisions := slices.Concat(r.Interrupted, r.Audiences.unconfirmed())
-	if d.written.WrittenAt == 0 {
-		revisions = append(revisions, r.Unconfirmed)
-	}
-	slices.Sort(revisions)
-	for _, revision := range slices.Backward(slices.Compact(revisions)) {
-		if revision != 0 && revision != d.written.WrittenAt && !slices.Contains(r.RolledBack, revision) {
-			d.Reporter.Printf("to undo the unconfirmed deploy of revision %d: %s", revision, d.RevertCommand(d.written.Pattern, "--only", fmt.Sprint(revision)))
-		}
-	}
+func (d *deployment) effectOf(plan *planner.Plan) effect {
+	changed := changedKeys(plan, func(c planner.Change) bool { return !c.OnlyAddsRank() })
+	return effect{root: d.Root, tree: treeKeys(d.tree), changed: changed, interrupted: len(d.records.own().Interrupted) > 0}
 }

@@ -1,10 +1,8 @@
 package deploy
 
 import (
-	"cmp"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/rollout"
 	"github.com/watchcast/watchcast/fanout"
@@ -16,9 +14,9 @@ import (
 type audiences map[string]*audience
 
 type audience struct {
-	// Patterns lists those for which the tree has keys, each with the revision of its first change that
-	// is not confirmed, or 0.
-	Patterns map[string]uint64 `json:"patterns,omitempty"`
+	// Patterns lists those for which the tree has keys, and whether each has a change that
+	// is not confirmed.
+	Patterns map[string]bool `json:"patterns,omitempty"`
 	// Expired is the revision up to which earlier deploys have dealt with expired reports.
 	Expired uint64 `json:"expired,omitempty"`
 	// Gone lists the reports, sorted, that were dealt with although they expired after that, or have
@@ -34,25 +32,17 @@ const unknownPattern = ">"
 type effect struct {
 	root          string
 	tree, changed keySet
-	revision      uint64
-	interrupted   uint64 // the first earlier deploy that never finished its wait, or 0
+	interrupted   bool // an earlier deploy is unconfirmed, and may not have seen all patterns
 }
 
-func (e effect) on(pattern string) (revision uint64) {
-	if e.changed.has(pattern) {
-		return e.revision
-	}
-	return 0
-}
-
-// mapped returns a copy in which f has replaced the revision of each pattern, or dropped the pattern.
-func (all audiences) mapped(f func(pattern string, revision uint64) (_ uint64, keep bool)) audiences {
+// keeping returns a copy with some of the patterns.
+func (all audiences) keeping(keep func(pattern string) bool) audiences {
 	next := make(audiences, len(all))
 	for prefix, a := range all {
-		next[prefix] = &audience{Patterns: make(map[string]uint64, len(a.Patterns)), Expired: a.Expired, Gone: a.Gone}
-		for pattern, revision := range a.Patterns {
-			if revision, keep := f(pattern, revision); keep {
-				next[prefix].Patterns[pattern] = revision
+		next[prefix] = &audience{Patterns: make(map[string]bool, len(a.Patterns)), Expired: a.Expired, Gone: a.Gone}
+		for pattern, unconfirmed := range a.Patterns {
+			if keep(pattern) {
+				next[prefix].Patterns[pattern] = unconfirmed
 			}
 		}
 	}
@@ -61,9 +51,13 @@ func (all audiences) mapped(f func(pattern string, revision uint64) (_ uint64, k
 
 // after returns the audiences once a deploy is written.
 func (all audiences) after(e effect) audiences {
-	return all.mapped(func(pattern string, revision uint64) (uint64, bool) {
-		return cmp.Or(revision, e.on(pattern)), e.tree.has(pattern)
-	})
+	next := all.keeping(e.tree.has)
+	for _, a := range next {
+		for pattern, unconfirmed := range a.Patterns {
+			a.Patterns[pattern] = unconfirmed || e.changed.has(pattern)
+		}
+	}
+	return next
 }
 
 // note adds the patterns that are new in the reports under some prefixes.
@@ -74,7 +68,7 @@ func (all audiences) note(prefixes []string, reports []rollout.Report, e effect)
 				continue
 			}
 			if all[prefix] == nil {
-				all[prefix] = &audience{Patterns: map[string]uint64{unknownPattern: e.on(unknownPattern)}}
+				all[prefix] = &audience{Patterns: map[string]bool{unknownPattern: len(e.changed) > 0}}
 			}
 			known := all[prefix].Patterns
 			if r.Expired == 0 {
@@ -82,7 +76,7 @@ func (all audiences) note(prefixes []string, reports []rollout.Report, e effect)
 			}
 			for _, pattern := range r.Patterns {
 				if _, listed := known[pattern]; !listed && e.tree.has(pattern) {
-					known[pattern] = cmp.Or(e.interrupted, e.on(pattern))
+					known[pattern] = e.interrupted || e.changed.has(pattern)
 				}
 			}
 		}
@@ -126,7 +120,7 @@ type verdict struct {
 // judge is the second rule: exit code 0 means that every known consumer of a deploy's keys is current.
 // Its keys are those with an unconfirmed change or, if it changes nothing, all of them.
 func (all audiences) judge(prefixes []string, reports []rollout.Report, e effect, expectMet bool) verdict {
-	v := verdict{awaited: make(map[string]bool), next: all.mapped(func(_ string, revision uint64) (uint64, bool) { return revision, true })}
+	v := verdict{awaited: make(map[string]bool), next: all.keeping(anyPattern)}
 	gone, root := make(map[string]string), fanout.SubjectForm(e.root)
 	for prefix, a := range all {
 		if !covers(prefixes, prefix) {
@@ -135,7 +129,7 @@ func (all audiences) judge(prefixes []string, reports []rollout.Report, e effect
 		next := v.next[prefix]
 		next.Gone = nil
 		matters := func(pattern string) bool {
-			return a.Patterns[pattern] != 0 || len(e.changed) == 0 && protocol.CanMatchUnder(pattern, root)
+			return a.Patterns[pattern] || e.changed.has(pattern) || len(e.changed) == 0 && protocol.CanMatchUnder(pattern, root)
 		}
 		isCurrent := make(map[string]bool) // by pattern: all its live consumers are
 		for _, r := range reports {
@@ -159,15 +153,15 @@ func (all audiences) judge(prefixes []string, reports []rollout.Report, e effect
 			}
 		}
 		slices.Sort(next.Gone)
-		for pattern, revision := range a.Patterns {
+		for pattern, unconfirmed := range a.Patterns {
 			if confirmed, isRead := isCurrent[pattern]; confirmed {
-				next.Patterns[pattern] = 0
-			} else if !isRead && revision != 0 {
+				next.Patterns[pattern] = false
+			} else if !isRead && unconfirmed {
 				v.deserted = append(v.deserted, pattern)
 			}
 		}
 	}
-	slices.SortFunc(v.deserted, strings.Compare)
+	slices.Sort(v.deserted)
 	v.deserted, v.gone = slices.Compact(v.deserted), slices.Compact(slices.Sorted(maps.Values(gone)))
 	return v
 }
@@ -183,10 +177,16 @@ func (all audiences) passOver(prefixes []string, reports []rollout.Report) {
 	}
 }
 
-// unconfirmed returns the revision of each pattern, which may be 0.
-func (all audiences) unconfirmed() (revisions []uint64) {
+// awaits reports whether one of some patterns has an unconfirmed change.
+func (all audiences) awaits(selects func(pattern string) bool) bool {
 	for _, a := range all {
-		revisions = slices.AppendSeq(revisions, maps.Values(a.Patterns))
+		for pattern, unconfirmed := range a.Patterns {
+			if unconfirmed && selects(pattern) {
+				return true
+			}
+		}
 	}
-	return revisions
+	return false
 }
+
+func anyPattern(string) bool { return true }

@@ -175,7 +175,7 @@ func (d *deployment) prepare(ctx context.Context, plan *planner.Plan) (err error
 		}
 	}
 	d.next = d.records.afterDeploy(plan, d.tree.entries, d.consumers != nil)
-	effect := d.effectOf(plan, thisWrite)
+	effect := d.effectOf(plan)
 	d.next.Audiences = d.records.own().Audiences.after(effect)
 	d.next.Audiences.note(d.flags.Rollout, d.reports, effect)
 	announced := d.next

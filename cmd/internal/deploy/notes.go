@@ -56,9 +56,9 @@ func (n notes) addTo(r record, now uint64) (record, error) {
 		allowed[pattern] = max(allowed[pattern], revision)
 	}
 	listed := make(map[string]bool)
-	r.Overwrite, r.Audiences = allowed, r.Audiences.mapped(func(pattern string, revision uint64) (uint64, bool) {
+	r.Overwrite, r.Audiences = allowed, r.Audiences.keeping(func(pattern string) bool {
 		listed[pattern] = true
-		return revision, !slices.Contains(n.retire, pattern)
+		return !slices.Contains(n.retire, pattern)
 	})
 	for _, pattern := range n.retire {
 		if !listed[pattern] {

@@ -155,3 +155,12 @@ func (d *deployment) printMissingConsumers(v verdict, silent string) {
 		d.Reporter.Printf("no consumer%s is running; start one, or if the service is retired, run this once: %s", of, d.noteCommand("--retire", v.deserted))
 	}
 }
+
+// printEarlierUndos prints the commands that undo the deploys before this one, newest first.
+func (d *deployment) printEarlierUndos(revisions []uint64) {
+	for _, revision := range slices.Backward(slices.Compact(slices.Clone(revisions))) {
+		if revision != 0 && revision != d.written.WrittenAt {
+			d.Reporter.Printf("to undo the unconfirmed deploy of revision %d: %s", revision, d.RevertCommand(d.written.Pattern, "--only", fmt.Sprint(revision)))
+		}
+	}
+}

@@ -22,7 +22,7 @@ type record struct {
 	Revision uint64 `json:"revision"`
 	// Unconfirmed is the revision of the last deploy that wrote, until consumers have confirmed it.
 	Unconfirmed uint64 `json:"unconfirmed,omitempty"`
-	// Interrupted lists the deploys with --rollout that wrote, and did not finish their wait.
+	// Interrupted lists the deploys with --rollout that wrote, and were neither confirmed nor rolled back.
 	Interrupted []uint64 `json:"interrupted,omitempty"`
 	// RolledBack lists the deploys since Revision that were rolled back, and their rollbacks.
 	RolledBack []uint64 `json:"rolled_back,omitempty"`
@@ -69,7 +69,7 @@ func (r record) at(revision uint64) record {
 		}
 		return n
 	}
-	next := record{Revision: resolve(r.Revision), Unconfirmed: resolve(r.Unconfirmed), Sealed: make(map[string]uint64), Digests: r.Digests, Overwrite: r.Overwrite}
+	next := record{Revision: resolve(r.Revision), Unconfirmed: resolve(r.Unconfirmed), Sealed: make(map[string]uint64), Digests: r.Digests, Audiences: r.Audiences, Overwrite: r.Overwrite}
 	for _, n := range r.Interrupted {
 		next.Interrupted = append(next.Interrupted, resolve(n))
 	}
@@ -79,7 +79,6 @@ func (r record) at(revision uint64) record {
 	for key, n := range r.Sealed {
 		next.Sealed[key] = resolve(n)
 	}
-	next.Audiences = r.Audiences.mapped(func(_ string, n uint64) (uint64, bool) { return resolve(n), true })
 	return next
 }
 
@@ -125,6 +124,17 @@ func (all records) afterDeploy(plan *planner.Plan, wanted map[string]keyfile.Ent
 		next.Interrupted = remember(own.Interrupted, thisWrite)
 	}
 	return next
+}
+
+// afterWait returns the record once a deploy has stopped waiting. next comes from the verdict.
+func (r record) afterWait(next audiences, written uint64, changed keySet) record {
+	switch r.Audiences = next; {
+	case !next.awaits(anyPattern):
+		r.Unconfirmed, r.Interrupted = 0, nil
+	case written != 0 && !next.awaits(changed.has):
+		r.Unconfirmed, r.Interrupted = 0, r.Interrupted[:len(r.Interrupted)-1]
+	}
+	return r
 }
 
 // afterRollback returns the record that follows r if steps undo the deploy that left the record
