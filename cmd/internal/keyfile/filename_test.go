@@ -3,10 +3,13 @@ package keyfile
 import (
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/watchcast/watchcast/internal/kv/form"
 )
 
 // Every key gets a distinct file name that any system accepts.
@@ -58,6 +61,49 @@ func TestEnvName(t *testing.T) {
 	for key, want := range map[string]string{"db.host": "DB_HOST", "1st": "_1ST", "a-é b": "A___B", "_x": "_X", "é": "", "": ""} {
 		if name, err := (Codec{}).flatName(Entry{Key: key}); name != want || (err == nil) != (want != "") {
 			t.Errorf("EnvName(%q) = %q, %v, want %q", key, name, err, want)
+		}
+	}
+}
+
+func TestWildcardKeepsItsName(t *testing.T) {
+	want := "*.example.com/*.example.com.pem"
+	names := strings.Split(want, "/")
+	if runtime.GOOS == "windows" {
+		want = strings.ReplaceAll(want, "*", "%2A")
+	}
+	if e := wholeFile(names...); FilePath(e.Key, e.Form) != want {
+		t.Errorf("the path is %s; want %s", FilePath(e.Key, e.Form), want)
+	}
+}
+
+func wholeFile(names ...string) Entry {
+	spelling, _ := SpellingOf(names)
+	return Entry{Key: strings.Join(names, "."), Form: form.Fields{Type: form.String, Spelling: spelling, Place: form.WholeFile}.Form()}
+}
+
+func TestFileBelongsToAPatternOnlyWithItsWholeName(t *testing.T) {
+	for _, c := range []struct {
+		pattern, path string
+		isNeighbors   bool
+	}{
+		{"shop.web.>", "shop/web.py", true},
+		{"shop.web.*", "shop/web.py", true},
+		{"shop.web.>", "shop/web.yaml.example", true},
+		{"shop.web.yaml.>", "shop/web.yaml.example", true},
+		{"web.>", "web.py", true},
+		{"shop.web.py", "shop/web.py", false},
+		{"shop.>", "shop/web.py", false},
+		{"shop.*.py", "shop/web.py", false},
+		{"shop.web.>", "shop/web/py", false},
+		{"shop.web.>", "shop/web/.htaccess", false},
+		{"shop.conf.>", "shop/conf.d/a.conf", false},
+	} {
+		e := wholeFile(strings.Split(c.path, "/")...)
+		if got := IsNeighborsFile(c.pattern, e.Key, e.Form); got != c.isNeighbors {
+			t.Errorf("IsNeighborsFile(%s, %s) = %v", c.pattern, c.path, got)
+		}
+		if e.SetPlace(1); IsNeighborsFile(c.pattern, e.Key, e.Form) {
+			t.Errorf("%s omits %s, although it is an entry of a parsed file", c.pattern, e.Key)
 		}
 	}
 }
