@@ -1,0 +1,35 @@
+package document
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io"
+
+	"go.yaml.in/yaml/v4"
+)
+
+// IsYAMLSequence reports whether valid YAML is a list, or has several documents that are not empty.
+// It accepts contents that [ParseYAML] rejects, such as tags.
+func IsYAMLSequence(data []byte) bool {
+	if countYAML(data) != nil {
+		return false
+	}
+	decoder := yaml.NewDecoder(bytes.NewReader(version12.ReplaceAll(data, []byte("${1}1"))))
+	documents, isList := 0, false
+	for {
+		var document yaml.Node
+		if err := decoder.Decode(&document); err != nil {
+			return errors.Is(err, io.EOF) && (documents > 1 || isList)
+		}
+		if root := document.Content[0]; root.ShortTag() != "!!null" {
+			documents, isList = documents+1, root.Kind == yaml.SequenceNode
+		}
+	}
+}
+
+// IsJSONList reports whether data is a list, in the syntax of [ParseJSON].
+func IsJSONList(data []byte) bool {
+	data = bytes.TrimSpace(standardize(data))
+	return bytes.HasPrefix(data, []byte("[")) && json.Valid(data)
+}
