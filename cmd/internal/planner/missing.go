@@ -4,15 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"maps"
 	"slices"
-	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/cmd/internal/request"
-	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/client/lockkey"
 	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/internal/kv/typed"
 	"github.com/watchcast/watchcast/nats"
@@ -51,48 +47,8 @@ func (d *Plan) onlyMissing(ctx context.Context, s *connect.Session, root string,
 // dropReshaped removes from missing the values of a nested file that somebody has turned into maps,
 // and the reverse. Those are changes to keep like any other.
 func (d *Plan) dropReshaped(ctx context.Context, s *connect.Session, root string, wanted, missing map[string]keyfile.Entry) error {
-	isValue := func(value []byte, t form.Type) bool { return !typed.Plain.Read(value, t).IsPlaceholder() }
-	under := make(map[string][]string) // the missing keys under each map
-	var patterns []string
-	for key, e := range missing {
-		if e.Type == 0 { // flat files have no shape
-			continue
-		}
-		for _, parent := range parents(root, key, e.Spelling) {
-			under[parent] = append(under[parent], key)
-		}
-		if child := key + ".x"; len(child) <= fanout.MaxKeyBytes {
-			patterns = append(patterns, request.CommonPattern(slices.Values([]string{child})))
-		}
-	}
-	return d.lookAround(ctx, s, slices.Collect(maps.Keys(under)), patterns, func(stored nats.Change) {
-		if _, ok := wanted[stored.Key]; ok || lockkey.IsLock(stored.Key, stored.TTL) {
-			return
-		}
-		if isValue(stored.Value, stored.Type) {
-			for _, key := range under[stored.Key] {
-				delete(missing, key)
-			}
-		}
-		for _, parent := range parents(root, stored.Key, stored.Spelling) {
-			if e := missing[parent]; e.Type != 0 && isValue(e.Value, e.Type) {
-				delete(missing, parent)
-			}
-		}
-	})
-}
-
-// parents returns the keys of the maps under root that contain a key.
-func parents(root, key string, s form.Spelling) (all []string) {
-	for dot := 1; ; dot++ {
-		end := strings.LastIndexByte(key, '.')
-		if end <= len(root) {
-			return all
-		}
-		if key = key[:end]; !s.IsInnerDot(dot) {
-			all = append(all, key)
-		}
-	}
+	isValue := func(value []byte, f form.Form) bool { return !typed.Plain.Read(value, f.Type).IsPlaceholder() }
+	return d.findReshaped(ctx, s, root, wanted, missing, isValue, func(_ nats.Change, key string) { delete(missing, key) })
 }
 
 // WriteMissing is like [Planner.Write], but plans again if somebody else creates a key first,

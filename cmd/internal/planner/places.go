@@ -100,12 +100,14 @@ func (p *Planner) patchFloor(ctx context.Context, d *Plan) (floor form.Place, _ 
 		}
 	}
 	slices.Sort(own)
+	deleted := d.DeletedKeys()         // sorted; the file replaces them, and so does not lack them
 	lacked := make(map[string]int)     // by top name
 	unrelated := make(map[string]bool) // top names that repeat a rank of the file, so were imported on their own
 	list, err := p.Session.Client.List(ctx, pattern, nats.Internal(private.Key{}).WithoutValues())
 	if err == nil {
 		err = request.VisitAll(list, func(stored nats.Change) error {
-			if _, wanted := p.Wanted[stored.Key]; !wanted && stored.Place().IsRank() {
+			_, isDeleted := slices.BinarySearch(deleted, stored.Key)
+			if _, wanted := p.Wanted[stored.Key]; !wanted && !isDeleted && stored.Place().IsRank() {
 				floor = max(floor, stored.Place())
 				name := topName(stored.Key)
 				switch i, repeats := slices.BinarySearch(own, stored.Place()); {

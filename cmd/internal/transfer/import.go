@@ -23,7 +23,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const importText = `Imports keys from a file, from a directory with one file per key, or from standard input. Values keep their types and names their dots, so export and sync write the same document. Unchanged keys are not rewritten. Stored keys with a TTL, such as held ones, are skipped and named, unless you pass --with-ttl.
+const importText = `Imports keys from a file, from a directory with one file per key, or from standard input. Values keep their types and names their dots, so export and sync write the same document. Unchanged keys are not rewritten. In JSON, YAML and TOML, a value replaces the map that an earlier file had under its name, and the reverse. Stored keys with a TTL, such as held ones, are skipped and named, unless you pass --with-ttl.
 
     watchcast import app.yaml --prefix app              # db: {host: x} sets app.db.host
     watchcast import app.yaml --prefix app --dry-run    # shows the plan and its revision
@@ -89,6 +89,9 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	if file.Ordered {
 		p.Parsed = [][]string{keysInOrder(root, file.Entries)}
 	}
+	if file.Ordered && f.isNested() { // neither a directory, nor an export of Consul or etcd
+		p.Review = p.DeleteReshaped
+	}
 	var differs atomic.Bool
 	code := f.Send(ctx, name, stderr, func(*nats.Client) error {
 		defer p.Progress.End()
@@ -121,6 +124,12 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		return cli.Differs
 	}
 	return code
+}
+
+// isNested reports whether the file's format tells a map from a value.
+func (f *importFlags) isNested() bool {
+	format, _ := formatOf(f.Format, false, f.From) // read has checked it, except for a directory
+	return format == keyfile.JSON || format == keyfile.YAML || format == keyfile.TOML
 }
 
 func (f *importFlags) ttlRule() planner.TTLRule {
