@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"cmp"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -15,13 +16,66 @@ import (
 )
 
 // A file of the tree can move although nobody has renamed it: to another prefix, because a neighbor
-// has come or gone, or to another path on a host, because its key is first marked as a whole file.
+// has come or gone, between keys and one key for the whole file, or to another path on a host,
+// because its key is first marked as a whole file.
 // Its consumers expect the old place, so a deploy stops until it gets --retype.
 
 // checkFiles is the fourth rule: a host gets the tree's files, or the deploy says why not. patterns
 // are those of the reporting consumers.
 func checkFiles(t *tree, plan *planner.Plan, patterns []string, retype bool) error {
-	return cmp.Or(checkMovedKeys(t, plan, retype), checkMovedFiles(plan, patterns, retype))
+	return cmp.Or(checkMovedKeys(t, plan, retype), checkSwitchedFiles(t, plan, retype), checkMovedFiles(plan, patterns, retype))
+}
+
+// checkSwitchedFiles rejects a plan that replaces the keys of a file with the whole file, or the reverse.
+func checkSwitchedFiles(t *tree, plan *planner.Plan, retype bool) error {
+	if retype {
+		return nil
+	}
+	const advice = "so nothing was written; if its consumers expect that, pass --retype once"
+	arriving := make(map[string]string)   // the new whole files, by their prefixes with dots
+	leaving := make(map[string]form.Form) // the stored entries that no parsed file has any more
+	for _, c := range plan.Changes {
+		f, isSwitchable := t.switchable[c.Key]
+		switch wasWhole := heldWholeFile(c); {
+		case isSwitchable && wasWhole && !f.isWhole:
+			return connect.UsageErrorf("%s is stored whole in %s, and would become keys, %s, or else keep it whole with --raw", f.file, fanout.SubjectForm(c.Key), advice)
+		case !wasWhole && f.isWhole:
+			arriving[keyfile.WithDots(f.prefix)], leaving[c.Key] = f.file, c.OldForm
+		case !wasWhole && c.Delete:
+			leaving[c.Key] = c.OldForm
+		}
+	}
+	for _, sealed := range plan.Sealed {
+		if t.files[sealed.Key] == "" && sealed.Place() != form.WholeFile {
+			leaving[sealed.Key] = sealed.Form
+		}
+	}
+	isParsed := make(map[string]bool)
+	for _, f := range t.parsed {
+		isParsed[f.prefix] = true
+	}
+	for _, key := range slices.Sorted(maps.Keys(leaving)) {
+		if !planner.IsFromFile(leaving[key]) {
+			continue
+		}
+		for _, prefix := range planner.Parents("", key, leaving[key].Spelling) {
+			if file := arriving[keyfile.WithDots(prefix)]; file != "" {
+				return connect.UsageErrorf("%s is stored as keys under %s, and would become one key with the whole file, "+
+					"as with --raw, several documents or a list at the top, %s", file, fanout.SubjectForm(prefix), advice)
+			}
+			if isParsed[prefix+"."] { // the key has left that file
+				break
+			}
+		}
+	}
+	return nil
+}
+
+// heldWholeFile reports whether the stored key of a change holds a file. Without a place, the dot of
+// an extension shows that. A key that put or the import of a directory has stored lacks even that.
+func heldWholeFile(c planner.Change) bool {
+	old := c.OldForm
+	return old.Place() == form.WholeFile || old.Place() == 0 && (old.Spelling.IsInnerDot(1) || c.Delete && old.Spelling == 0)
 }
 
 // checkMovedKeys rejects a plan that moves the keys of a file or folder with a dot in its name; see

@@ -47,3 +47,14 @@ func TestDeployStopsBeforeAFileMovesOnAHost(t *testing.T) {
 	term.Run(cli.OK, append(args, "--retype")...)
 	term.Run(cli.OK, "deploy", clitest.WriteTree(t, "a.conf", "1", "off/b.conf", "3", "new/c.conf", "4"), "--prefix=app", "--rollout=status")
 }
+
+func TestDeployStopsBeforeAFileSwitchesBetweenKeysAndWhole(t *testing.T) {
+	t.Parallel()
+	term := keystest.Open(t, "-s", clitest.StartNode(t).NATSURL())
+	term.Deploy(cli.OK, "a: 1")
+	for _, text := range []string{"a: 1\n---\nb: 2\n", "a: 1"} {
+		term.Want(term.Deploy(cli.Usage, text), `app.yaml is stored .*--retype`)
+		term.Want(term.Deploy(cli.OK, text, "--retype"), "1 key written, 1 deleted")
+		term.Deploy(cli.OK, text+"\n")
+	}
+}

@@ -25,18 +25,32 @@ import (
 type tree struct {
 	root      string   // the prefix of all keys
 	raw       []string // globs of the files that are not parsed
-	unmatched []string // the globs that no file has matched
+	unmatched []string // those globs that no file has matched
+	exclude   []string // globs of the files and folders that are skipped
 	remaining int64    // how many bytes the unread files may have
 	faults    []error  // one for each bad file
 
-	entries    map[string]keyfile.Entry
-	files      map[string]string // the file that gives each key
-	parsed     []parsedFile      // sorted by prefix, once the tree is read
-	places     map[string]bool   // the prefix of each file and folder apart from the root; true for a file
-	dotted     map[string]string // those of the folders and parsed files with a dot in their paths, by [keyfile.WithDots]
-	empty      map[string]string // the parsed files that hold at most white space, by prefix
-	skippedEnv []string          // the hidden .env files
+	entries map[string]keyfile.Entry
+	files   map[string]string // the file that gives each key
+	parsed  []parsedFile      // sorted by prefix, once the tree is read
+	places  map[string]bool   // the prefix of each file and folder apart from the root; true for a file
+	dotted  map[string]string // those of the folders and parsed files with a dot in their paths, by [keyfile.WithDots]
+	empty   map[string]string // the parsed files that hold at most white space, by prefix
+	hidden  []string          // the relative paths of the skipped hidden files and folders, apart from Git's
+
+	// switchable are the files that could be either parsed or whole, by the key that they have when whole.
+	switchable map[string]switchableFile
 }
+
+// switchableFile is a file in a format that can be parsed.
+type switchableFile struct {
+	file    string
+	prefix  string // of its entries when parsed, except that a neighbor may change its dots
+	isWhole bool
+}
+
+// gitNames are skipped without a message, because nobody expects them on a host.
+var gitNames = []string{".git", ".gitignore", ".gitattributes", ".gitkeep", ".gitmodules"}
 
 // parsedFile is a file whose entries become keys.
 type parsedFile struct {
@@ -48,34 +62,68 @@ type parsedFile struct {
 type treePath struct {
 	file     string        // for the file system
 	relative string        // to the tree; empty for its root
-	names    []string      // in keys, of the folders above it, and of itself unless it is a whole file
+	folders  []string      // the names in keys of the folders above it
+	names    []string      // the same, and its own name unless its path shows that it is a whole file
 	parents  []fs.FileInfo // the directories above it
 }
 
 // readTree reads a directory or a single file. The error joins those of all bad files.
-func readTree(ctx context.Context, from, root string, raw []string) (*tree, error) {
-	for _, glob := range raw {
-		if _, err := path.Match(glob, ""); err != nil {
-			return nil, fmt.Errorf("--raw is %q; pass a glob such as '*.yaml' or 'nginx/*'", glob)
-		}
+func readTree(ctx context.Context, from, root string, raw []string, exclude ...string) (*tree, error) {
+	if err := cmp.Or(checkGlobs("--raw", raw), checkGlobs("--exclude", exclude)); err != nil {
+		return nil, err
 	}
 	t := &tree{
-		root: root, raw: raw, unmatched: slices.Clone(raw), remaining: keyfile.MaxBytes,
-		entries: make(map[string]keyfile.Entry), files: make(map[string]string),
+		root: root, raw: raw, unmatched: slices.Clone(raw), exclude: exclude, remaining: keyfile.MaxBytes,
+		entries: make(map[string]keyfile.Entry), files: make(map[string]string), switchable: make(map[string]switchableFile),
 		places: make(map[string]bool), dotted: make(map[string]string), empty: make(map[string]string),
 	}
 	t.add(ctx, treePath{file: from})
 	if err := cmp.Or(ctx.Err(), errors.Join(t.faults...)); err != nil {
 		return nil, err
 	}
-	if len(t.entries) == 0 && len(t.skippedEnv) > 0 {
-		return nil, fmt.Errorf("%s contains no keys, because hidden files such as %s are skipped; rename it, as to app.env, or pass the file itself", from, t.skippedEnv[0])
+	if len(t.entries) == 0 && len(t.hidden) > 0 {
+		return nil, fmt.Errorf("%s contains no keys, because hidden files are skipped: %s; rename them, as .env to app.env, or pass one file itself", from, t.someHidden())
 	}
 	if len(t.entries) == 0 {
-		return nil, fmt.Errorf("%s contains no keys, and hidden files are skipped; is it the right path?", from)
+		return nil, fmt.Errorf("%s contains no keys; is it the right path?", from)
 	}
 	slices.SortStableFunc(t.parsed, func(a, b parsedFile) int { return cmp.Compare(a.prefix, b.prefix) })
 	return t, nil
+}
+
+func checkGlobs(flag string, globs []string) error {
+	for _, glob := range globs {
+		if _, err := path.Match(glob, ""); err != nil {
+			return fmt.Errorf("%s is %q; pass a glob such as '*.yaml' or 'nginx/*'", flag, glob)
+		}
+	}
+	return nil
+}
+
+// matches reports whether a valid glob matches the path in the tree, or the base name.
+func (at treePath) matches(glob string) bool {
+	byPath, _ := path.Match(glob, cmp.Or(at.relative, filepath.Base(at.file)))
+	byName, _ := path.Match(glob, filepath.Base(at.file))
+	return byPath || byName
+}
+
+// someHidden names the first few skipped paths, and counts the others. It starts with the .env files,
+// which are the likeliest to be missed.
+func (t *tree) someHidden() string {
+	const named = 5
+	var env, others []string
+	for _, file := range t.hidden {
+		if format, _ := keyfile.FormatOf(file); format == keyfile.Env {
+			env = append(env, file)
+		} else {
+			others = append(others, file)
+		}
+	}
+	all := append(env, others...)
+	if len(all) > named {
+		return fmt.Sprintf("%s and %d more", strings.Join(all[:named], ", "), len(all)-named)
+	}
+	return strings.Join(all, ", ")
 }
 
 // keysInOrder returns the value for [planner.Planner].parsed.
@@ -86,9 +134,15 @@ func (t *tree) keysInOrder() (files [][]string) {
 	return files
 }
 
-// add adds a file or a directory, and records why it cannot. It follows symbolic links.
+// add adds a file or a directory, and records why it cannot. It follows the symbolic links that
+// [checkLinks] allows.
 func (t *tree) add(ctx context.Context, at treePath) {
 	info, err := os.Stat(at.file)
+	if err == nil {
+		err = checkLinks(at.file)
+	} else if at.relative != "" {
+		err = fmt.Errorf("%w; to skip it, pass --exclude %s", err, cli.ShellQuote(at.relative))
+	}
 	switch {
 	case ctx.Err() != nil, t.remaining < 0:
 		return
@@ -113,7 +167,7 @@ func (t *tree) add(ctx context.Context, at treePath) {
 	}
 }
 
-// addFolder adds the visible entries of a directory, which is the last of at.parents.
+// addFolder adds the entries of a directory, which is the last of at.parents.
 func (t *tree) addFolder(ctx context.Context, at treePath) error {
 	listed, err := os.ReadDir(at.file)
 	if err != nil {
@@ -125,13 +179,15 @@ func (t *tree) addFolder(ctx context.Context, at treePath) error {
 	stems := make(map[string]string) // the name of each folder, and that of each parsed file without its extension
 	for _, entry := range listed {
 		name := entry.Name()
-		child := treePath{filepath.Join(at.file, name), path.Join(at.relative, name), at.names, at.parents}
+		child := treePath{filepath.Join(at.file, name), path.Join(at.relative, name), at.names, at.names, at.parents}
+		isExcluded := func(glob string) bool { return child.matches(path.Clean(glob)) } // a shell completes a folder with a slash
+		if slices.Contains(gitNames, name) || slices.ContainsFunc(t.exclude, isExcluded) {
+			continue
+		}
 		info, err := os.Stat(child.file) // add reports the error
 		isFolder := err == nil && info.IsDir()
-		if strings.HasPrefix(name, ".") {
-			if format, _ := keyfile.FormatOf(name); format == keyfile.Env && !isFolder {
-				t.skippedEnv = append(t.skippedEnv, child.file)
-			}
+		if keyfile.IsHidden(name, isFolder) {
+			t.hidden = append(t.hidden, child.relative)
 			continue
 		}
 		if isFolder {
@@ -178,11 +234,13 @@ func (t *tree) notePlace(at treePath, isFile bool) {
 	}
 }
 
-// formatOf returns the format in which a file is parsed, or "" if it becomes one key.
+// formatOf returns the format of a file, or "" if its path shows that it becomes one key. Its content
+// does not count, so that an edit never renames the keys of its neighbors.
 func (t *tree) formatOf(at treePath) keyfile.Format {
-	base := filepath.Base(at.file)
-	format, err := keyfile.FormatOf(base)
-	if t.matchRaw(cmp.Or(at.relative, base), base) || err != nil {
+	t.unmatched = slices.DeleteFunc(t.unmatched, at.matches)
+	format, err := keyfile.FormatOf(filepath.Base(at.file))
+	isServed := strings.Contains("/"+at.relative, "/.well-known/") // web servers send those files as they are
+	if err != nil || isServed || slices.ContainsFunc(t.raw, at.matches) {
 		return ""
 	}
 	return format
@@ -195,13 +253,19 @@ func (t *tree) addFile(at treePath) error {
 		return err
 	}
 	base, format := filepath.Base(at.file), t.formatOf(at)
-	if format == "" {
-		name, err := keyfile.KeyOfFile(strings.TrimLeft(base, ".")) // as import reads what export wrote to a directory
+	name := base
+	if keyfile.IsHidden(name, false) { // the path that was passed
+		name = strings.TrimLeft(name, ".")
+	}
+	name, err = keyfile.KeyOfFile(name) // as import reads what export wrote to a directory
+	whole := append(slices.Clip(at.folders), name)
+	if format == "" || format.IsSequence(data) {
 		if err != nil {
 			return fmt.Errorf("%s: %w", at.file, err)
 		}
-		key, err := t.addEntry(at.file, append(slices.Clip(at.names), name), keyfile.Entry{Value: data, Form: form.Fields{Type: form.String, Place: form.WholeFile}.Form()})
+		key, err := t.addEntry(at.file, whole, keyfile.Entry{Value: data, Form: form.Fields{Type: form.String, Place: form.WholeFile}.Form()})
 		t.places[key] = true
+		t.noteSwitchable(at, key, true)
 		return err
 	}
 	t.notePlace(at, true)
@@ -209,6 +273,7 @@ func (t *tree) addFile(at treePath) error {
 		t.empty[t.keyOf(at.names)] = at.file
 		return nil
 	}
+	t.noteSwitchable(at, t.keyOf(whole), false)
 	decoded, err := keyfile.Codec{Format: format}.Decode(data)
 	if err != nil && !document.IsSyntaxError(err) {
 		err = fmt.Errorf("%w; to store the file as one key, pass --raw %s", err, cli.ShellQuote(cmp.Or(at.relative, base)))
@@ -226,15 +291,17 @@ func (t *tree) addFile(at treePath) error {
 	return nil
 }
 
-// matchRaw reports whether --raw selects a file, and notes which globs do.
-func (t *tree) matchRaw(relative, base string) bool {
-	matches := func(glob string) bool {
-		byPath, _ := path.Match(glob, relative) // readTree has checked the glob
-		byName, _ := path.Match(glob, base)
-		return byPath || byName
+// noteSwitchable records a file if its name has a format. key is the one that it has when whole.
+func (t *tree) noteSwitchable(at treePath, key string, isWhole bool) {
+	base := filepath.Base(at.file)
+	if _, err := keyfile.FormatOf(base); err != nil {
+		return
 	}
-	t.unmatched = slices.DeleteFunc(t.unmatched, matches)
-	return slices.ContainsFunc(t.raw, matches)
+	names := at.folders
+	if at.relative != "" {
+		names = append(slices.Clip(names), strings.TrimSuffix(base, filepath.Ext(base)))
+	}
+	t.switchable[key] = switchableFile{at.file, t.keyOf(names), isWhole}
 }
 
 // addEntry adds an entry under the names of a path, and returns its whole key. Its own key is empty

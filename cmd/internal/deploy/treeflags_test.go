@@ -41,7 +41,7 @@ func TestDeployRejectsABadTreeWhole(t *testing.T) {
 	for dir, want := range map[string]string{
 		clitest.WriteTree(t, "a.yaml", "k: 1", "z.yaml", "a: 1\nb: ["):                      `z.yaml: .*line \d`,
 		clitest.WriteTree(t, "env/prod.yaml", "a: 1\nb: 1", "env.yaml", "\n\nprod: {b: 1}"): `env.yaml, line 3: app.env.prod.b is also set by \S+prod.yaml, line 2;`,
-		clitest.WriteTree(t, "hosts.json", "[1]"):                                           `hosts.json: .*pass --raw hosts.json;`,
+		clitest.WriteTree(t, "hosts.json", "1"):                                             `hosts.json: .*pass --raw hosts.json;`,
 		clitest.WriteTree(t, "a.yaml", "k: 1", "logo.png", strings.Repeat("v", 2<<20)):      `logo.png: the value of app.logo.png is 2097152 bytes`,
 		clitest.WriteTree(t, ".hidden", "x", "empty.yaml", ""):                              `contains no keys`,
 		loop:                              `self links to a directory that contains it`,
@@ -55,6 +55,7 @@ func TestDeployRejectsABadTreeWhole(t *testing.T) {
 		"":                             `pass --prefix`,
 		"--prefix >":                   `pass --prefix`,
 		"--prefix app --raw [":         `--raw is`,
+		"--prefix app --exclude [":     `--exclude is`,
 		"--prefix app --expect 2":      `need --rollout`,
 		"--prefix app --rollout s.>":   `not a valid report prefix`,
 		"--prefix app --exit-code":     `needs --dry-run`,
@@ -64,4 +65,13 @@ func TestDeployRejectsABadTreeWhole(t *testing.T) {
 		term.Want(term.Run(cli.Usage, append([]string{"deploy", good}, strings.Fields(flags)...)...), want)
 	}
 	keystest.WantValues(t, n, "app.k=v ")
+}
+
+func TestDeployNamesHiddenAndBadFiles(t *testing.T) {
+	t.Parallel()
+	term := keystest.Open(t, "-s", clitest.StartNode(t).NATSURL())
+	tree := clitest.WriteTree(t, "a.yaml", "k: [", "b.json", "{", "c.yaml", "k: 1", "worker/.env", "K=1", ".gitignore", "")
+	term.Want(term.Run(cli.Usage, "deploy", tree, "--prefix=app"), `^watchcast deploy: .*a.yaml.*\nwatchcast deploy: .*b.json.*\n$`)
+	term.Want(term.Run(cli.OK, "deploy", tree, "--prefix=app", "--exclude=a.yaml", "--exclude=*.json"), `skipping hidden files: worker/\.env;`)
+	term.Want(term.Run(cli.OK, "deploy", keystest.ConfigFile(t, 23, "v"), "--prefix=many"), `\n(.*: created many.*\n){20}.*: created 3 more\n`)
 }

@@ -1,0 +1,87 @@
+package deploy
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/watchcast/watchcast/cmd/internal/keyfile"
+)
+
+// checkLinks rejects a path that leads through a link which is inside a Git work tree, and leaves it or
+// enters a hidden file or folder. With such a link, a pull request could upload the runner's secrets.
+func checkLinks(file string) error {
+	if !filepath.IsAbs(file) {
+		dir, err := os.Getwd() // as the shell has entered it, which may have been through a link
+		if err != nil {
+			return err
+		}
+		file = dir + string(filepath.Separator) + file // Join would drop a link before ..
+	}
+	return checkLinksFrom("", file)
+}
+
+// checkLinksFrom follows a path name by name, from a directory whose own path has no links.
+func checkLinksFrom(dir, path string) error {
+	if filepath.IsAbs(path) {
+		volume := filepath.VolumeName(path)
+		dir, path = volume+string(filepath.Separator), path[len(volume):]
+	}
+	for name := range strings.SplitSeq(filepath.ToSlash(path), "/") {
+		next := filepath.Join(dir, name)
+		written, err := os.Readlink(next)
+		if err != nil { // not a link
+			dir = next
+			continue
+		}
+		target, err := filepath.EvalSymlinks(next) // it fails for a cycle, which ends the recursion
+		if err == nil {
+			err = checkTarget(next, target)
+		}
+		if err == nil {
+			err = checkLinksFrom(dir, written)
+		}
+		if err != nil {
+			return err
+		}
+		dir = target
+	}
+	return nil
+}
+
+// checkTarget checks where one link finally leads. Hidden folders that contain the link itself do not
+// count, so a tree in a folder such as .config can have links.
+func checkTarget(link, target string) error {
+	const advice = "replace the link with a copy, or skip it with --exclude"
+	workTree := outermostWorkTree(filepath.Dir(link))
+	if workTree == "" {
+		return nil
+	}
+	if inside, err := filepath.Rel(workTree, target); err != nil || !filepath.IsLocal(inside) {
+		return fmt.Errorf("the link %s leads to %s, outside the Git work tree %s; %s", link, target, workTree, advice)
+	}
+	way, _ := filepath.Rel(filepath.Dir(link), target) // both are in the work tree
+	info, err := os.Stat(target)
+	if err != nil {
+		return err
+	}
+	names := strings.Split(way, string(filepath.Separator))
+	for i, name := range names {
+		if name != "." && name != ".." && keyfile.IsHidden(name, i < len(names)-1 || info.IsDir()) {
+			return fmt.Errorf("the link %s leads to %s, and %s is hidden; %s", link, target, name, advice)
+		}
+	}
+	return nil
+}
+
+// outermostWorkTree returns the highest directory at or above dir that contains .git, or "". Inner ones
+// are submodules, which may link to the files of their parent.
+func outermostWorkTree(dir string) (found string) {
+	for below := ""; dir != below; dir, below = filepath.Dir(dir), dir {
+		if _, err := os.Lstat(filepath.Join(dir, ".git")); err == nil {
+			found = dir
+		}
+	}
+	return found
+}
