@@ -118,6 +118,34 @@ func TestUndoOneRevision(t *testing.T) {
 	}
 }
 
+func TestUndoLooksPastAMove(t *testing.T) {
+	n, ctx := open(t)
+	put := func(key, value string, rank form.Place) nats.Operation {
+		return nats.Operation{Key: key, Value: []byte(value), Form: form.Fields{Place: rank}.Form()}
+	}
+	importInParts(t, n, []nats.Operation{put("shop.a", "good", 1), put("shop.b", "good", 2)})
+	importInParts(t, n, []nats.Operation{put("shop.a", "bad", 1), put("shop.b", "good", 3)})
+	importInParts(t, n, []nats.Operation{put("shop.a", "bad", 4), put("shop.b", "hotfix", 3)})
+	visit(t, ctx, "#history/shop.>")
+	do(t, ctx, click("#timeline article:nth-child(2) .undo"))
+	awaitText(t, ctx, "#plan-note", "This changes 1 key.")
+	if ask[bool](t, ctx, `document.querySelector("#plan-diff").textContent.includes("place")`) {
+		t.Error("the undo moves the key back")
+	}
+	do(t, ctx, click("#plan-apply"))
+	awaitText(t, ctx, "#timeline-note", "for 1 key")
+	wantStored(t, n, "shop.a", "good")
+	wantStored(t, n, "shop.b", "hotfix")
+
+	importInParts(t, n, []nats.Operation{put("shop.a", "good", 5)})
+	opens(t, ctx, "shop.a", "good")
+	do(t, ctx, click("#history"))
+	awaitText(t, ctx, "#versions-diff", "-good\n+bad")
+	if ask[bool](t, ctx, `document.querySelector("#versions-diff").textContent.includes("place")`) {
+		t.Error("the revert moves the key back")
+	}
+}
+
 // TestUndoCoversTheWholeRevision: the view shows only one folder of it. What cannot be undone is named.
 func TestUndoCoversTheWholeRevision(t *testing.T) {
 	n, ctx := open(t)

@@ -39,7 +39,7 @@ With --only, nothing is changed if a key of that revision has changed since. Key
 
 A time without a zone is local, and a duration counts back from this host's clock. The time that history prints is rounded down to the second, so it selects the state before that change.
 
-Keys get the types that they had then, and those that did not exist are deleted. A pattern skips keys that have a TTL or had one then, and keys that were purged since. If such a key has become permanent, the command reverts the others, and fails. Puts of an unchanged value do not count as changes. A revert is an ordinary conditional write, so watchers receive it, and it prints the command that undoes it on standard error. If a needed version is gone, nothing is changed.
+Keys get the types that they had then, and those that did not exist are deleted. A pattern skips keys that have a TTL or had one then, and keys that were purged since. If such a key has become permanent, the command reverts the others, and fails. Puts of an unchanged value do not count as changes. Except with --to, a key that has only moved in its file since keeps its new place. A revert is an ordinary conditional write, so watchers receive it, and it prints the command that undoes it on standard error. If a needed version is gone, nothing is changed.
 
 Exit codes: 0 done; 1 failed or a version is gone; 2 usage error, too large for one revision, or clear text for a sealed key; 3 no such key; 4 a key changed during the revert, or since the revision of --only.`
 

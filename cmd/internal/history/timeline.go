@@ -15,6 +15,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/show"
 	"github.com/watchcast/watchcast/internal/base/jsonline"
 	"github.com/watchcast/watchcast/internal/kv/deploykey"
+	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -61,20 +62,39 @@ type listing struct {
 }
 
 // findSeparable marks the revisions whose keys have not changed since, and still have their
-// previous versions.
+// previous versions. A move conflicts with no other change.
 func (l *listing) findSeparable() {
+	moves := l.findMoves()
 	changedSince := make(map[string]bool)
 	for i := range l.revisions {
 		r := &l.revisions[i]
 		r.separable = !r.NoUndo || r.Revision > l.floor
-		for _, c := range r.Changes {
+		for j, c := range r.Changes {
+			isMove := moves[&r.Changes[j]]
 			isOldest := func(gap protocol.TimelineGap) bool { return gap.Key == c.Key && gap.Before >= r.Revision }
-			if changedSince[c.Key] || slices.ContainsFunc(l.gaps, isOldest) {
+			if changedSince[c.Key] && !isMove || slices.ContainsFunc(l.gaps, isOldest) {
 				r.separable = false
 			}
-			changedSince[c.Key] = true
+			changedSince[c.Key] = changedSince[c.Key] || !isMove
 		}
 	}
+}
+
+// findMoves returns the puts that have changed only the place of a key in its file. Large values are
+// compared by their sizes and previews; revert itself compares them in full.
+func (l *listing) findMoves() map[*protocol.TimelineChange]bool {
+	moves, previous := make(map[*protocol.TimelineChange]bool), make(map[string]protocol.TimelineChange)
+	for _, r := range slices.Backward(l.revisions) {
+		for i, c := range r.Changes {
+			old := previous[c.Key]
+			if old.Op == nats.VersionPut && c.Op == old.Op && c.Size == old.Size && c.Preview == old.Preview &&
+				c.Place != old.Place && form.SameButForPlace(c.Form(), old.Form()) {
+				moves[&r.Changes[i]] = true
+			}
+			previous[c.Key] = c
+		}
+	}
+	return moves
 }
 
 // timeline prints the recent changes under a pattern.

@@ -163,3 +163,31 @@ func TestLimitedUsers(t *testing.T) {
 	app.Want(app.Run(cli.Failed, "history", "shop.>"), `^watchcast history: you may read only under flags and shop.app\n$`)
 	feed.Want(feed.Run(cli.Failed, "put", "flags.dark", "v"), `may not request kv.put.flags.dark`)
 }
+
+func TestRevertLooksPastAMove(t *testing.T) {
+	t.Parallel()
+	for _, args := range []string{"app.pool", "app.pool --only BAD", "app.> --only BAD"} {
+		n := clitest.StartNode(t)
+		term := keystest.Open(t, "-s", n.NATSURL())
+		keystest.ImportJSON(t, n, cli.OK, `{"a": 1, "b": 1, "c": 1, "d": 1, "pool": 10}`)
+		keystest.ImportJSON(t, n, cli.OK, `{"a": 1, "b": 1, "c": 1, "d": 1, "pool": 0}`)
+		bad := fmt.Sprint(n.Revision())
+		keystest.ImportJSON(t, n, cli.OK, `{"pool": 0, "d": 1, "a": 1, "b": 1, "c": 1}`)
+		term.Want(term.Run(cli.OK, "history", "app.>"), `undo with --only `+bad+`\)`)
+		term.Run(cli.OK, strings.Fields("revert "+strings.ReplaceAll(args, "BAD", bad))...)
+		term.WantExport("properties", "pool=10\nd=1\na=1\nb=1\nc=1\n")
+	}
+}
+
+func TestUndoKeepsALaterChangeToAKeyThatItsRevisionOnlyMoved(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term := keystest.Open(t, "-s", n.NATSURL())
+	keystest.ImportJSON(t, n, cli.OK, `{"a": 1, "pool": 10, "z": 1}`)
+	keystest.ImportJSON(t, n, cli.OK, `{"z": 1, "a": 1, "pool": 0}`)
+	bad := fmt.Sprint(n.Revision())
+	clitest.Put(t, n, "app.z", "2")
+	term.Want(term.Run(cli.OK, "history", "app.>"), `undo with --only `+bad+`\)`)
+	term.Run(cli.OK, "revert", "app.>", "--only", bad)
+	term.WantExport("properties", "z=2\na=1\npool=10\n")
+}

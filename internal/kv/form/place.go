@@ -21,6 +21,12 @@ const (
 // IsRank reports whether p is a rank.
 func (p Place) IsRank() bool { return p >= 1 && p <= MaxRank }
 
+// SameButForPlace reports whether two forms are equal, apart from their places.
+func SameButForPlace(a, b Form) bool {
+	a.SetPlace(b.Place())
+	return a == b
+}
+
 // String returns a rank in decimal, "file", "none", or "" for the zero Place.
 func (p Place) String() string {
 	switch p {

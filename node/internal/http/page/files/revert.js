@@ -25,6 +25,7 @@ let session = null; // the open dialog: { pattern, revision, through, done, step
 
 const absent = { bytes: null, ...formOf({}) };
 const isSame = (a, b) => a.bytes && b.bytes ? !a.ttl && !b.ttl && same(a.bytes, b.bytes) && sameForm(a, b) : a.bytes === b.bytes;
+const onlyMoves = (a, b) => isSame(a, { ...b, place: a.place }); // they differ at most in the key's place in its file
 
 // revertTo offers to return the keys that match a pattern to a revision. With through, which is the next revision, it undoes
 // only that one, including its keys outside the pattern, and keeps later ones. It returns the outcome as { text, state }, or null if the user cancels.
@@ -129,14 +130,17 @@ async function whyGone(key, revision) {
   }
 }
 
-// hasChanged reports whether a key's current state is another than the one at a revision.
-async function hasChanged(key, now, revision) {
-  if (now.bytes && now.revision <= revision) return false;
+// laterChange returns what has happened to a key since a revision: "", "moved" if only its place has changed, "changed", or
+// "unrelated" if it has changed, but that revision had only moved it.
+async function laterChange(key, now, revision) {
+  if (now.bytes && now.revision <= revision) return "";
   try {
-    return !isSame(now, await versionAt(key, revision));
+    const then = await versionAt(key, revision);
+    if (onlyMoves(now, then)) return isSame(now, then) ? "" : "moved";
+    return then.bytes && onlyMoves(then, await versionAt(key, revision - 1)) ? "unrelated" : "changed";
   } catch (e) {
     if (e.status !== 410) throw e;
-    return true; // later changes have displaced that version
+    return "changed"; // later changes have displaced that version
   }
 }
 
@@ -153,7 +157,9 @@ async function plan(mine) {
   let bytes = 0, compared = 0, failure = null;
   const compare = async key => {
     const now = await currentOf(key), isOutside = outside.has(key), skipsTTL = isPattern || isOutside;
-    if (mine.through && !changed.get(key) && await hasChanged(key, now, mine.through)) {
+    const later = mine.through && !changed.get(key) && await laterChange(key, now, mine.through);
+    if (later === "unrelated") return;
+    if (later === "changed") {
       (isOutside ? left : overwritten).push(key);
       return;
     }
@@ -163,6 +169,7 @@ async function plan(mine) {
       if (why === "ttl" && skipsTTL) (now.bytes && !now.ttl ? permanent : withTTL).push(key);
       else (why === "purged" ? purged : isOutside ? left : missing).push(key);
     });
+    if (later === "moved" && target?.bytes) target.place = now.place;
     if (!target || isSame(now, target)) return;
     if (now.ttl && skipsTTL) {
       withTTL.push(key);

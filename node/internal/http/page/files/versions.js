@@ -10,7 +10,7 @@ const maxLines = 2000; // of a diff
 const shownCharacters = 160; // of a value in the list
 const changes = { delete: "deleted", purge: "purged", purged: "purged, with all older versions", ttl: "given a TTL" };
 
-let session = null; // the open dialog: { entry, done, selected, target }
+let session = null; // the open dialog: { entry, done, current, hasMoved, selected, target }
 
 // chooseVersion shows the history of an entry's key. It returns the version to revert to, with its bytes and form, or null.
 export function chooseVersion(entry, writable) {
@@ -37,12 +37,22 @@ async function load(mine) {
     mine.current = versions.find(v => v.revision <= mine.entry.revision);
     const rows = versions.map((version, i) => rowOf(mine, Object.assign(version, { previous: versions[i + 1] })));
     $("versions-list").replaceChildren(...rows);
-    const previous = versions.findIndex(v => v.op === "put" && v !== mine.current);
+    let unmoved = mine.current; // the current value, before it last moved in its file
+    while (unmoved && isMove(unmoved)) unmoved = unmoved.previous;
+    mine.hasMoved = unmoved !== mine.current;
+    const previous = versions.findIndex(v => v.op === "put" && v !== mine.current && !(mine.hasMoved && v.revision >= unmoved.revision));
     if (previous < 0) clear("There is no earlier value to revert to.");
     else await select(mine, versions[previous], rows[previous]);
   } catch (e) {
     if (mine === session) clear(e.status === 404 ? "This key has no versions." : e.message);
   }
+}
+
+// isMove reports whether a version has changed only the key's place in its file. It cannot tell for a value that is too large
+// for the list.
+function isMove({ previous, ...version }) {
+  return previous?.op === "put" && (version.value ?? version.base64) !== undefined && version.value === previous.value &&
+    version.base64 === previous.base64 && sameForm(formOf(version), formOf({ ...previous, place: version.place }));
 }
 
 function rowOf(mine, version) {
@@ -90,6 +100,7 @@ async function select(mine, version, row) {
     if (outdated()) return;
     row.querySelector(".value").replaceChildren(...describe({ ...version, ...toJSON(bytes) }));
     mine.target = { revision: version.revision, bytes, ...formOf(version) };
+    if (mine.hasMoved && !same(bytes, mine.entry.bytes)) mine.target.place = mine.entry.place;
     compare(mine.entry, mine.target);
   } catch (e) {
     if (!outdated()) clear(e.message);
