@@ -11,7 +11,7 @@ import (
 func TestImportReplacesAMapOrAValueOfAnEarlierFile(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ before, name, after, want string }{
-		{"{a: 1, p: {h: 1, i: 1, u: {n: 1}}, z: 1}", "a.yaml", "{a: 1, p: false, z: 1}", "a=1\np=false\nz=1\n"},
+		{"{a: 1, p: {h: 1, i: 1, u: {n: 1}}, z: 1}", "a.yaml", "{p: false, a: 1, z: 1}", "p=false\na=1\nz=1\n"},
 		{"{db: sqlite}", "a.toml", "db.main.host = 1", "db.main.host=1\n"}, // above the keys' common prefix
 		{"{a: {x: 1}, b: null}", "a.json", `{"a": null, "b": {"x": 1}}`, "a=\nb.x=1\n"},
 		{"{a.x: 1, b: 1}", "a.yaml", "{a: 2, b.x: 2}", "a.x=1\nb=1\na=2\nb.x=2\n"},
