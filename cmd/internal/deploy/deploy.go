@@ -191,7 +191,7 @@ func (d *deployment) prepare(ctx context.Context, plan *planner.Plan) (err error
 
 // checkTree applies the rules that need neither the history nor reports.
 func (d *deployment) checkTree(plan *planner.Plan) error {
-	return cmp.Or(checkFiles(d.tree, plan, nil, d.Retype), d.unlessForced(checkEmptyFiles(d.tree, plan)))
+	return cmp.Or(d.unlessForced(checkEmptyFiles(d.tree, plan)), checkFiles(d.tree, plan, nil, d.Retype))
 }
 
 // checkReports returns the verdict of each rule that needs the reports.

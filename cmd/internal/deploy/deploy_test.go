@@ -78,6 +78,7 @@ func (p pipeline) awaitReport(key, text string) {
 type host struct {
 	busy sync.Mutex // while a test holds it, the host applies nothing
 	stop func()
+	has  atomic.Pointer[fanout.State]
 }
 
 // startHost starts a consumer, and waits for its first result. key is the prefix of its reports and
@@ -102,6 +103,7 @@ func (p pipeline) startHost(key, pattern string) *host {
 		for range mirror.Changes(p.Context()) {
 			h.busy.Lock()
 			s := mirror.State()
+			h.has.Store(s)
 			reporter.Applied(pattern, s, rejectBad(s))
 			h.busy.Unlock()
 		}
@@ -215,14 +217,14 @@ func TestDeployWaitsOnlyForAffectedConsumers(t *testing.T) {
 	p.finish(p.start("{web: {port: 81}, worker: {threads: 1}}"), cli.OK, `1 of 1 is current`)
 }
 
-func TestDeployRollsBackIfAConsumerIsLateOrMissing(t *testing.T) {
+func TestDeployRollsBackIfAConsumerIsLateButNotIfItWasMissing(t *testing.T) {
 	t.Parallel()
 	p := startPipeline(t, "{web: {port: 80}}")
 	p.freeze(p.startHost("status.web", "app.web.>"))
 	p.finish(p.start("{web: {port: 81}}", "--wait=100ms"), cli.Behind, `(?s)web  behind .*web  behind .*not waiting for`)
 	p.wantKeys("app.web.port 80")
-	p.finish(p.start("{web: {port: 80}, unread: 1}", "--wait=100ms", "--expect=2"), cli.Behind, `no report from 1 of the 2 expected`)
-	p.wantKeys("app.web.port 80")
+	p.finish(p.start("{web: {port: 80}, unread: 1}", "--wait=100ms", "--expect=2"), cli.Unconfirmed, `no report from 1 of the 2 expected`)
+	p.wantKeys("app.unread 1 app.web.port 80")
 }
 
 func TestDeployReportsAnUnconfirmedRollback(t *testing.T) {
@@ -257,11 +259,10 @@ func TestDeployFollowsConsumersThatStopAndStart(t *testing.T) {
 	third.stop()
 
 	// Nobody is left to confirm this one.
-	deploy = p.start("{k: 3}", "--wait=2s")
-	deploy.AwaitStderr(waiting)
 	second.stop()
-	p.finish(deploy, cli.Behind)
-	p.wantKeys("app.k 2")
+	deploy = p.start("{k: 3}", "--wait=1ms")
+	p.finish(deploy, cli.Unconfirmed, `no consumer of app.> is running`)
+	p.wantKeys("app.k 3")
 }
 
 // The change may have killed a consumer, and may kill each successor before that has a result.
@@ -331,7 +332,8 @@ func TestDeployWritesNothingThatItCouldNotJudgeOrUndo(t *testing.T) {
 	clitest.Put(t, n, "status.web.a.1", `{"state": "ok", "digests": {"app.>": "0-00000000", "shared.>": "0-00000000"}}`)
 	clitest.Put(t, n, "status.jobs.a.1", `{"state": "ok", "digests": {"app.>": "0-00000000"}}`)
 	deploy := []string{"deploy", clitest.WriteTree(t, "a.yaml", "k: 1"), "--prefix=app", "--rollout=status.jobs"}
-	term.Want(term.Run(cli.Failed, append(deploy, "--rollout=status.wbe")...), `nothing was written: no consumer reports under status.wbe`)
+	clitest.Put(t, n, "app.large1", "v")
+	term.Want(term.Run(cli.Failed, append(deploy, "--rollout=status.wbe")...), `no consumer reports under status.wbe, so nothing was written`)
 	term.Want(term.Run(cli.Failed, append(deploy, "--rollout=status.web")...), `nothing was written: cannot read shared.>: permission denied`)
 	for _, key := range []string{"app.large1", "app.large2"} {
 		clitest.Put(t, n, key, strings.Repeat("v", 600<<10))
@@ -422,7 +424,7 @@ func TestRollbackRestoresTTLsAndPlansAgainAfterAConflict(t *testing.T) {
 	p.Run(cli.OK, "put", "app.held", "1", "--ttl=1h")
 	p.startHost("status.web", "app.>")
 	term := p.beforeBatch(func() { p.put("app.b", "hotfix") }, "rollback of revision")
-	out := term.Run(cli.Failing, "deploy", clitest.TempFile(t, "app.yaml", "{a: bad, b: 2, held: 2}"), "--prefix=app", "--rollout=status")
+	out := term.Run(cli.Failing, "deploy", clitest.TempFile(t, "app.yaml", "{a: bad, b: 2, held: 2}"), "--prefix=app", "--rollout=status", "--force")
 	p.Want(out, `keeping app.b, which somebody has changed`)
 	p.wantKeys("app.a 1 app.b hotfix app.held 1")
 	p.Want(p.Run(cli.OK, "list", "app.held", "--json"), `"ttl"`)
@@ -466,8 +468,8 @@ func TestDeployWaitsForAConsumerThatWasDown(t *testing.T) {
 	deploy := p.start("{k: bad}")
 	deploy.AwaitStderr(waiting)
 	restarted := p.startHost("status.worker", "app.k")
-	p.finish(deploy, cli.Failing)
-	p.wantKeys("app.k worse")
+	p.finish(deploy, cli.Unconfirmed, `worker +failing`)
+	p.wantKeys("app.k bad")
 	restarted.stop()
 
 	deploy = p.start("{k: fixed}")

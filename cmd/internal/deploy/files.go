@@ -140,7 +140,7 @@ func checkMovedFiles(plan *planner.Plan, patterns []string, retype bool) error {
 	for _, pattern := range slices.Compact(slices.Sorted(slices.Values(patterns))) {
 		filter, _ := fanout.PatternFilter(pattern) // the report was checked
 		for _, c := range plan.Changes {
-			if !c.Exists || c.Place() != form.WholeFile || !filter.Match(c.Key) {
+			if !c.Exists || c.Place() != form.WholeFile || !filter.Match(c.Key) || keyfile.IsNeighborsFile(pattern, c.Key, c.NewForm()) {
 				continue
 			}
 			short := keyfile.Short(pattern, c.Key)

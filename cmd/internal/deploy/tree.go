@@ -33,7 +33,6 @@ type tree struct {
 	entries map[string]keyfile.Entry
 	files   map[string]string // the file that gives each key
 	parsed  []parsedFile      // sorted by prefix, once the tree is read
-	places  map[string]bool   // the prefix of each file and folder apart from the root; true for a file
 	dotted  map[string]string // those of the folders and parsed files with a dot in their paths, by [keyfile.WithDots]
 	empty   map[string]string // the parsed files that hold at most white space, by prefix
 	hidden  []string          // the relative paths of the skipped hidden files and folders, apart from Git's
@@ -75,7 +74,7 @@ func readTree(ctx context.Context, from, root string, raw []string, exclude ...s
 	t := &tree{
 		root: root, raw: raw, unmatched: slices.Clone(raw), exclude: exclude, remaining: keyfile.MaxBytes,
 		entries: make(map[string]keyfile.Entry), files: make(map[string]string), switchable: make(map[string]switchableFile),
-		places: make(map[string]bool), dotted: make(map[string]string), empty: make(map[string]string),
+		dotted: make(map[string]string), empty: make(map[string]string),
 	}
 	t.add(ctx, treePath{file: from})
 	if err := cmp.Or(ctx.Err(), errors.Join(t.faults...)); err != nil {
@@ -225,7 +224,6 @@ func (t *tree) notePlace(at treePath, isFile bool) {
 		return
 	}
 	prefix, original := t.keyOf(at.names), at.relative
-	t.places[prefix] = t.places[prefix] || isFile
 	if isFile {
 		original = strings.TrimSuffix(original, path.Ext(original))
 	}
@@ -264,7 +262,6 @@ func (t *tree) addFile(at treePath) error {
 			return fmt.Errorf("%s: %w", at.file, err)
 		}
 		key, err := t.addEntry(at.file, whole, keyfile.Entry{Value: data, Form: form.Fields{Type: form.String, Place: form.WholeFile}.Form()})
-		t.places[key] = true
 		t.noteSwitchable(at, key, true)
 		return err
 	}

@@ -46,7 +46,7 @@ func TestDeployRejectsABadTreeWhole(t *testing.T) {
 		clitest.WriteTree(t, ".hidden", "x", "empty.yaml", ""):                              `contains no keys`,
 		loop:                              `self links to a directory that contains it`,
 		filepath.Join(loop, "missing"):    `missing`,
-		keystest.ConfigFile(t, 4097, "v"): `too large for one revision.*nothing was changed.*each folder under its own prefix\n$`,
+		keystest.ConfigFile(t, 4097, "v"): `too large for one revision.*nothing was changed.*--in-parts and without --rollout\n$`,
 	} {
 		term.Want(term.Run(cli.Usage, "deploy", dir, "--prefix", "app"), want)
 	}

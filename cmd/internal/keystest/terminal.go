@@ -83,7 +83,18 @@ func (t Terminal) Undo(output string) string {
 // UndoWith is like undo, for a command that exits with a given code.
 func (t Terminal) UndoWith(code int, output string) string {
 	t.Helper()
-	match := regexp.MustCompile(`to undo .*: watchcast (revert .*)`).FindStringSubmatch(output)
+	return t.runSuggested(code, output, `to undo .*: watchcast (revert .*)`)
+}
+
+// Unstick is like Undo, for the command that a stuck deploy prints.
+func (t Terminal) Unstick(output string) string {
+	t.Helper()
+	return t.runSuggested(cli.OK, output, `run this once.*: watchcast (deploy .*)`)
+}
+
+func (t Terminal) runSuggested(code int, output, pattern string) string {
+	t.Helper()
+	match := regexp.MustCompile(pattern).FindStringSubmatch(output)
 	if match == nil {
 		t.Fatalf("no command is suggested:\n%s", output)
 	}

@@ -37,6 +37,7 @@ type Plan struct {
 	WrittenAt  uint64   // the revision of the write itself, if there was only one and it was confirmed
 
 	stored   map[string]nats.Change // the wanted keys that exist, and are not skipped
+	others   []nats.Change          // the unwanted keys, if the comparison has listed its whole pattern, and nil otherwise
 	checks   []nats.Operation       // that the keys which already match stay so; at most a full batch
 	Pattern  string                 // covers the keys that were compared
 	Revision uint64                 // of the store at the time of the comparison
@@ -122,6 +123,9 @@ func compareAll(ctx context.Context, c *nats.Client, wanted map[string]keyfile.E
 // are more than limit.
 func compareWith(ctx context.Context, l request.Lookup, wanted map[string]keyfile.Entry, deletes bool, ttl TTLRule, limit int, p *show.Progress) (_ *Plan, err error) {
 	d := &Plan{Pattern: l.Within, stored: make(map[string]nats.Change)}
+	if l.IsWhole() {
+		d.others = []nats.Change{}
+	}
 	present, read := make(map[string]bool, len(wanted)), 0
 	d.Revision, err = l.ListAtOneRevision(ctx, func(old nats.Change) error {
 		read++
@@ -131,6 +135,9 @@ func compareWith(ctx context.Context, l request.Lookup, wanted map[string]keyfil
 		p.Show("%d keys compared", read)
 		e, ok := wanted[old.Key]
 		present[old.Key] = ok
+		if !ok && d.others != nil {
+			d.others = append(d.others, old)
+		}
 		isLock := lockkey.IsLock(old.Key, old.TTL)
 		isKept := old.TTL != 0 && ttl == SkipTTL
 		if ok && !isLock && !isKept && !lockkey.IsLock(e.Key, e.TTL) {

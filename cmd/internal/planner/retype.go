@@ -22,7 +22,7 @@ import (
 
 // RetypeFlag is for the commands that write the keys of a file.
 type RetypeFlag struct {
-	Retype bool `env:"-" help:"Convert keys that hold quoted strings or %2E for a dot to plain text with a type, allow a .env file to change the case of existing variables, and let a deploy move a file to another prefix or into its subfolder."`
+	Retype bool `env:"-" help:"Convert keys that hold quoted strings or %2E for a dot to plain text with a type, allow a .env file to change the case of existing variables, and let a deploy move a file, or switch it between keys and a whole file."`
 }
 
 // legacyKey returns the key under which 0.20's import --typed stored an entry.
@@ -120,6 +120,12 @@ func (d *Plan) lookAround(ctx context.Context, s *connect.Session, keys, pattern
 		if covers(subject) {
 			patterns = append(patterns, subject)
 		}
+	}
+	if d.others != nil { // a large file would need many requests for what is already here
+		for _, stored := range d.others {
+			visit(stored)
+		}
+		patterns = slices.DeleteFunc(patterns, func(pattern string) bool { return strings.HasPrefix(pattern, strings.TrimSuffix(d.Pattern, ">")) })
 	}
 	each := func(stored nats.Change) error {
 		visit(stored)

@@ -46,6 +46,9 @@ func WholeLookup(c *nats.Client, pattern string) Lookup {
 	return Lookup{client: c, Within: pattern, groups: [][]string{nil}}
 }
 
+// IsWhole reports whether l is a [WholeLookup].
+func (l Lookup) IsWhole() bool { return len(l.groups) == 1 && l.groups[0] == nil }
+
 var (
 	ErrEnough    = errors.New("no more keys are needed")
 	ErrReadWhole = errors.New("the lookup must read its whole pattern")

@@ -86,8 +86,8 @@ func TestSyncReports(t *testing.T) {
 	wantRollout(t, n, "--wait 1h", cli.Failing, "rejected: sh failed: exit status 1")
 	clitest.Put(t, n, "cfg.a", "3")
 	wantRollout(t, n, "--wait 1h", cli.OK)
-	clitest.Delete(t, n, "cfg.a") // sync keeps its last file
-	wantRollout(t, n, "--wait 1h", cli.Failing, "--allow-empty")
+	clitest.Delete(t, n, "cfg.a")
+	wantRollout(t, n, "--wait 1h", cli.Failing, "rejected: sh failed")
 	c.Stop()
 	wantRollout(t, n, "", cli.NotFound)
 }
@@ -164,7 +164,7 @@ func TestRunReports(t *testing.T) {
 	n, g := clitest.StartNode(t), newGate(t)
 	loaded := filepath.Join(t.TempDir(), "loaded")
 	clitest.Put(t, n, "cfg.a", "1")
-	c := startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--settle", "0s", "--kill-after", "1h", "--", "sh", "-c",
+	c := startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--settle", "0s", "--probation", "1s", "--kill-after", "1h", "--", "sh", "-c",
 		fmt.Sprintf(`[ $A = crash ] && exit 9; trap "%v; exit" TERM; printf $A > '%s'; while :; do sleep 0.05; done`, g, loaded))
 	awaitValue := func(value string) {
 		wait.Eventually(t, "the program has "+value, func() bool { return clitest.ReadFile(loaded) == value })
@@ -196,7 +196,7 @@ func TestRunReportsItsCheck(t *testing.T) {
 	t.Parallel()
 	n, g, up := clitest.StartNode(t), newGate(t), filepath.Join(t.TempDir(), "up")
 	clitest.Put(t, n, "cfg.a", "1")
-	c := startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--settle", "0s",
+	c := startConsumer(t, n, withoutInput(run.Run), "cfg.>", "--settle", "0s", "--probation", "1s",
 		"--check", fmt.Sprintf(`grep -qx "$A" '%s' || { echo "no $A"; false; }`, up), "--check-interval", "50ms", "--check-timeout", "1m",
 		"--", "sh", "-c", fmt.Sprintf(`%v; [ $A = crash ] && exit 9; printf $A > '%s'; exec sleep 3600`, g, up))
 	wantRollout(t, n, "--wait 1h", cli.OK)

@@ -8,9 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/clitest"
-	"github.com/watchcast/watchcast/cmd/internal/keystest"
 )
 
 // repository maps each file, without its extension, to its entries in order.
@@ -66,58 +64,13 @@ func (r repository) write(t *testing.T) (dir string) {
 	return clitest.WriteTree(t, files...)
 }
 
-// keys returns what [pipeline.wantKeys] expects after a deploy.
-func (r repository) keys() string {
-	var all []string
+// keys returns the values that a deploy stores.
+func (r repository) keys() map[string]string {
+	all := make(map[string]string)
 	for file, entries := range r {
 		for _, e := range entries {
-			all = append(all, fmt.Sprintf("app.%s.%s %s", strings.ReplaceAll(file, "/", "."), e.name, e.value))
+			all["app."+strings.ReplaceAll(file, "/", ".")+"."+e.name] = e.value
 		}
 	}
-	slices.Sort(all)
-	return strings.Join(all, " ")
-}
-
-func TestOrdinaryPipelineMeetsNoRefusal(t *testing.T) {
-	t.Parallel()
-	n := clitest.StartNode(t)
-	p, random := pipeline{keystest.Open(t, "-s", n.NATSURL()), n}, rand.New(rand.NewPCG(1, 2))
-	clitest.Put(t, n, "status.jobs.1", `{"state": "ok", "digests": {}}`)
-	deploy := func(code int, r repository, flags ...string) string {
-		t.Helper()
-		return p.Run(code, append([]string{"deploy", r.write(t), "--prefix=app", "--rollout=status"}, flags...)...)
-	}
-	live := repository{"base": {{"a", "1"}, {"b", "1"}}}
-	deploy(cli.OK, live)
-	commits := []repository{live}
-	for id := 0; len(commits) <= 200; id += 4 {
-		next := live.commit(random, id).commit(random, id+1)
-		if next.keys() == live.keys() {
-			deploy(cli.OK, next)
-			live = next
-			continue
-		}
-		switch random.IntN(10) {
-		case 0: // a missing consumer causes a rollback, also of the rerun
-			for range 1 + random.IntN(2) {
-				deploy(cli.Behind, next, "--expect=2", "--wait=1ms")
-				p.wantKeys(live.keys())
-			}
-			next = next.commit(random, id+2)
-		case 1: // a revert, and then a fix of one of the reverted keys
-			file := slices.Sorted(maps.Keys(next))[0]
-			next[file][0].value = "typo"
-			p.Undo(deploy(cli.OK, next))
-			p.wantKeys(live.keys())
-			deploy(cli.Conflict, next) // the only stop: a rerun would undo the revert
-			next[file][0].value = fmt.Sprint("fix", id)
-		case 2: // the pipeline of an earlier commit
-			next = commits[random.IntN(len(commits))]
-		case 3:
-			deploy(cli.OK, next)
-		}
-		deploy(cli.OK, next)
-		p.wantKeys(next.keys())
-		live, commits = next, append(commits, next)
-	}
+	return all
 }
