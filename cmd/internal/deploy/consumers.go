@@ -19,9 +19,9 @@ type audience struct {
 	Patterns map[string]bool `json:"patterns,omitempty"`
 	// Expired is the revision up to which earlier deploys have dealt with expired reports.
 	Expired uint64 `json:"expired,omitempty"`
-	// Gone lists the reports, sorted, that were dealt with although they expired after that, or have
-	// not yet.
-	Gone []string `json:"gone,omitempty"`
+	// Gone lists the reports, with their revisions, that were dealt with although they expired after
+	// that, or have not yet.
+	Gone map[string]uint64 `json:"gone,omitempty"`
 }
 
 // unknownPattern stands for the patterns of an audience whose reports had all expired before a deploy
@@ -71,7 +71,7 @@ func (all audiences) note(prefixes []string, reports []rollout.Report, e effect)
 				all[prefix] = &audience{Patterns: map[string]bool{unknownPattern: len(e.changed) > 0}}
 			}
 			known := all[prefix].Patterns
-			if r.Expired == 0 {
+			if !r.Expired {
 				delete(known, unknownPattern)
 			}
 			for _, pattern := range r.Patterns {
@@ -86,7 +86,7 @@ func (all audiences) note(prefixes []string, reports []rollout.Report, e effect)
 // isNews reports whether no earlier deploy has dealt with a consumer that is gone.
 func (all audiences) isNews(r rollout.Report) bool {
 	for prefix, a := range all {
-		if _, named := slices.BinarySearch(a.Gone, r.Key); named || isUnder(r.Key, prefix) && r.Expired != 0 && r.Expired <= a.Expired {
+		if named := a.Gone[r.Key]; named == r.Revision || r.Expired && isUnder(r.Key, prefix) && (named != 0 || r.Revision <= a.Expired) {
 			return false
 		}
 	}
@@ -127,7 +127,7 @@ func (all audiences) judge(prefixes []string, reports []rollout.Report, e effect
 			continue
 		}
 		next := v.next[prefix]
-		next.Gone = nil
+		next.Gone = make(map[string]uint64)
 		matters := func(pattern string) bool {
 			return a.Patterns[pattern] || e.changed.has(pattern) || len(e.changed) == 0 && protocol.CanMatchUnder(pattern, root)
 		}
@@ -142,17 +142,16 @@ func (all audiences) judge(prefixes []string, reports []rollout.Report, e effect
 					isCurrent[pattern] = r.State == rollout.Current && (sofar || !seen)
 				}
 			case !all.isNews(r):
-				next.Gone = append(next.Gone, r.Key)
-			case r.Expired != 0, slices.ContainsFunc(r.Patterns, matters):
-				if r.Expired == 0 {
-					next.Gone = append(next.Gone, r.Key)
+				next.Gone[r.Key] = r.Revision
+			case r.Expired, slices.ContainsFunc(r.Patterns, matters):
+				if !r.Expired {
+					next.Gone[r.Key] = r.Revision
 				}
 				if !expectMet {
-					gone[r.Key], v.awaited[r.Key] = r.Name, r.Expired == 0 // a supervisor may be about to restart it
+					gone[r.Key], v.awaited[r.Key] = r.Name, !r.Expired // a supervisor may be about to restart it
 				}
 			}
 		}
-		slices.Sort(next.Gone)
 		for pattern, unconfirmed := range a.Patterns {
 			if confirmed, isRead := isCurrent[pattern]; confirmed {
 				next.Patterns[pattern] = false
@@ -170,8 +169,8 @@ func (all audiences) judge(prefixes []string, reports []rollout.Report, e effect
 func (all audiences) passOver(prefixes []string, reports []rollout.Report) {
 	for prefix, a := range all {
 		for _, r := range reports {
-			if covers(prefixes, prefix) && isUnder(r.Key, prefix) {
-				a.Expired = max(a.Expired, r.Expired)
+			if r.Expired && covers(prefixes, prefix) && isUnder(r.Key, prefix) {
+				a.Expired = max(a.Expired, r.Revision)
 			}
 		}
 	}

@@ -515,3 +515,12 @@ func TestFirstRanksMakeNoDeployWaitForAFailingConsumer(t *testing.T) {
 		p.finish(p.start(tree), code, `position of app.jobs`)
 	}
 }
+
+// backUp returns a file with a backup.
+func (p pipeline) backUp() string {
+	var backup strings.Builder
+	if _, err := p.n.Backup(p.Context(), &backup); err != nil {
+		p.Fatal(err)
+	}
+	return clitest.TempFile(p.T, "state.backup", backup.String())
+}

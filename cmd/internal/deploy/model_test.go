@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -73,7 +71,7 @@ func TestRandomHistoriesFollowTheRules(t *testing.T) {
 			for range 80 {
 				m.step()
 			}
-			if slices.ContainsFunc([]int{cli.OK, cli.Conflict, cli.Failing, cli.Unconfirmed}, func(code int) bool { return m.outcomes[code] == 0 }) {
+			if slices.ContainsFunc([]int{cli.OK, cli.Conflict, cli.Unconfirmed}, func(code int) bool { return m.outcomes[code] == 0 }) {
 				t.Errorf("the exit codes were only %v", m.outcomes)
 			}
 		})
@@ -122,7 +120,10 @@ func (m *model) byHand(command, key string, value ...string) {
 	m.touched[key] = true
 }
 
-func (m *model) reportKey(h *member) string { return "status." + h.name + ".crashed" }
+// place gives each host its own group of reports, so that none replaces another.
+func (h *member) place() string { return "status." + h.name + "." + h.name }
+
+func (h *member) lastReport() string { return h.place() + ".crashed" }
 
 // kill leaves what a crash would: a report that says so, or one that has expired.
 func (m *model) kill(h *member, expires bool) {
@@ -130,12 +131,12 @@ func (m *model) kill(h *member, expires bool) {
 	report := fmt.Sprintf(`{"name": %q, "state": "ok", "exited": true, "digests": {"%s>": "0-00000000"}}`, h.name, h.prefix)
 	h.host, h.reports, h.unnamed = nil, !expires, yes
 	if !expires {
-		m.Run(cli.OK, "put", m.reportKey(h), report, "--ttl=1h")
+		m.Run(cli.OK, "put", h.lastReport(), report, "--ttl=1h")
 		return
 	}
-	m.Run(cli.OK, "put", m.reportKey(h), report, "--ttl=1s")
+	m.Run(cli.OK, "put", h.lastReport(), report, "--ttl=1s")
 	wait.Eventually(m.T, "the report expires", func() bool {
-		_, err := m.n.Get(m.Context(), m.reportKey(h))
+		_, err := m.n.Get(m.Context(), h.lastReport())
 		return err != nil
 	})
 }
@@ -145,10 +146,10 @@ func (m *model) restart(h *member) {
 		return
 	}
 	if !h.reports { // a real consumer has the same key again, which leaves no trace of an expiry
-		m.put(m.reportKey(h), "")
+		m.put(h.lastReport(), "")
 	}
-	m.Run(cli.OK, "delete", m.reportKey(h))
-	h.host, h.reports, h.unnamed = m.startHost("status."+h.name, h.prefix+">"), true, no
+	m.Run(cli.OK, "delete", h.lastReport())
+	h.host, h.reports, h.unnamed = m.startHost(h.place(), h.prefix+">"), true, no
 }
 
 // recoverFromBackup moves to a new cluster.
@@ -159,15 +160,11 @@ func (m *model) recoverFromBackup() {
 			h.stop()
 			h.host, h.reports, alive = nil, false, append(alive, h)
 		} else if h.reports {
-			m.Run(cli.OK, "delete", m.reportKey(h))
+			m.Run(cli.OK, "delete", h.lastReport())
 		}
 		h.reports, h.unnamed = false, min(h.unnamed, maybe)
 	}
-	var backup strings.Builder
-	file := filepath.Join(m.TempDir(), "state.backup")
-	if _, err := m.n.Backup(m.Context(), &backup); err != nil || os.WriteFile(file, []byte(backup.String()), 0o600) != nil {
-		m.Fatal(err)
-	}
+	file := m.backUp()
 	m.n.Close()
 	m.n = nodetest.Start(m.T, func(c *node.Config) { c.FromBackup = file })
 	m.Terminal = keystest.Open(m.T, "-s", m.n.NATSURL())

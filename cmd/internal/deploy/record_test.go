@@ -366,3 +366,18 @@ func TestDeployStopsIfItsRecordHasNoRoom(t *testing.T) {
 	p.Want(p.Deploy(cli.OK, "{a: 1}", "--force"), `record is not up to date`)
 	p.wantKeys("app.a 1")
 }
+
+func TestRecordOfAnotherClusterCountsOnlyWithItsRevisions(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{a: 1}")
+	p.put("app.a", "hotfix")
+	backup := p.backUp()
+	recovered := nodetest.Start(t, func(c *node.Config) { c.FromBackup = backup })
+	keystest.Open(t, "-s", recovered.NATSURL()).Deploy(cli.Conflict, "{a: 1}")
+
+	restored := clitest.StartNode(t)
+	if _, err := restored.Restore(t.Context(), strings.NewReader(clitest.ReadFile(backup))); err != nil {
+		t.Fatal(err)
+	}
+	p.Want(keystest.Open(t, "-s", restored.NATSURL()).Deploy(cli.OK, "{a: 1}"), `there is no record`)
+}

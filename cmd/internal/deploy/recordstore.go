@@ -17,6 +17,7 @@ import (
 	"github.com/watchcast/watchcast/internal/kv/clusterid"
 	"github.com/watchcast/watchcast/internal/kv/deploykey"
 	"github.com/watchcast/watchcast/internal/kv/kverr"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/nats/lock"
 )
@@ -37,35 +38,18 @@ type recordStore struct {
 	denied  error  // why the user may not read or write it; asking again would only fill the nodes' logs
 }
 
-// recoveryJump is the least by which a recovery from a backup raises the store's revision. The keys
-// keep theirs, unlike those that a restore or an import copies from another cluster.
-const recoveryJump = 1 << 32
-
 // load returns the records that count.
 func (s *recordStore) load(ctx context.Context) (records, error) {
 	all := records{root: s.root, hasKeys: true, byPrefix: make(map[string]record)}
-	list, err := s.session.Client.List(ctx, fanout.SubjectForm(deploykey.Lock(s.root))+".record.>")
+	list, err := s.session.Client.List(ctx, s.pattern())
 	if err != nil {
 		return all, s.failure("read", err)
 	}
 	s.position, _ = clusterid.ParsePosition(list.Position()) // the client has formatted it
-	s.stored, s.newest = nil, 0
-	found := map[string]record{s.root: {}}
+	found := map[string]nats.Change{s.root: {}}
 	err = request.VisitAll(list, func(c nats.Change) error {
-		prefix, ok := deploykey.PrefixOf(c.Key)
-		if !ok {
-			return nil
-		}
-		var r record
-		if json.Unmarshal(c.Value, &r) != nil || !r.isValid(c.Revision, s.position) {
-			r = record{}
-		}
-		found[prefix] = r
-		if prefix == s.root {
-			s.stored = c.Value
-		}
-		if s.isRelated(prefix) {
-			s.newest = max(s.newest, c.Revision)
+		if prefix, ok := deploykey.PrefixOf(c.Key); ok {
+			found[prefix] = c
 		}
 		return nil
 	})
@@ -75,13 +59,19 @@ func (s *recordStore) load(ctx context.Context) (records, error) {
 	if err != nil {
 		return all, err
 	}
-	if i := slices.Index(s.unused, s.root); i >= 0 {
-		s.unused, all.hasKeys = slices.Delete(s.unused, i, i+1), false
-		return all, nil
-	}
-	for prefix, r := range found {
-		if s.isRelated(prefix) && !slices.Contains(s.unused, prefix) {
-			if all.byPrefix[prefix], err = s.settle(ctx, prefix, r); err != nil {
+	s.stored, s.newest = found[s.root].Value, 0
+	all.hasKeys = !slices.Contains(s.unused, s.root)
+	s.unused = slices.DeleteFunc(s.unused, func(prefix string) bool { return prefix == s.root })
+	for prefix, c := range found {
+		if !s.isRelated(prefix) {
+			continue
+		}
+		s.newest = max(s.newest, c.Revision)
+		if r, ok := parseRecord(c); ok && all.hasKeys && !slices.Contains(s.unused, prefix) {
+			if ok, err = s.hasOurRevisions(ctx, r, c); ok {
+				all.byPrefix[prefix], err = s.settle(ctx, prefix, r)
+			}
+			if err != nil {
 				return all, err
 			}
 		}
@@ -89,13 +79,35 @@ func (s *recordStore) load(ctx context.Context) (records, error) {
 	return all, nil
 }
 
-// isValid reports whether the revisions in a record, which is stored at a revision, are this cluster's.
-func (r record) isValid(storedAt uint64, now clusterid.Position) bool {
+func parseRecord(stored nats.Change) (r record, ok bool) {
 	hasNull := func(r record) bool { return slices.Contains(slices.Collect(maps.Values(r.Audiences)), nil) }
-	if hasNull(r) || r.Writing != nil && hasNull(r.Writing.Then) {
-		return false
+	ok = json.Unmarshal(stored.Value, &r) == nil && r.Revision <= stored.Revision
+	return r, ok && !hasNull(r) && (r.Writing == nil || !hasNull(r.Writing.Then))
+}
+
+// hasOurRevisions reports whether a record is from this cluster, or from the backup that it was
+// recovered from. An import copies a record later, and a restore discards its revisions.
+func (s *recordStore) hasOurRevisions(ctx context.Context, r record, stored nats.Change) (bool, error) {
+	if r.Cluster == s.position.Cluster {
+		return true, nil
 	}
-	return r.Revision <= storedAt && (r.Cluster == now.Cluster || now.Revision-storedAt >= recoveryJump)
+	client := s.session.Client
+	err := request.WholeLookup(client, s.pattern()).Since(ctx, stored.Revision, func(nats.Change) error { return nil })
+	if gone, ok := errors.AsType[*protocol.GoneError](err); ok && stored.Time.Before(gone.Restored) {
+		_, err = client.GetAt(ctx, stored.Key, r.Revision)
+		if err == nil || isUnknowable(err) {
+			return !errors.As(err, new(*protocol.GoneError)), nil
+		}
+	}
+	if isUnknowable(err) {
+		return false, nil
+	}
+	return false, err
+}
+
+// pattern matches all records under the lock.
+func (s *recordStore) pattern() string {
+	return fanout.SubjectForm(deploykey.Lock(s.root)) + ".record.>"
 }
 
 func (s *recordStore) isRelated(prefix string) bool {

@@ -79,9 +79,9 @@ func TestSecondRule(t *testing.T) {
 	type reports = []rollout.Report
 	type patterns = map[string]bool
 	report := func(name, pattern string, state rollout.State) rollout.Report {
-		return rollout.Report{Key: "status." + name, Name: name, Patterns: []string{pattern}, State: state}
+		return rollout.Report{Key: "status." + name, Name: name, Patterns: []string{pattern}, State: state, Revision: 5}
 	}
-	current, expired := report("w1", web, rollout.Current), rollout.Report{Key: "status.w2", Name: "w2", State: rollout.Gone, Expired: 7}
+	current, expired := report("w1", web, rollout.Current), rollout.Report{Key: "status.w2", Name: "w2", State: rollout.Gone, Revision: 7, Expired: true}
 	for name, c := range map[string]struct {
 		known     *audience
 		changes   string
@@ -103,10 +103,11 @@ func TestSecondRule(t *testing.T) {
 		"another host is gone":           {changes: "web", reports: reports{current, expired}, want: "w1;;w2;"},
 		"but --expect is met":            {changes: "web", reports: reports{current, expired}, expectMet: true, want: "w1;;;"},
 		"but expired long ago":           {known: &audience{Expired: 7}, changes: "web", reports: reports{current, expired}, want: "w1;;;"},
-		"but was named when it exited":   {known: &audience{Gone: []string{expired.Key}}, changes: "web", reports: reports{current, expired}, want: "w1;;;"},
+		"but was named when it exited":   {known: &audience{Gone: map[string]uint64{expired.Key: 5}}, changes: "web", reports: reports{current, expired}, want: "w1;;;"},
+		"but has failed again":           {known: &audience{Gone: map[string]uint64{"status.w2": 4}}, changes: "web", reports: reports{current, report("w2", web, rollout.Gone)}, want: "w1 w2;;w2;"},
 		"no pattern was ever seen":       {changes: "web", reports: reports{expired}, want: ";>;w2;>"},
 		"until now":                      {known: &audience{Patterns: patterns{unknownPattern: true}}, changes: "jobs", reports: reports{current}, want: ";;;"},
-		"a retired consumer's report":    {known: &audience{Gone: []string{"status.w1"}}, changes: "web", reports: reports{report("w1", web, rollout.Gone)}, want: ";;;"},
+		"a retired consumer's report":    {known: &audience{Gone: map[string]uint64{"status.w1": 5}}, changes: "web", reports: reports{report("w1", web, rollout.Gone)}, want: ";;;"},
 	} {
 		e, all, prefixes := effect{root: "app", tree: keySet{{key: "app.jobs.k"}, {key: "app.web.k"}}}, audiences{"elsewhere": {Patterns: patterns{web: true}}}, []string{"status"}
 		if c.changes != "" {
@@ -130,7 +131,7 @@ func TestSecondRule(t *testing.T) {
 
 func TestOnlyAPrefixWithoutAnyTraceIsATypo(t *testing.T) {
 	t.Parallel()
-	all, reports := audiences{"status.listed": {}}, []rollout.Report{{Key: "status.expired.a", Expired: 7}}
+	all, reports := audiences{"status.listed": {}}, []rollout.Report{{Key: "status.expired.a", Expired: true}}
 	for prefix, isTypo := range map[string]bool{"status": false, "status.listed": false, "status.expired": false, "status.list": true} {
 		if got := all.silent([]string{prefix}, reports); (got != "") != isTypo {
 			t.Errorf("%s: the silent prefix is %q", prefix, got)

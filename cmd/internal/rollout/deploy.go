@@ -64,7 +64,8 @@ type Report struct {
 	Name     string
 	Patterns []string
 	State    State
-	Expired  uint64 // the revision at which the report expired, if that was before the deploy; it then has no patterns
+	Revision uint64 // of the report's last put or, if Expired is set, of its expiry
+	Expired  bool   // before the deploy; it then has no patterns
 }
 
 // State says whether a consumer has the deployed keys.
@@ -195,13 +196,13 @@ func (c *Consumers) reports(all []verdict) (reports []Report) {
 		}
 	}
 	for _, v := range all {
-		r := Report{Key: v.Key, Name: cmp.Or(v.Name, shortKey(v.Key, c.fleet.prefix)), Patterns: v.consumer.patterns, State: Lagging}
+		r := Report{Key: v.Key, Name: cmp.Or(v.Name, shortKey(v.Key, c.fleet.prefix)), Patterns: v.consumer.patterns, State: Lagging, Revision: v.consumer.revision}
 		_, wasAlive := c.before[v.Key]
 		switch {
 		case v.consumer.hasEnded() && restarted[v.hostKey()].After(v.consumer.lastHeard):
 			continue
 		case v.consumer == c.lost[v.Key]:
-			r.State, r.Expired = Gone, v.consumer.revision
+			r.State, r.Expired = Gone, true
 		case v.consumer.hasEnded():
 			r.State = Gone
 		case v.Status == current:
@@ -241,7 +242,7 @@ func (c *Consumers) AwaitOthers(ctx context.Context, began time.Time, isNews fun
 	c.fleet.mu.Lock()
 	for subject, lost := range c.lost {
 		key, _ := fanout.ParseSubjectForm(subject) // it came from SubjectForm
-		if c.fleet.consumers[key] == nil && isNews(Report{Key: subject, Expired: lost.revision}) {
+		if c.fleet.consumers[key] == nil && isNews(Report{Key: subject, Revision: lost.revision, Expired: true}) {
 			c.fleet.consumers[key] = lost
 		}
 	}
