@@ -25,6 +25,7 @@ var (
 	// need containers, and so have other build tags.
 	elsewhere = map[string]string{
 		"TestTutorial":              `docs/tutorial.md: `,
+		"TestDeployTour":            `docs/deploys.md: (echo .* > config/|watchcast (deploy|put shop.web))`,
 		"TestReadme":                `README.md: (go run ./cmd/)?watchcast `,
 		"TestProduction":            `docs/production.md: `,
 		"TestNginx":                 `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,

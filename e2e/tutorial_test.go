@@ -15,6 +15,17 @@ func TestTutorial(t *testing.T) {
 	}
 }
 
+// TestDeployTour types the sessions that show a deploy, a rollback and a conflict, after a first deploy.
+func TestDeployTour(t *testing.T) {
+	const setup = "```console\n$ watchcast node\nis ready\n$ mkdir config\n$ echo 'port: 80' > config/web.yaml\n$ watchcast deploy config/ --prefix shop\n" +
+		"$ watchcast sync 'shop.web.>' web.env --check 'grep -Eqx \"PORT=[0-9]+\" {}' --report status.shop --report-name web-1\nwritten\n" +
+		"$ watchcast rollout status.shop --wait 1m --expect 1\n```\n"
+	tour, _, _ := strings.Cut(readPage(t, "docs/deploys.md"), "### After each exit code")
+	if rejected := typeTour(t, setup+strings.ReplaceAll(tour, "bob@laptop", "…")); !rejected {
+		t.Error("no deploy was rolled back; want one in the page's console blocks")
+	}
+}
+
 // TestReadme starts the README's node, and types the sessions that use only watchcast. The built
 // binary stands in for go run.
 func TestReadme(t *testing.T) {
@@ -46,10 +57,13 @@ func typeTour(t *testing.T, page string) (rejected bool) {
 	t.Setenv("WATCHCAST_HTTP", "127.0.0.1:0")
 	padding := regexp.MustCompile(`  +`) // depends on the width of the author's name
 
-	stopWatch := func() {}
+	stopWatch, suggested := func() {}, ""
 	for _, s := range session.FindAllStringSubmatch(page, -1) {
 		for _, step := range prompt.Split(s[1], -1)[1:] {
 			command, printed := cutCommand(step)
+			if strings.Contains(command, "--overwrite") { // its revision differs from the page's
+				command = mustMatch(t, "the suggested command", suggested, wanted(command))[0]
+			}
 			p := start(t, "bash", "-c", "exec "+command)
 			switch {
 			case command == "watchcast node":
@@ -70,10 +84,13 @@ func typeTour(t *testing.T, page string) (rejected bool) {
 				want := 0
 				if strings.Contains(printed, "failing") {
 					want, rejected = 6, true
+				} else if strings.Contains(printed, "--overwrite") {
+					want = 4
 				}
 				if code := p.exit(); code != want {
 					t.Fatalf("%s: exit code %d, want %d", command, code, want)
 				}
+				suggested = p.output()
 				mustMatch(t, command, padding.ReplaceAllString(p.output(), " "), wanted(padding.ReplaceAllString(printed, " ")))
 			default: // prints the synced file, whose numbers must not differ
 				if code := p.exit(); code != 0 || p.output() != printed {
