@@ -310,6 +310,10 @@ func (s *shared) tls(log *slog.Logger) (*TLS, error) {
 }
 
 func (s *shared) read() (*credentials, error) {
+	// The secrets are read under the lock. A caller with an older list would otherwise evict a CA, or
+	// derive a removed one again, and every handshake would wait for that.
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	secrets, err := s.secrets()
 	if err != nil {
 		return nil, err
@@ -342,10 +346,8 @@ func readDir(dir string) (*credentials, error) {
 }
 
 // add adds the CA of each secret, and a certificate from it for the node's key. The node shows all
-// of them, so that a peer with any of the secrets accepts it.
+// of them, so that a peer with any of the secrets accepts it. The caller must hold s.mu.
 func (s *shared) add(c *credentials, secrets []string) (err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	if c.cert.PrivateKey == nil {
 		if s.own == nil {
 			if s.own, err = certs.NewKey(); err != nil {

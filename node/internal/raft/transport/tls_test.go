@@ -236,3 +236,18 @@ func TestCertificateRequiresItsKey(t *testing.T) {
 		t.Error("the certificate of another node is accepted")
 	}
 }
+
+// A list that was read before a rotation must not reach the cache after one that was read later.
+func TestSecretsAreReadInTheOrderOfTheirUse(t *testing.T) {
+	s := &shared{}
+	s.secrets = func() ([]string, error) {
+		if s.mu.TryLock() {
+			s.mu.Unlock()
+			t.Error("another read could overtake this one")
+		}
+		return nil, nil
+	}
+	if _, err := s.read(); err != nil {
+		t.Fatal(err)
+	}
+}
