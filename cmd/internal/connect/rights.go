@@ -33,6 +33,17 @@ func (s *Session) Explain(ctx context.Context, err error) error {
 	return kverr.New(strings.Replace(err.Error(), denied.Error(), reason, 1), err)
 }
 
+// LacksRightToPut reports whether the user has key rights, and those do not cover a put.
+func (s *Session) LacksRightToPut(ctx context.Context, key string) bool {
+	if !s.loggedIn {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, rightsTimeout)
+	defer cancel()
+	rights, err := s.Rights(ctx)
+	return err == nil && rights.Explain(s.subjects, s.subjects.Request("put", key)) != ""
+}
+
 // MayRead reports whether the user can probably read a key and all keys under it, for reads that
 // are only advisory.
 //

@@ -1,8 +1,12 @@
 package deploy
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
@@ -10,7 +14,9 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/planner"
 	"github.com/watchcast/watchcast/cmd/internal/request"
 	"github.com/watchcast/watchcast/cmd/internal/rollout"
+	"github.com/watchcast/watchcast/cmd/internal/show"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/nats"
 )
 
 // confirm waits for the consumers, and rolls the deploy back if that would help them.
@@ -39,9 +45,13 @@ func (d *deployment) confirm(ctx context.Context) (code int, _ error) {
 	}
 	silent := d.next.Audiences.silent(d.flags.Rollout, d.reports)
 	if v.next != nil {
-		d.next = d.next.afterWait(v.next, revision, d.effectOf(d.written).changed)
+		d.next = d.next.afterWait(d.flags.Rollout, v.next, revision, d.effect)
 	}
 	if result.Code == cli.OK && len(v.gone) == 0 && silent == "" {
+		if keys := d.overtakenKeys(ctx); len(keys) > 0 {
+			d.finish(ctx)
+			return cli.Unconfirmed, fmt.Errorf("somebody has changed %s during the wait, so the consumers may never have had the tree; rerun the deploy", show.Keys(keys))
+		}
 		if result.Awaited == 0 && revision == 0 {
 			d.Reporter.Printf("no reporting consumer reads a key under %s", fanout.SubjectForm(d.Root))
 		} else if result.Awaited == 0 {
@@ -67,7 +77,7 @@ func (d *deployment) await(ctx context.Context) (_ rollout.Result, v verdict, _ 
 	if err != nil || result.Code != cli.OK {
 		return result, v, err
 	}
-	effect, known := d.effectOf(d.written), d.next.Audiences
+	effect, known := d.effect, d.next.Audiences
 	result, err = d.consumers.AwaitOthers(ctx, began, known.isNews, func(reports []rollout.Report, expectMet bool) (map[string]bool, bool) {
 		known.note(d.flags.Rollout, reports, effect)
 		v = known.judge(d.flags.Rollout, reports, effect, expectMet)
@@ -75,6 +85,24 @@ func (d *deployment) await(ctx context.Context) (_ rollout.Result, v verdict, _ 
 	})
 	v.next.passOver(d.flags.Rollout, d.reports)
 	return result, v, err
+}
+
+// overtakenKeys returns the keys that the deploy has written, and that no longer have its values. A
+// consumer that skips to their later values counts as current. If the store cannot tell, it returns none.
+func (d *deployment) overtakenKeys(ctx context.Context) (keys []string) {
+	if d.written.WrittenAt == 0 {
+		return nil
+	}
+	_ = request.WholeLookup(d.client, d.written.Pattern).Since(ctx, d.written.WrittenAt, func(now nats.Change) error {
+		i, written := slices.BinarySearchFunc(d.written.Changes, now.Key, func(c planner.Change, key string) int { return cmp.Compare(c.Key, key) })
+		if written && now.Op != fanout.Expire {
+			if c := d.written.Changes[i]; c.Delete != (now.Op == fanout.Delete) || !bytes.Equal(c.Value, now.Value) {
+				keys = append(keys, now.Key)
+			}
+		}
+		return nil
+	})
+	return keys
 }
 
 func changeOf(plan *planner.Plan) rollout.Change {
@@ -87,5 +115,5 @@ func changeOf(plan *planner.Plan) rollout.Change {
 
 func (d *deployment) effectOf(plan *planner.Plan) effect {
 	changed := changedKeys(plan, func(c planner.Change) bool { return !c.OnlyAddsRank() })
-	return effect{root: d.Root, tree: treeKeys(d.tree), changed: changed, interrupted: len(d.records.own().Interrupted) > 0}
+	return effect{root: d.Root, tree: treeKeys(d.tree), changed: slices.Concat(changed, d.adopted).sorted(), isRerun: len(changed) == 0, interrupted: len(d.records.own().Interrupted) > 0}
 }

@@ -41,22 +41,24 @@ func findConflicts(plan *planner.Plan, all records, pasts map[string]past) (foun
 		if prefix == "" || c.Exists && !c.Delete && bytes.Equal(c.Old, c.Value) { // only the form changes
 			continue
 		}
-		p := pasts[c.Key]
-		next := conflict{key: c.Key, Write: planner.Write{Revision: c.OldRevision}}
+		p, next := pasts[c.Key], conflict{key: c.Key}
 		switch {
 		case c.Delete && isUnder(prefix, all.root):
-			next.owner = prefix
+			next.Revision, next.owner = c.OldRevision, prefix
 		case c.OldTTL != 0: // it has no history, and a deploy writes such an entry every time
-			if c.OldRevision == last.Revision || all.wrote(c.OldRevision) {
-				continue
+			if c.OldRevision != last.Revision && !all.wrote(c.OldRevision) {
+				next.Revision = c.OldRevision
 			}
 		case typed.HoldsSealed(c.Old) && c.OldRevision <= last.Revision: // the last deploy may have passed over it
-			if last.knowsSealed(c.Key, c.Old, c.OldRevision) {
-				continue
+			if !last.knowsSealed(c.Key, c.Old, c.OldRevision) {
+				next.Revision = c.OldRevision
 			}
 		default:
 			next.Write = p.foreignWrite(c, func(revision uint64) bool { return revision > last.Revision && !all.wrote(revision) })
 			next.isExtra = c.Delete && (p.deployed == nil || !p.deployed.exists) && c.OldForm.Place() == 0
+		}
+		if revision := max(c.OldRevision, p.deleted); next.Revision == 0 && (revision == 0 || all.wrote(revision)) {
+			next.Revision = all.own().Restored[fanout.SubjectForm(c.Key)]
 		}
 		if next.Revision != 0 {
 			found = append(found, next)

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -14,8 +15,8 @@ import (
 type audiences map[string]*audience
 
 type audience struct {
-	// Patterns lists those for which the tree has keys, and whether each has a change that
-	// is not confirmed.
+	// Patterns says whether each has a change that is not confirmed. One for which the tree has no keys
+	// stays only until it is, because a host that was away keeps its last files.
 	Patterns map[string]bool `json:"patterns,omitempty"`
 	// Expired is the revision up to which earlier deploys have dealt with expired reports.
 	Expired uint64 `json:"expired,omitempty"`
@@ -32,6 +33,7 @@ const unknownPattern = ">"
 type effect struct {
 	root          string
 	tree, changed keySet
+	isRerun       bool // it changes nothing itself
 	interrupted   bool // an earlier deploy is unconfirmed, and may not have seen all patterns
 }
 
@@ -49,12 +51,44 @@ func (all audiences) keeping(keep func(pattern string) bool) audiences {
 	return next
 }
 
+// maxEmptied limits the patterns without keys that a record lists, because their consumers may never
+// return.
+const maxEmptied = 1000
+
 // after returns the audiences once a deploy is written.
 func (all audiences) after(e effect) audiences {
-	next := all.keeping(e.tree.has)
+	next := all.keeping(anyPattern)
 	for _, a := range next {
+		emptied := 0
 		for pattern, unconfirmed := range a.Patterns {
 			a.Patterns[pattern] = unconfirmed || e.changed.has(pattern)
+			if !e.tree.has(pattern) {
+				emptied++
+				if !a.Patterns[pattern] || emptied > maxEmptied {
+					delete(a.Patterns, pattern)
+				}
+			}
+		}
+	}
+	return next
+}
+
+// afterRollback returns the audiences once a deploy is undone. Its change stays unconfirmed for the
+// patterns that had a live consumer, which may not have survived it.
+func (all audiences) afterRollback(deployed audiences, reports []rollout.Report) audiences {
+	isRead := make(map[string]bool)
+	for _, r := range reports {
+		for _, pattern := range r.Patterns {
+			isRead[pattern] = isRead[pattern] || r.State != rollout.Gone
+		}
+	}
+	next := deployed.keeping(anyPattern)
+	for prefix, a := range next {
+		for pattern, unconfirmed := range a.Patterns {
+			a.Patterns[pattern] = unconfirmed && isRead[pattern]
+		}
+		for pattern, unconfirmed := range cmp.Or(all[prefix], &audience{}).Patterns {
+			a.Patterns[pattern] = a.Patterns[pattern] || unconfirmed
 		}
 	}
 	return next
@@ -75,7 +109,7 @@ func (all audiences) note(prefixes []string, reports []rollout.Report, e effect)
 				delete(known, unknownPattern)
 			}
 			for _, pattern := range r.Patterns {
-				if _, listed := known[pattern]; !listed && e.tree.has(pattern) {
+				if _, listed := known[pattern]; !listed && (e.tree.has(pattern) || e.changed.has(pattern)) {
 					known[pattern] = e.interrupted || e.changed.has(pattern)
 				}
 			}
@@ -129,7 +163,7 @@ func (all audiences) judge(prefixes []string, reports []rollout.Report, e effect
 		next := v.next[prefix]
 		next.Gone = make(map[string]uint64)
 		matters := func(pattern string) bool {
-			return a.Patterns[pattern] || e.changed.has(pattern) || len(e.changed) == 0 && protocol.CanMatchUnder(pattern, root)
+			return a.Patterns[pattern] || e.changed.has(pattern) || e.isRerun && protocol.CanMatchUnder(pattern, root)
 		}
 		isCurrent := make(map[string]bool) // by pattern: all its live consumers are
 		for _, r := range reports {
@@ -155,7 +189,7 @@ func (all audiences) judge(prefixes []string, reports []rollout.Report, e effect
 		for pattern, unconfirmed := range a.Patterns {
 			if confirmed, isRead := isCurrent[pattern]; confirmed {
 				next.Patterns[pattern] = false
-			} else if !isRead && unconfirmed {
+			} else if !isRead && unconfirmed && e.tree.has(pattern) {
 				v.deserted = append(v.deserted, pattern)
 			}
 		}
@@ -176,16 +210,26 @@ func (all audiences) passOver(prefixes []string, reports []rollout.Report) {
 	}
 }
 
-// awaits reports whether one of some patterns has an unconfirmed change.
-func (all audiences) awaits(selects func(pattern string) bool) bool {
-	for _, a := range all {
+// awaits reports whether one of some patterns has an unconfirmed change under some prefixes.
+func (all audiences) awaits(prefixes []string, selects func(pattern string) bool) bool {
+	for prefix, a := range all {
 		for pattern, unconfirmed := range a.Patterns {
-			if unconfirmed && selects(pattern) {
+			if unconfirmed && covers(prefixes, prefix) && selects(pattern) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// patterns returns those that the record lists under some prefixes.
+func (all audiences) patterns(prefixes []string) (listed []string) {
+	for prefix, a := range all {
+		if covers(prefixes, prefix) {
+			listed = slices.AppendSeq(listed, maps.Keys(a.Patterns))
+		}
+	}
+	return listed
 }
 
 func anyPattern(string) bool { return true }

@@ -38,7 +38,9 @@ type deployment struct {
 	// These describe the latest plan.
 	nested    nesting
 	conflicts []conflict // including the allowed ones
+	adopted   keySet     // what others have changed since the last deploy, and the tree now agrees with
 	reports   []rollout.Report
+	effect    effect
 	next      record // once the plan is written
 	written   *planner.Plan
 }
@@ -125,11 +127,6 @@ func (d *deployment) write(ctx context.Context) error {
 		return err
 	}
 	d.written = plan
-	if d.InParts = d.InParts && d.CheckOneRequest(plan.Batch()) != nil; d.InParts {
-		for i := range plan.Changes { // parts have no common guard
-			plan.Changes[i].IfRevision = new(plan.Changes[i].OldRevision)
-		}
-	}
 	written, err := d.Write(d.flags.WithMessage(ctx), plan, func(ctx context.Context) (*planner.Plan, error) {
 		next, err := d.Replan(ctx)
 		if err != nil {
@@ -160,7 +157,7 @@ func (d *deployment) prepare(ctx context.Context, plan *planner.Plan) (err error
 	if err := cmp.Or(d.checkTree(plan), d.checkSize(ctx, plan)); err != nil {
 		return err
 	}
-	if d.conflicts, err = d.readConflicts(ctx, plan); err != nil {
+	if err := d.readPast(ctx, plan); err != nil {
 		return err
 	}
 	if err := d.checkConflicts(); err != nil {
@@ -175,13 +172,20 @@ func (d *deployment) prepare(ctx context.Context, plan *planner.Plan) (err error
 		}
 	}
 	d.next = d.records.afterDeploy(plan, d.tree.entries, d.consumers != nil)
-	effect := d.effectOf(plan)
-	d.next.Audiences = d.records.own().Audiences.after(effect)
-	d.next.Audiences.note(d.flags.Rollout, d.reports, effect)
-	announced := d.next
-	if len(plan.Changes) > 0 {
-		announced = d.records.own()
-		announced.Writing = &intent{Key: fanout.SubjectForm(plan.Changes[0].Key), After: plan.Revision, Then: d.next}
+	if known := d.records.own().Audiences; len(known) > 0 || d.consumers != nil {
+		d.effect = d.effectOf(plan)
+		d.next.Audiences = known.after(d.effect)
+		d.next.Audiences.note(d.flags.Rollout, d.reports, d.effect)
+	}
+	announced := d.records.own()
+	switch d.InParts = d.InParts && d.CheckOneRequest(plan.Batch()) != nil; {
+	case len(plan.Changes) == 0:
+		announced = d.next
+	case d.InParts: // until all parts are written, the next deploy compares with the keys as they are now
+		plan.GuardEachChange()
+		announced.Revision, announced.Audiences = plan.Revision, d.next.Audiences
+	default:
+		announced.Writing = announce(plan.Changes[0].Operation, plan.Revision, d.flags.Message, d.next)
 	}
 	if err := d.store.save(ctx, d.held, announced); d.needsRecord(err) {
 		return fmt.Errorf("nothing was written: %s", connect.ErrorText(err))
@@ -206,7 +210,16 @@ func (d *deployment) checkReports(plan *planner.Plan) []error {
 	if silent := d.records.own().Audiences.silent(d.flags.Rollout, d.reports); silent != "" && d.records.hasKeys {
 		typo = fmt.Errorf("no consumer reports under %s, so nothing was written; check that prefix, or start the consumers with --report %[1]s", silent)
 	}
-	return []error{typo, d.unlessForced(checkEmptiedPatterns(d.tree, plan, patterns)), checkFiles(d.tree, plan, patterns, d.Retype)}
+	absent := slices.DeleteFunc(d.records.own().Audiences.patterns(d.flags.Rollout), func(pattern string) bool {
+		_, isRead := slices.BinarySearch(patterns, pattern)
+		return isRead
+	})
+	var renamed error
+	if moved := emptiedPatterns(d.tree, movedKeys(plan), absent); len(moved) > 0 {
+		renamed = &nats.Error{Code: nats.CodeBadRequest, Description: fmt.Sprintf("this would move every key of %s, whose consumers are not running and would return without them; nothing was written; "+
+			"restore its file or section, or if they no longer read it, run this once: %s", someNames(moved), d.noteCommand("--retire", moved))}
+	}
+	return []error{typo, d.unlessForced(checkEmptiedPatterns(d.tree, plan, patterns)), d.unlessForced(renamed), checkFiles(d.tree, plan, patterns, d.Retype)}
 }
 
 // checkConflicts fails if there is a conflict that nobody has allowed.

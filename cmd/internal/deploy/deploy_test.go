@@ -423,7 +423,7 @@ func TestRollbackRestoresTTLsAndPlansAgainAfterAConflict(t *testing.T) {
 	p := startPipeline(t, "{a: 1, b: 1}")
 	p.Run(cli.OK, "put", "app.held", "1", "--ttl=1h")
 	p.startHost("status.web", "app.>")
-	term := p.beforeBatch(func() { p.put("app.b", "hotfix") }, "rollback of revision")
+	term := p.beforeBatch(func() { p.put("app.b", "hotfix") }, "rollback of revision", `"key":"app.`)
 	out := term.Run(cli.Failing, "deploy", clitest.TempFile(t, "app.yaml", "{a: bad, b: 2, held: 2}"), "--prefix=app", "--rollout=status", "--force")
 	p.Want(out, `keeping app.b, which somebody has changed`)
 	p.wantKeys("app.a 1 app.b hotfix app.held 1")
@@ -523,4 +523,61 @@ func (p pipeline) backUp() string {
 		p.Fatal(err)
 	}
 	return clitest.TempFile(p.T, "state.backup", backup.String())
+}
+
+func TestDeployWaitsForTheConsumersOfAHotfixThatTheTreeAdopts(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{web: a, jobs: a}")
+	p.startHost("status.web", "app.web")
+	p.startHost("status.jobs", "app.jobs")
+	p.put("app.jobs", "bad")
+	p.finish(p.start("{web: b, jobs: bad}"), cli.Unconfirmed, `jobs +failing`)
+}
+
+func TestHostThatHadMissedARenewalCausesNoRollback(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{k: 1}")
+	p.Run(cli.OK, "put", "status.dead.1", `{"name": "dead", "state": "ok", "digests": {"app.k": "0-00000000"}}`, "--ttl=15s")
+	p.finish(p.start("{k: 2}", "--wait=1ms"), cli.Unconfirmed, `dead`)
+	p.wantKeys("app.k 2")
+}
+
+func TestRollbackLeavesNothingToConfirmForAStoppedService(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{web: 1, jobs: 1}")
+	p.startHost("status.web", "app.web")
+	jobs := p.startHost("status.jobs", "app.jobs")
+	p.finish(p.start("{web: 1, jobs: 1}"), cli.OK)
+	jobs.stop()
+	p.finish(p.start("{web: bad, jobs: 2}"), cli.Failing)
+	p.finish(p.start("{web: 2, jobs: 1}", "--wait=20s"), cli.OK)
+	p.Unstick(p.finish(p.start("{web: 2, jobs: 2}", "--wait=1ms"), cli.Unconfirmed))
+	p.finish(p.start("{web: 2, jobs: 2}"), cli.OK)
+}
+
+func TestKeysOfAStoppedServiceMayGoButNotMove(t *testing.T) {
+	t.Parallel()
+	for tree, code := range map[string]int{"{base: {k: 1}}": cli.OK, "{base: {k: 1}, production: {k: 2}}": cli.Usage} {
+		const first = "{base: {k: 1}, prod: {k: 2}}"
+		p := startPipeline(t, first)
+		service := p.startHost("status.web", "app.prod.>")
+		p.finish(p.start(first), cli.OK)
+		service.stop()
+		if out := p.finish(p.start(tree), code); code != cli.OK {
+			p.wantKeys("app.base.k 1 app.prod.k 2")
+			p.Unstick(out)
+			p.finish(p.start(tree), cli.OK)
+		}
+	}
+}
+
+func TestDeployThatIsRevertedDuringItsWaitIsUnconfirmed(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{k: 1}")
+	thaw := p.freeze(p.startHost("status.web", "app.>"))
+	deploy := p.start("{k: bad}")
+	deploy.AwaitStderr(waiting)
+	p.Run(cli.OK, "revert", "app.k")
+	thaw()
+	p.finish(deploy, cli.Unconfirmed, `somebody has changed app.k during the wait`)
 }

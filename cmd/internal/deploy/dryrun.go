@@ -8,6 +8,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/planner"
+	"github.com/watchcast/watchcast/internal/kv/deploykey"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -23,9 +24,12 @@ func (d *deployment) dryRun(ctx context.Context) (code int, err error) {
 	} else if d.records.hasKeys {
 		d.printMissingRecord()
 	}
+	if d.store.denied == nil && d.Session.LacksRightToPut(ctx, deploykey.Record(d.Root)) {
+		d.Reporter.Printf("a deploy by this user would stop: %s", connect.ErrorText(d.store.failure("write", nats.ErrRequestForbidden)))
+	}
 	plan, err := d.Plan(ctx)
 	if err == nil {
-		d.conflicts, err = d.readConflicts(ctx, plan)
+		err = d.readPast(ctx, plan)
 	}
 	if err != nil {
 		return 0, err

@@ -2,7 +2,6 @@ package deploy
 
 import (
 	"bytes"
-	"maps"
 	"slices"
 	"strings"
 
@@ -21,51 +20,94 @@ import (
 // writes for an unset variable.
 func checkEmptyFiles(t *tree, plan *planner.Plan) error {
 	isBlank := func(value []byte) bool { return len(bytes.TrimSpace(value)) == 0 }
-	lost := make(map[string][]string) // by file
-	for _, c := range plan.Changes {
-		if t.entries[c.Key].Place() == form.WholeFile && isBlank(c.Value) && !isBlank(c.Old) {
-			return emptyFileError(t.files[c.Key], "its content would be lost", "a comment")
-		}
-		for prefix, file := range t.empty {
-			// The file may have been stored whole, as one with a list is.
-			wasItself := strings.HasPrefix(c.Key, prefix+".") && strings.HasSuffix(file, c.Key[len(prefix):])
-			if c.Delete && isUnder(c.Key, prefix) && (c.OldForm.Place() != form.WholeFile || wasItself) {
-				lost[file] = append(lost[file], c.Key)
+	isParsed := make(map[string]bool)
+	for _, f := range t.parsed {
+		isParsed[f.prefix] = true
+	}
+	// blankFileOf returns the nearest file above a deleted key, if that is blank.
+	blankFileOf := func(c planner.Change) string {
+		for prefix := c.Key; isUnder(prefix, t.root); {
+			prefix = prefix[:strings.LastIndexByte(prefix, '.')]
+			file, isWhole := t.empty[prefix], c.OldForm.Place() == form.WholeFile
+			if file != "" && (!isWhole || strings.HasSuffix(file, c.Key[len(prefix):])) { // it may have been stored whole, as a list is
+				return file
+			} else if isParsed[prefix+"."] {
+				break
 			}
 		}
+		return ""
 	}
-	if len(lost) == 0 {
+	var files, lost []string
+	for _, c := range plan.Changes {
+		file := ""
+		if c.Delete {
+			file = blankFileOf(c)
+		} else if t.entries[c.Key].Place() == form.WholeFile && isBlank(c.Value) && !isBlank(c.Old) {
+			file = t.files[c.Key]
+		}
+		if file != "" {
+			files, lost = append(files, file), append(lost, c.Key)
+		}
+	}
+	if len(files) == 0 {
 		return nil
 	}
-	file := slices.Min(slices.Collect(maps.Keys(lost)))
-	return emptyFileError(file, show.Keys(lost[file])+" would be deleted", "{} or a comment")
-}
-
-func emptyFileError(file, consequence, statement string) error {
-	return connect.UsageErrorf("%s is empty, so %s; nothing was written; if that is intended, put %s in the file, or pass --force", file, consequence, statement)
+	slices.Sort(files)
+	verb := "is"
+	if files = slices.Compact(files); len(files) > 1 {
+		verb = "are"
+	}
+	return connect.UsageErrorf("%s %s empty, so %s would be lost; nothing was written; to empty a file on purpose, put {}, [] or a comment in it, or pass --force",
+		someNames(files), verb, show.Keys(lost))
 }
 
 // checkEmptiedPatterns rejects a plan that deletes the tree's last key for one of the consumers'
 // patterns. Sealed keys and those with a TTL may stay, but would hide the loss.
 func checkEmptiedPatterns(t *tree, plan *planner.Plan, patterns []string) error {
-	deleted, remaining := changedKeys(plan, func(c planner.Change) bool { return c.Delete }), treeKeys(t)
-	for _, pattern := range patterns {
-		filter, _ := fanout.PatternFilter(pattern) // the report was checked
+	emptied := emptiedPatterns(t, changedKeys(plan, func(c planner.Change) bool { return c.Delete }), patterns)
+	if len(emptied) == 0 {
+		return nil
+	}
+	return connect.UsageErrorf("this would delete every key of %s, which a consumer reads; nothing was written; "+
+		"restore its file or section, or to empty it, leave {} or a comment there, or pass --force", someNames(emptied))
+}
+
+// emptiedPatterns returns the patterns that lose some of the deleted keys, and have no others in the tree.
+func emptiedPatterns(t *tree, deleted keySet, patterns []string) []string {
+	remaining := treeKeys(t)
+	return slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(patterns))), func(pattern string) bool {
+		if !deleted.has(pattern) || remaining.has(pattern) {
+			return true
+		}
+		filter, _ := fanout.PatternFilter(pattern) // it has matched a key
 		prefix := strings.TrimSuffix(filter.Prefix(), ".")
 		isInside := prefix == t.root || isUnder(prefix, t.root) // otherwise it also matches the keys of others
-		if isInside && deleted.has(pattern) && !remaining.has(pattern) && !t.statesEmptiness(prefix) {
-			return connect.UsageErrorf("this would delete every key of %s, which a consumer reads; nothing was written; "+
-				"restore its file or section, or to empty it, leave {} or a comment there, or pass --force", pattern)
+		return !isInside || t.statesEmptiness(prefix, remaining)
+	})
+}
+
+// movedKeys returns the keys that a plan deletes, and creates elsewhere with the same last name and
+// value. Removing the files of a stopped service is routine, whereas renaming them is an accident.
+func movedKeys(plan *planner.Plan) keySet {
+	type entry struct{ name, value string }
+	entryOf := func(key string, value []byte) entry {
+		return entry{key[strings.LastIndexByte(key, '.'):], string(value)}
+	}
+	created := make(map[entry]bool)
+	for _, c := range plan.Changes {
+		if !c.Exists {
+			created[entryOf(c.Key, c.Value)] = true
 		}
 	}
-	return nil
+	return changedKeys(plan, func(c planner.Change) bool { return c.Delete && created[entryOf(c.Key, c.Old)] })
 }
 
 // statesEmptiness reports whether a file or a section with only {} or comments stands at a prefix,
-// under it or above it.
-func (t *tree) statesEmptiness(prefix string) bool {
+// under it or above it. One above it says nothing if a folder of the same name continues it.
+func (t *tree) statesEmptiness(prefix string, keys keySet) bool {
 	for _, f := range t.parsed {
-		if len(f.keys) == 0 && (strings.HasPrefix(prefix+".", f.prefix) || strings.HasPrefix(f.prefix, prefix+".")) {
+		isAbove := strings.HasPrefix(prefix+".", f.prefix) && !keys.has(fanout.SubjectForm(strings.TrimSuffix(f.prefix, "."))+".>")
+		if len(f.keys) == 0 && (isAbove || strings.HasPrefix(f.prefix, prefix+".")) {
 			return true
 		}
 	}

@@ -23,6 +23,10 @@ func treeKeys(t *tree) (s keySet) {
 	for key, e := range t.entries {
 		s = append(s, formedKey{key, e.Form})
 	}
+	return s.sorted()
+}
+
+func (s keySet) sorted() keySet {
 	slices.SortFunc(s, func(a, b formedKey) int { return cmp.Compare(a.key, b.key) })
 	return s
 }

@@ -1,10 +1,9 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"math"
-	"slices"
 
 	"github.com/watchcast/watchcast/cmd/internal/planner"
 	"github.com/watchcast/watchcast/cmd/internal/request"
@@ -12,41 +11,45 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// readConflicts applies [findConflicts] to the history of the keys that may have been written or
-// deleted since their last deploy.
-func (d *deployment) readConflicts(ctx context.Context, plan *planner.Plan) ([]conflict, error) {
-	deployed, oldest := make(map[string]uint64), uint64(math.MaxUint64) // of the keys that the plan creates
-	for _, c := range plan.Changes {
-		if prefix, last := d.records.lastDeployOf(c.Key, formOf(c)); prefix != "" {
-			deployed[c.Key] = last.Revision
-			if !c.Exists {
-				oldest = min(oldest, last.Revision)
-			}
+// readPast sets d.conflicts and d.adopted, from the keys that may have been written or deleted since
+// their last deploy.
+func (d *deployment) readPast(ctx context.Context, plan *planner.Plan) error {
+	var oldest uint64
+	for _, r := range d.records.byPrefix {
+		if r.Revision != 0 {
+			oldest = min(cmp.Or(oldest, r.Revision), r.Revision)
 		}
 	}
-	deleted, forgotten := make(map[string]uint64), false
-	if oldest != math.MaxUint64 {
-		err := request.WholeLookup(d.client, plan.Pattern).Since(ctx, oldest, func(c nats.Change) error {
-			if c.Op == fanout.Delete {
-				deleted[c.Key] = c.Revision
-			}
-			return nil
-		})
-		if forgotten = isUnknowable(err); err != nil && !forgotten { // the history may reach further back
-			return nil, err
-		}
+	if oldest == 0 {
+		return nil
 	}
-	suspects := slices.DeleteFunc(slices.Clone(plan.Changes), func(c planner.Change) bool {
-		revision, recorded := deployed[c.Key]
-		return !recorded || c.OldTTL != 0 || max(c.OldRevision, deleted[c.Key]) <= revision && (c.Exists || !forgotten)
+	deleted := make(map[string]uint64)
+	err := request.WholeLookup(d.client, plan.Pattern).Since(ctx, oldest, func(c nats.Change) error {
+		if c.Op == fanout.Delete {
+			deleted[c.Key] = c.Revision
+		}
+		return nil
 	})
+	forgotten := isUnknowable(err) // the history may reach further back
+	if err != nil && !forgotten {
+		return err
+	}
+	d.adopted = d.records.adopted(plan, deleted)
+	var suspects []planner.Change
+	var deployed []uint64
+	for _, c := range plan.Changes {
+		prefix, last := d.records.lastDeployOf(c.Key, formOf(c))
+		if prefix != "" && c.OldTTL == 0 && (max(c.OldRevision, deleted[c.Key]) > last.Revision || !c.Exists && forgotten) {
+			suspects, deployed = append(suspects, c), append(deployed, last.Revision)
+		}
+	}
 	read := make([]past, len(suspects))
-	err := request.InParallel(len(suspects), func(i int) (err error) {
-		read[i], err = readPast(ctx, d.client, suspects[i], deployed[suspects[i].Key])
+	err = request.InParallel(len(suspects), func(i int) (err error) {
+		read[i], err = readKey(ctx, d.client, suspects[i], deployed[i])
 		return err
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
 	pasts := make(map[string]past, len(suspects))
 	for i, c := range suspects {
@@ -55,12 +58,13 @@ func (d *deployment) readConflicts(ctx context.Context, plan *planner.Plan) ([]c
 		}
 		pasts[c.Key] = read[i]
 	}
-	return findConflicts(plan, d.records, pasts), nil
+	d.conflicts = findConflicts(plan, d.records, pasts)
+	return nil
 }
 
-// readPast reads a key's value at the revision of its last deploy and, if that is not the stored one,
+// readKey reads a key's value at the revision of its last deploy and, if that is not the stored one,
 // its versions.
-func readPast(ctx context.Context, client *nats.Client, c planner.Change, deployed uint64) (p past, _ error) {
+func readKey(ctx context.Context, client *nats.Client, c planner.Change, deployed uint64) (p past, _ error) {
 	switch e, err := client.GetAt(ctx, c.Key, deployed); {
 	case err == nil, errors.Is(err, nats.ErrNotFound):
 		p.deployed = &keyValue{err == nil, string(e.Value)}

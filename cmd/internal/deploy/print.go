@@ -103,31 +103,29 @@ func (d *deployment) conflictError(conflicts []conflict) error {
 		someConflicts(conflicts), advice, d.overwriteCommand(conflicts))}
 }
 
-// someConflicts names the keys of the first few writes, and counts the others.
+// someConflicts names the keys of some writes, and counts the others. Small writes come first, because
+// a hotfix must not hide behind the parts of an import.
 func someConflicts(conflicts []conflict) string {
-	const named = 5
-	origin := func(c conflict) string {
+	var origins []string
+	keys := make(map[string][]string) // by origin
+	for _, c := range conflicts {
+		origin := c.Write.String()
 		if c.owner != "" {
-			return "the deploy of " + fanout.SubjectForm(c.owner)
+			origin = "the deploy of " + fanout.SubjectForm(c.owner)
 		}
-		return c.Write.String()
+		if keys[origin] == nil {
+			origins = append(origins, origin)
+		}
+		keys[origin] = append(keys[origin], c.key)
 	}
+	slices.SortStableFunc(origins, func(a, b string) int { return len(keys[a]) - len(keys[b]) })
 	var parts []string
-	for len(conflicts) > 0 && len(parts) < named {
-		var keys []string
-		var others []conflict
-		for _, c := range conflicts {
-			if origin(c) == origin(conflicts[0]) {
-				keys = append(keys, c.key)
-			} else {
-				others = append(others, c)
-			}
-		}
-		parts = append(parts, fmt.Sprintf("%s (%s)", show.Keys(keys), origin(conflicts[0])))
-		conflicts = others
+	rest := len(conflicts)
+	for _, origin := range origins[:min(len(origins), maxNamedKeys)] {
+		parts, rest = append(parts, fmt.Sprintf("%s (%s)", show.Keys(keys[origin]), origin)), rest-len(keys[origin])
 	}
-	if len(conflicts) > 0 {
-		parts = append(parts, fmt.Sprintf("and %d more", len(conflicts)))
+	if rest > 0 {
+		parts = append(parts, fmt.Sprintf("and %d more, which --dry-run lists", rest))
 	}
 	return strings.Join(parts, ", ")
 }
@@ -138,12 +136,8 @@ func (d *deployment) printMissingConsumers(v verdict, silent string) {
 	if silent != "" {
 		d.Reporter.Printf("no consumer reports under %s yet; start them with --report %[1]s, and rerun the deploy", silent)
 	}
-	if named := v.gone[:min(len(v.gone), maxNamedKeys)]; len(named) > 0 {
-		names := strings.Join(named, ", ")
-		if rest := len(v.gone) - len(named); rest > 0 {
-			names += fmt.Sprintf(" and %d more", rest)
-		}
-		d.Reporter.Printf("gone, and not replaced: %s; later deploys will not name them again", names)
+	if len(v.gone) > 0 {
+		d.Reporter.Printf("gone, and not replaced: %s; later deploys will not name them again", someNames(v.gone))
 	}
 	if len(v.deserted) > 0 {
 		of := " of " + v.deserted[0]
@@ -163,4 +157,12 @@ func (d *deployment) printEarlierUndos(revisions []uint64) {
 			d.Reporter.Printf("to undo the unconfirmed deploy of revision %d: %s", revision, d.RevertCommand(d.written.Pattern, "--only", fmt.Sprint(revision)))
 		}
 	}
+}
+
+// someNames lists the first names, and counts the others.
+func someNames(names []string) string {
+	if rest := len(names) - maxNamedKeys; rest > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamedKeys], ", "), rest)
+	}
+	return strings.Join(names, ", ")
 }

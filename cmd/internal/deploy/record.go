@@ -5,9 +5,11 @@ import (
 	"encoding/base64"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/cmd/internal/planner"
+	"github.com/watchcast/watchcast/cmd/internal/rollout"
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kv/typed"
 	"github.com/watchcast/watchcast/nats"
@@ -26,6 +28,8 @@ type record struct {
 	Interrupted []uint64 `json:"interrupted,omitempty"`
 	// RolledBack lists the deploys since Revision that were rolled back, and their rollbacks.
 	RolledBack []uint64 `json:"rolled_back,omitempty"`
+	// Restored maps the keys to which those rollbacks gave back somebody's change, to its revision.
+	Restored map[string]uint64 `json:"restored,omitempty"`
 	// Sealed maps the tree's sealed keys to their revisions. 0.22 knows them only by this.
 	Sealed map[string]uint64 `json:"sealed,omitempty"`
 	// Digests identifies the ciphertext of those keys, and the last one of each that a deploy has
@@ -45,6 +49,26 @@ type intent struct {
 	Key   string `json:"key"`   // one of those that it changes
 	After uint64 `json:"after"` // the revision of its plan
 	Then  record `json:"then"`  // the record after it, with thisWrite for its revision
+
+	// These tell it from a later change by hand. A digest would let the value be guessed.
+	Size    *int   `json:"size,omitempty"` // of the key's value, or -1 for a delete; 0.22 omits it
+	Message string `json:"message,omitempty"`
+}
+
+func announce(o nats.Operation, after uint64, message string, then record) *intent {
+	return &intent{Key: fanout.SubjectForm(o.Key), After: after, Then: then, Size: new(sizeOf(o.Value, o.Delete)), Message: strings.Join(strings.Fields(message), " ")}
+}
+
+func sizeOf(value []byte, isDelete bool) int {
+	if isDelete {
+		return -1
+	}
+	return len(value)
+}
+
+// describes reports whether a change of the intent's key can be its write.
+func (w *intent) describes(size int, message string) bool {
+	return w.Size == nil || *w.Size == size && w.Message == message
 }
 
 // thisWrite stands for the revision of a write that has not been sent yet. No write has it, because
@@ -69,7 +93,7 @@ func (r record) at(revision uint64) record {
 		}
 		return n
 	}
-	next := record{Revision: resolve(r.Revision), Unconfirmed: resolve(r.Unconfirmed), Sealed: make(map[string]uint64), Digests: r.Digests, Audiences: r.Audiences, Overwrite: r.Overwrite}
+	next := record{Revision: resolve(r.Revision), Unconfirmed: resolve(r.Unconfirmed), Sealed: make(map[string]uint64), Digests: r.Digests, Audiences: r.Audiences, Overwrite: r.Overwrite, Restored: r.Restored}
 	for _, n := range r.Interrupted {
 		next.Interrupted = append(next.Interrupted, resolve(n))
 	}
@@ -127,21 +151,26 @@ func (all records) afterDeploy(plan *planner.Plan, wanted map[string]keyfile.Ent
 }
 
 // afterWait returns the record once a deploy has stopped waiting. next comes from the verdict.
-func (r record) afterWait(next audiences, written uint64, changed keySet) record {
+func (r record) afterWait(prefixes []string, next audiences, written uint64, e effect) record {
 	switch r.Audiences = next; {
-	case !next.awaits(anyPattern):
+	case !next.awaits(prefixes, e.tree.has):
 		r.Unconfirmed, r.Interrupted = 0, nil
-	case written != 0 && !next.awaits(changed.has):
+	case written != 0 && !next.awaits(prefixes, e.changed.has):
 		r.Unconfirmed, r.Interrupted = 0, r.Interrupted[:len(r.Interrupted)-1]
 	}
 	return r
 }
 
 // afterRollback returns the record that follows r if steps undo the deploy that left the record
-// deployed. The patterns stay unconfirmed, because a host may not have survived that deploy.
-func (r record) afterRollback(deployed record, steps []nats.Reversion) record {
+// deployed. reports are those from before that deploy, and conflicts those that it overwrote.
+func (r record) afterRollback(deployed record, steps []nats.Reversion, reports []rollout.Report, conflicts []conflict) record {
 	next := r.at(0) // a copy
-	next.RolledBack, next.Audiences = remember(r.RolledBack, deployed.Revision, thisWrite), deployed.Audiences
+	next.RolledBack, next.Audiences = remember(r.RolledBack, deployed.Revision, thisWrite), r.Audiences.afterRollback(deployed.Audiences, reports)
+	next.Restored = make(map[string]uint64)
+	maps.Copy(next.Restored, r.Restored)
+	for _, c := range conflicts {
+		next.Restored[fanout.SubjectForm(c.key)] = c.Revision
+	}
 	for _, step := range steps {
 		if key := fanout.SubjectForm(step.Key); step.Target.Revision != 0 && next.Sealed[key] == step.Target.Revision {
 			next.Sealed[key] = thisWrite

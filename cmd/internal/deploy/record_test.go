@@ -94,11 +94,19 @@ func TestDeployFindsHotfixesWithoutAHistory(t *testing.T) {
 
 func TestHotfixOutlivesTheRollbackOfAForcedDeploy(t *testing.T) {
 	t.Parallel()
-	p := startPipeline(t, "{a: 1, b: 1}")
-	p.startHost("status.web", "app.>")
-	p.Run(cli.OK, "put", "app.a", "hotfix", "-m", "mine")
-	p.finish(p.start("{a: 1, b: bad}", "--force"), cli.Failing)
-	p.Want(p.Deploy(cli.Conflict, "{a: 1, b: 2}"), `app.a .*"mine"`)
+	for history, want := range map[bool]string{true: `app.a .*"mine".*app.c`, false: `app.a .*app.c`} {
+		p := startPipeline(t, "{a: 1, b: 1, c: 1}")
+		if !history {
+			if err := p.n.DisableHistory(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		p.startHost("status.web", "app.>")
+		p.Run(cli.OK, "put", "app.a", "hotfix", "-m", "mine")
+		p.Run(cli.OK, "delete", "app.c")
+		p.finish(p.start("{a: 1, b: bad, c: 1}", "--force"), cli.Failing)
+		p.Want(p.Deploy(cli.Conflict, "{a: 1, b: 2, c: 1}"), want)
+	}
 }
 
 func TestHotfixDuringADeployStopsItAndTheNextOne(t *testing.T) {
@@ -125,7 +133,7 @@ func TestDeployRecognizesTheWriteOfOneThatCrashed(t *testing.T) {
 		p.Deploy(cli.OK, "{a: 1, b: hotfix}")
 
 		p.startHost("status.web", "app.>")
-		p.beforeBatch(p.breakLock, "rollback of revision").Deploy(cli.Failing, "{a: bad, b: 2}", "--rollout=status")
+		p.beforeBatch(p.breakLock, "rollback of revision", `"key":"app.`).Deploy(cli.Failing, "{a: bad, b: 2}", "--rollout=status")
 		p.Deploy(cli.OK, "{a: 1, b: 2}")
 	}
 }
@@ -279,7 +287,7 @@ func TestDeployInParts(t *testing.T) {
 	p := startPipeline(t, "{a: 1}")
 	large := []string{"deploy", keystest.ConfigFile(t, nats.MaxLargeOperations+1, "v"), "--prefix=app", "--in-parts"}
 	p.Run(cli.Usage, append(large, "--rollout=status")...)
-	p.beforeBatch(func() { p.put("app.k4000", "hotfix") }, `"key":"app.k0200"`).Run(cli.Conflict, large...)
+	p.beforeBatch(func() { p.put("app.k4000", "hotfix") }, `locks.app.deploy.record`).Run(cli.Conflict, large...)
 	p.Unstick(p.Run(cli.Conflict, large...))
 	p.Run(cli.OK, large...)
 	keystest.WantCount(t, p.n, "v", nats.MaxLargeOperations+1)
@@ -327,6 +335,7 @@ func TestDeployStopsUnlessItMayUseItsRecord(t *testing.T) {
 	clitest.Put(t, n, "app.a", "hotfix")
 	ci.Deploy(cli.Conflict, "{a: 1, b: 2}")
 	ci.Want(as("reviewer").Deploy(cli.Differs, "{a: 1, b: 2}", "--dry-run", "--exit-code", "--rollout=status"), `(?s)not checking for conflicts.*not checking the consumers`)
+	ci.Want(as("narrow").Deploy(cli.OK, "{a: hotfix, b: 2}", "--dry-run"), `would stop: this user may not write the deploy's record`)
 	as("blind").Deploy(cli.OK, "{a: 1, b: 2}", "--force")
 }
 
@@ -380,4 +389,27 @@ func TestRecordOfAnotherClusterCountsOnlyWithItsRevisions(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.Want(keystest.Open(t, "-s", restored.NATSURL()).Deploy(cli.OK, "{a: 1}"), `there is no record`)
+}
+
+func TestHotfixIsNotTakenForAnAnnouncedWrite(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{a: 1}")
+	const key = "locks.app.deploy.record.app"
+	var announced string
+	p.beforeBatch(func() {
+		if stored, err := p.n.Get(t.Context(), key); err == nil {
+			announced = string(stored.Value)
+		}
+		p.Run(cli.OK, "put", "app.a", "3", "-m", "by hand")
+	}, `"key":"app.a"`).Deploy(cli.Conflict, "{a: 2}")
+	p.Run(cli.OK, "put", key, announced) // as if that deploy had crashed
+	p.Deploy(cli.Conflict, "{a: 2}")
+}
+
+func TestTreeCanStateThatItHasNoKeys(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{a: 1}")
+	p.Deploy(cli.Usage, "")
+	p.Deploy(cli.OK, "{}")
+	p.wantKeys("")
 }

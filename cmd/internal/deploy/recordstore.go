@@ -155,14 +155,19 @@ func (s *recordStore) settle(ctx context.Context, prefix string, r record) (reco
 	}
 	var revision uint64
 	versions, err := s.session.Client.History(ctx, key)
-	for _, v := range versions { // newest first
-		if v.Revision > w.After {
+	first := slices.IndexFunc(versions, func(v nats.Version) bool { return v.Revision <= w.After }) - 1 // they are newest first
+	if first < -1 {
+		first = len(versions) - 1
+	}
+	if first >= 0 && versions[first].Kind != nats.VersionTTL {
+		if v := versions[first]; w.describes(sizeOf(v.Value, v.Kind == nats.VersionDelete), v.Author.Message) && s.isAuthorOf(ctx, prefix, v.Author.Name) {
 			revision = v.Revision
 		}
-	}
-	if revision == 0 && (err == nil || isUnknowable(err)) {
+	} else if err == nil || isUnknowable(err) {
 		err = request.NewLookup(s.session.Client, fanout.SubjectForm(prefix)+".>", []string{w.Key}).Since(ctx, w.After, func(c nats.Change) error {
-			revision = c.Revision
+			if w.describes(sizeOf(c.Value, c.Op != fanout.Put), w.Message) {
+				revision = c.Revision
+			}
 			return nil
 		})
 	}
@@ -173,6 +178,12 @@ func (s *recordStore) settle(ctx context.Context, prefix string, r record) (reco
 		return r, nil
 	}
 	return r, err
+}
+
+// isAuthorOf reports whether the last write of a prefix's record can be by an author.
+func (s *recordStore) isAuthorOf(ctx context.Context, prefix, author string) bool {
+	versions, err := s.session.Client.History(ctx, deploykey.Record(prefix))
+	return err != nil || len(versions) == 0 || versions[0].Author.Name == author
 }
 
 var errLockLost = errors.New("the lock was lost")

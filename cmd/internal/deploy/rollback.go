@@ -40,7 +40,7 @@ func (d *deployment) rollBack(ctx context.Context) error {
 		}
 		return fmt.Errorf("the rollback failed, so revision %d is still deployed: %s", deployed, connect.ErrorText(err))
 	}
-	d.warn(ctx, d.store.save(ctx, d.held, d.records.own().afterRollback(d.next, r.steps).at(r.revision)))
+	d.warn(ctx, d.store.save(ctx, d.held, d.records.own().afterRollback(d.next, r.steps, d.reports, d.conflicts).at(r.revision)))
 	if len(r.kept) > 0 {
 		d.Reporter.Printf("keeping %s, which somebody has changed since", show.Keys(r.kept))
 	}
@@ -86,11 +86,12 @@ func (d *deployment) writeRollback(ctx context.Context) (*rollback, error) {
 			return nil
 		}
 		marked := d.next
-		marked.Writing = &intent{Key: fanout.SubjectForm(r.steps[0].Key), After: r.planned, Then: d.records.own().afterRollback(d.next, r.steps)}
+		operations, message := planner.RollbackOperations(r.steps), fmt.Sprintf("rollback of revision %d", deployed)
+		marked.Writing = announce(operations[0], r.planned, message, d.records.own().afterRollback(d.next, r.steps, d.reports, d.conflicts))
 		if err := d.store.save(ctx, d.held, marked); errors.Is(err, errLockLost) { // no other failure may keep a bad tree deployed
 			return err
 		}
-		r.revision, err = d.SendAsOne(nats.WithMessage(ctx, fmt.Sprintf("rollback of revision %d", deployed)), d.client, planner.RollbackOperations(r.steps))
+		r.revision, err = d.SendAsOne(nats.WithMessage(ctx, message), d.client, operations)
 		return err
 	}
 	outdated := func(err error) bool { return request.Vanished(err) || request.Rejected(err, nats.ErrConflict) }

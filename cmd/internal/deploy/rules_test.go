@@ -53,6 +53,7 @@ func TestFirstRule(t *testing.T) {
 		"a TTL from the tree":           {change: held(10)},
 		"rolled back":                   {change: overwrite(14, "old")},
 		"rolled back to a foreign one":  {change: overwrite(14, "x"), past: past{deployed: old, versions: versions{put(14, "x"), put(13, "bad"), put(12, "x"), put(10, "old")}}, want: 12},
+		"the same, without a history":   {change: overwrite(14, "x"), others: map[string]record{"app": {Revision: 10, RolledBack: []uint64{13, 14}, Restored: map[string]uint64{key: 12}}}, want: 12},
 		"written without a history":     {change: overwrite(12, "old"), want: 12},
 		"sealed by hand":                {change: overwrite(9, sealed), want: 9},
 		"sealed in the tree":            {change: overwrite(9, sealed), others: map[string]record{"app": {Revision: 10, Digests: map[string]string{key: digestOf([]byte(sealed))}}}},
@@ -99,7 +100,8 @@ func TestSecondRule(t *testing.T) {
 		"its report has expired":         {known: &audience{Patterns: patterns{jobs: false}}, changes: "jobs", reports: reports{current}, want: ";" + jobs + ";;" + jobs},
 		"which --expect does not excuse": {known: &audience{Patterns: patterns{jobs: true}}, changes: "web", reports: reports{current}, expectMet: true, want: "w1;" + jobs + ";;" + jobs},
 		"but its keys are confirmed":     {known: &audience{Patterns: patterns{jobs: false}}, changes: "web", reports: reports{current}, want: "w1;;;"},
-		"or have left the tree":          {known: &audience{Patterns: patterns{"app.old.>": true}}, changes: "web", reports: reports{current}, want: "w1;;;"},
+		"or have left the tree":          {known: &audience{Patterns: patterns{"app.old.>": true}}, changes: "web", reports: reports{current}, want: "w1;;;app.old.>"},
+		"and a host returns with them":   {known: &audience{Patterns: patterns{"app.old.>": true}}, changes: "web", reports: reports{report("o", "app.old.>", rollout.Lagging)}, want: "o;;;app.old.>"},
 		"another host is gone":           {changes: "web", reports: reports{current, expired}, want: "w1;;w2;"},
 		"but --expect is met":            {changes: "web", reports: reports{current, expired}, expectMet: true, want: "w1;;;"},
 		"but expired long ago":           {known: &audience{Expired: 7}, changes: "web", reports: reports{current, expired}, want: "w1;;;"},
@@ -113,6 +115,7 @@ func TestSecondRule(t *testing.T) {
 		if c.changes != "" {
 			e.changed = keySet{{key: "app." + c.changes + ".k"}}
 		}
+		e.isRerun = c.changes == ""
 		if c.known != nil {
 			all["status"] = c.known
 		}
@@ -141,7 +144,7 @@ func TestOnlyAPrefixWithoutAnyTraceIsATypo(t *testing.T) {
 
 func TestThirdRule(t *testing.T) {
 	t.Parallel()
-	const prod, emptied, isEmpty = "env/prod.yaml", "every key of", "is empty"
+	const prod, emptied, isEmpty = "env/prod.yaml", "every key of", "empty, so"
 	type files = []string
 	usual := files{prod, "k: 1"}
 	for name, c := range map[string]struct {
@@ -149,27 +152,30 @@ func TestThirdRule(t *testing.T) {
 		pattern       string
 		want          string // in the error; empty if there is none
 	}{
-		"an edit":                     {usual, files{prod, "j: 1"}, "app.env.prod.>", ""},
-		"truncated":                   {usual, files{prod, ""}, "", isEmpty},
-		"only a newline":              {files{"a.json", `{"k": 1}`}, files{"a.json", "\n"}, "", isEmpty},
-		"a whole file":                {files{"site.conf", "listen 80;"}, files{"site.conf", "\n"}, "", isEmpty},
-		"a list":                      {files{"a.json", "[1]"}, files{"a.json", ""}, "", isEmpty},
-		"always empty":                {nil, files{"a.yaml", "", "b.conf", ""}, "app.a.>", ""},
-		"beside a deleted neighbor":   {files{"a.yaml", "", "a.py", "pass"}, files{"a.yaml", ""}, "app.a.>", ""},
-		"deleted, and read by nobody": {usual, nil, "app.base.>", ""},
-		"deleted":                     {usual, nil, "app.env.prod.>", emptied},
-		"an exact key":                {usual, files{prod, "j: 1"}, "app.env.prod.k", emptied},
-		"renamed":                     {usual, files{"env/production.yaml", "k: 1"}, "app.env.prod.>", emptied},
-		"renamed beside an example":   {usual, files{prod + ".example", "k: 1"}, "app.env.prod.>", emptied},
-		"a renamed section":           {files{"env.yaml", "prod: {k: 1}"}, files{"env.yaml", "production: {k: 1}"}, "app.env.prod.>", emptied},
-		"an empty map":                {usual, files{prod, "{}"}, "app.env.prod.>", ""},
-		"a comment":                   {usual, files{prod, "# nothing"}, "app.env.prod.>", ""},
-		"an empty section":            {files{"env.yaml", "prod: {k: 1}"}, files{"env.yaml", "prod: {}"}, "app.env.prod.>", ""},
-		"a section with a comment":    {files{"env.yaml", "prod: {k: 1}"}, files{"env.yaml", "prod:\n  # nothing\n"}, "app.env.prod.>", ""},
-		"an empty file above":         {files{"env.yaml", "prod: {k: 1}"}, files{"env.yaml", "{}"}, "app.env.prod.>", ""},
-		"an empty file in its folder": {files{"keys/bob", "key"}, files{"keys/none.yaml", "{}"}, "app.keys.>", ""},
-		"an empty neighbor":           {usual, files{"env/prod2.yaml", "{}"}, "app.env.prod.>", emptied},
-		"a pattern with others' keys": {usual, nil, "*.env.prod.k", ""},
+		"an edit":                            {usual, files{prod, "j: 1"}, "app.env.prod.>", ""},
+		"truncated":                          {usual, files{prod, ""}, "", isEmpty},
+		"only a newline":                     {files{"a.json", `{"k": 1}`}, files{"a.json", "\n"}, "", isEmpty},
+		"a whole file":                       {files{"site.conf", "listen 80;"}, files{"site.conf", "\n"}, "", isEmpty},
+		"a list":                             {files{"a.json", "[1]"}, files{"a.json", ""}, "", isEmpty},
+		"always empty":                       {nil, files{"a.yaml", "", "b.conf", ""}, "app.a.>", ""},
+		"beside a deleted neighbor":          {files{"a.yaml", "", "a.py", "pass"}, files{"a.yaml", ""}, "app.a.>", ""},
+		"deleted, and read by nobody":        {usual, nil, "app.base.>", ""},
+		"deleted":                            {usual, nil, "app.env.prod.>", emptied},
+		"an exact key":                       {usual, files{prod, "j: 1"}, "app.env.prod.k", emptied},
+		"renamed":                            {usual, files{"env/production.yaml", "k: 1"}, "app.env.prod.>", emptied},
+		"renamed beside an example":          {usual, files{prod + ".example", "k: 1"}, "app.env.prod.>", emptied},
+		"a renamed section":                  {files{"env.yaml", "prod: {k: 1}"}, files{"env.yaml", "production: {k: 1}"}, "app.env.prod.>", emptied},
+		"an empty map":                       {usual, files{prod, "{}"}, "app.env.prod.>", ""},
+		"a comment":                          {usual, files{prod, "# nothing"}, "app.env.prod.>", ""},
+		"an empty section":                   {files{"env.yaml", "prod: {k: 1}"}, files{"env.yaml", "prod: {}"}, "app.env.prod.>", ""},
+		"a section with a comment":           {files{"env.yaml", "prod: {k: 1}"}, files{"env.yaml", "prod:\n  # nothing\n"}, "app.env.prod.>", ""},
+		"an empty file above":                {files{"env.yaml", "prod: {k: 1}"}, files{"env.yaml", "{}"}, "app.env.prod.>", ""},
+		"an empty file in its folder":        {files{"keys/bob", "key"}, files{"keys/none.yaml", "{}"}, "app.keys.>", ""},
+		"a file above that was always empty": {files{prod, "k: 1", "env.yaml", "# none"}, files{"env/production.yaml", "k: 1", "env.yaml", "# none"}, "app.env.prod.>", emptied},
+		"a blank file beside its folder":     {files{"env.yaml", "", prod, "{k: 1, j: 1}"}, files{"env.yaml", "", prod, "k: 1"}, "app.env.>", ""},
+		"two at a time":                      {files{"a.yaml", "k: 1", "b.conf", "1"}, files{"a.yaml", "", "b.conf", ""}, "", "b.conf"},
+		"an empty neighbor":                  {usual, files{"env/prod2.yaml", "{}"}, "app.env.prod.>", emptied},
+		"a pattern with others' keys":        {usual, nil, "*.env.prod.k", ""},
 	} {
 		read := func(files []string) *tree {
 			return mustReadTree(t, clitest.WriteTree(t, append(files, "base.yaml", "k: 0")...), nil)

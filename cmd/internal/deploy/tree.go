@@ -80,10 +80,11 @@ func readTree(ctx context.Context, from, root string, raw []string, exclude ...s
 	if err := cmp.Or(ctx.Err(), errors.Join(t.faults...)); err != nil {
 		return nil, err
 	}
-	if len(t.entries) == 0 && len(t.hidden) > 0 {
+	hasContent := len(t.entries)+len(t.parsed) > 0 // a file with {} states that there are no keys
+	if !hasContent && len(t.hidden) > 0 {
 		return nil, fmt.Errorf("%s contains no keys, because hidden files are skipped: %s; rename them, as .env to app.env, or pass one file itself", from, t.someHidden())
 	}
-	if len(t.entries) == 0 {
+	if !hasContent {
 		return nil, fmt.Errorf("%s contains no keys; is it the right path?", from)
 	}
 	slices.SortStableFunc(t.parsed, func(a, b parsedFile) int { return cmp.Compare(a.prefix, b.prefix) })

@@ -96,7 +96,7 @@ func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entr
 }
 
 func compareAll(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry, root string, ttl TTLRule, p *show.Progress) (*Plan, error) {
-	if len(wanted) == 0 {
+	if len(wanted) == 0 && root == "" {
 		return &Plan{}, nil
 	}
 	if root != "" {
@@ -183,6 +183,9 @@ func compareWith(ctx context.Context, l request.Lookup, wanted map[string]keyfil
 	d.Sort()
 	return d, nil
 }
+
+// Stored yields the wanted keys that exist.
+func (d *Plan) Stored() iter.Seq[nats.Change] { return maps.Values(d.stored) }
 
 // Sort puts the changes in key order.
 func (d *Plan) Sort() {

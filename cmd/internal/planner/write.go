@@ -46,7 +46,7 @@ func (p *Planner) Write(ctx context.Context, d *Plan, replan func(context.Contex
 }
 
 // sendGuarded sends d as one revision, on condition that the keys then equal the file. If the
-// cluster, the user's rights or the size rule out that condition, it sends the changes alone.
+// cluster, the user's rights or the size rule out that condition, it sends the changes without it.
 func (p *Planner) sendGuarded(ctx context.Context, d *Plan) error {
 	c, changes := p.Session.Client, d.Batch()
 	if len(changes) == 0 {
@@ -57,11 +57,22 @@ func (p *Planner) sendGuarded(ctx context.Context, d *Plan) error {
 	revision, err := p.SendAsOne(ctx, c, slices.Concat(changes, guard))
 	unsupported := func(reason error) bool { return request.Rejected(err, reason) }
 	if len(guard) > 0 && slices.ContainsFunc(guardRejections, unsupported) {
+		if each := (Plan{Changes: slices.Clone(d.Changes)}); p.Deletes && p.CheckOneRequest(each.GuardEachChange().Batch()) == nil {
+			changes = each.Batch()
+		}
 		d.WrittenAt, err = p.SendAsOne(ctx, c, changes)
 	} else if err == nil {
 		d.Revision, d.Settled, d.WrittenAt = revision-1, revision, revision // an undo must keep what others have written since the plan
 	}
 	return err
+}
+
+// GuardEachChange makes each change conditional on its own key, and returns d.
+func (d *Plan) GuardEachChange() *Plan {
+	for i := range d.Changes {
+		d.Changes[i].IfRevision = new(d.Changes[i].OldRevision)
+	}
+	return d
 }
 
 // guardRejections are the errors that a guard may cause. A store that does not support a condition

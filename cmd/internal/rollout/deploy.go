@@ -51,6 +51,7 @@ type Consumers struct {
 	// The maps are by the key of a report, in subject form.
 	before    map[string]verdict   // of the consumers that were alive before the write
 	lost      map[string]*consumer // whose reports had expired by then; the last one of each host
+	overdue   map[string]bool      // it had missed a renewal by then, so it counts only once it has a result
 	responded map[string]bool      // it has reported on the deploy's revision or a later one
 
 	down     map[string]bool // the hosts that had failed or were lost before the write, by [verdict.hostKey]
@@ -158,11 +159,16 @@ func (c *Consumers) tryPrepare(planned *scope) (done bool, _ error) {
 	return true, nil
 }
 
-// findLost sets c.lost.
+// findLost sets c.lost and c.overdue.
 func (c *Consumers) findLost(ctx context.Context) error {
 	last := make(map[string]verdict)
+	c.overdue = make(map[string]bool)
 	for _, prefix := range c.fleet.prefixes {
 		_, err := c.fleet.eachChange(ctx, prefix+".>", func(e nats.Change) {
+			if e.Op == fanout.Put && e.TTL > 0 && e.TTL < overdueTTL {
+				delete(c.before, fanout.SubjectForm(e.Key))
+				c.overdue[fanout.SubjectForm(e.Key)] = true
+			}
 			if e.Op != fanout.Expire {
 				return
 			}
@@ -207,7 +213,7 @@ func (c *Consumers) reports(all []verdict) (reports []Report) {
 			r.State = Gone
 		case v.Status == current:
 			r.State = Current
-		case !wasAlive && !v.hasResult():
+		case !wasAlive && !c.overdue[v.Key] && !v.hasResult():
 			r.State = Starting
 		}
 		reports = append(reports, r)

@@ -15,6 +15,9 @@ import (
 // events, so the expiry is what shows when the last one was.
 const lastHeardBeforeExpiry = 30*time.Second + 250*time.Millisecond
 
+// overdueTTL is less than a report has left while its consumer renews it, which is every 10 s at most.
+const overdueTTL = 17 * time.Second
+
 // restoreWindow is how long after a restore the reports in its backup may expire: their TTL, and as
 // much for the restore itself.
 const restoreWindow = time.Minute
