@@ -1,14 +1,10 @@
 package report
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"iter"
-	"regexp"
-	"slices"
-	"strconv"
 	"strings"
 	"sync"
 
@@ -18,12 +14,6 @@ import (
 )
 
 const (
-	// minSecret is the length from which a value is masked. Shorter ones, such as 0 or false, would
-	// match everywhere, and often explain the failure.
-	minSecret = 8
-	// minFragment is the length from which any part of a value is masked. Shorter parts of a config
-	// file are the very words of an error message.
-	minFragment = 16
 	// excerptEnd is how many bytes an excerpt shows of each end. Both fit in a reason, after a few
 	// words of ours.
 	excerptEnd = 120
@@ -59,77 +49,6 @@ func Values(states ...*fanout.State) iter.Seq[[]byte] {
 			}
 		}
 	}
-}
-
-var (
-	urlPassword = regexp.MustCompile(`://[^\s:/"]*:([^\s"]+)@`)
-	// quotedText includes any colon after it, which makes it the name of a field.
-	quotedText = regexp.MustCompile(`"(?:[^"\\\n]|\\.)*":?`)
-)
-
-// secretsIn reports for each byte of text whether to mask it.
-func secretsIn(text string, values []iter.Seq[[]byte]) []bool {
-	secret := make([]bool, len(text))
-	hide := func(from, to int) {
-		for i := from; i < to; i++ {
-			secret[i] = true
-		}
-	}
-	for _, match := range urlPassword.FindAllStringSubmatchIndex(text, -1) {
-		hide(match[2], match[3])
-	}
-	var offsets []int // in text, of each byte of bare
-	for i := range len(text) {
-		if !isDecoration(text[i]) {
-			offsets = append(offsets, i)
-		}
-	}
-	bare := undecorated(text)
-	starts := make(map[string][]int) // so that the cost does not multiply with the length of text
-	for size := minSecret; size <= minFragment; size++ {
-		for i := 0; i+size <= len(bare); i++ {
-			starts[bare[i:i+size]] = append(starts[bare[i:i+size]], i)
-		}
-	}
-	for _, some := range values {
-		for value := range some {
-			for _, part := range quotableParts(string(value)) {
-				part = undecorated(part)
-				size := min(len(part), minFragment)
-				for i := 0; size >= minSecret && i+size <= len(part); i++ {
-					for _, start := range starts[part[i:i+size]] {
-						hide(offsets[start], offsets[start+size-1]+1)
-					}
-					delete(starts, part[i:i+size])
-				}
-			}
-		}
-	}
-	return secret
-}
-
-// quotableParts returns what a program may print of a value: all of it, also escaped, or one of its
-// lines, strings or passwords.
-func quotableParts(value string) []string {
-	escaped, _ := json.Marshal(value) // cannot fail for a string
-	parts := slices.Concat([]string{value, strconv.Quote(value), string(escaped)}, strings.Split(value, "\n"))
-	for _, quoted := range quotedText.FindAllString(value, -1) {
-		var text string
-		if json.Unmarshal([]byte(quoted), &text) == nil {
-			parts = append(parts, text)
-		}
-	}
-	for _, match := range urlPassword.FindAllStringSubmatch(value, -1) {
-		parts = append(parts, match[1])
-	}
-	return slices.Compact(parts)
-}
-
-// isDecoration reports whether a program may add or drop c when it quotes or wraps a value.
-func isDecoration(c byte) bool { return c <= ' ' || c == '"' || c == '\'' || c == '\\' }
-
-func undecorated(text string) string {
-	return string(slices.DeleteFunc([]byte(text), isDecoration))
 }
 
 // masked replaces each run of secret bytes in text.

@@ -1,9 +1,11 @@
 package report
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -27,6 +29,19 @@ func TestMask(t *testing.T) {
 		{"escaped for a shell", "it's-secret", `A='it'\''s-secret'`, "A='***'"},
 		{"escaped for JSON", "a&b<hunter", `"a\u0026b\u003chunter"`, `"***"`},
 		{"truncated", "0123456789abcdefghijklmnop", "near 0123456789abcdefg...", "near ***..."},
+		{"escaped at the end", "hunter-2&", `"hunter-2\u0026"`, `"***"`},
+		{"escaped in the value", `["a\u0026b\u003chunter"]`, "bad a&b<hunter", "bad ***"},
+		{"escaped lines", "one\ntwo\nthree", `got "one\ntwo\nthree"`, `got "***"`},
+		{"token of a value", "host=db password=Tr0ub4dor3xyz", "bad Tr0ub4dor3xyz.", "bad ***."},
+		{"token of a file", "host db\nauth_pass S3cr3tPassw0rd;\n", "invalid value (S3cr3tPassw0rd)", "invalid value (***)"},
+		{"token with symbols", "user app\npassword p@ss:w/rd!\n", "PW=p@ss:w/rd!, line 2", "PW=***, line 2"},
+		{"token of letters", "user app\npassword xKqPzLmWa\n", "bad xKqPzLmWa", "bad ***"},
+		{"word in a list", `["sunshine","moonlight"]`, "bad moonlight", "bad ***"},
+		{"assigned word", "password=correcthorse host=db", "bad correcthorse", "bad ***"},
+		{"word in YAML", "- name: a\n  password: correct-horse\n", "bad correct-horse", "bad ***"},
+		{"token of no value", "password=Tr0ub4dor3xyz", "request 8f3a9c21d0", "request 8f3a9c21d0"},
+		{"names of files", "include site1.conf mime.types;", "site1.conf:3: no mime.types", "site1.conf:3: no mime.types"},
+		{"names of keys", `{"maxConns": 1, "db.pool_size": 2, "LOG_LEVEL": 3}`, "maxConns, db.pool_size or LOG_LEVEL", "maxConns, db.pool_size or LOG_LEVEL"},
 		{"word of a file", "location / {\n retrun 200;\n}", `unknown directive "retrun" in location`, `unknown directive "retrun" in location`},
 	} {
 		values := slices.Values([][]byte{[]byte(c.value)})
@@ -52,5 +67,17 @@ func TestMaskAtTheCuts(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// TestMaskDoesNotCopyEachValue: sync masks all of its values after every failed check.
+func TestMaskDoesNotCopyEachValue(t *testing.T) {
+	file := bytes.Repeat([]byte(`"name": "some text", port=8080`+"\n"), 4096)
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	Mask(failWith("bad file found here"), slices.Values(slices.Repeat([][]byte{file}, 64)))
+	runtime.ReadMemStats(&after)
+	if used, total := after.TotalAlloc-before.TotalAlloc, uint64(64*len(file)); used > total/2 {
+		t.Errorf("masking allocated %d bytes for values of %d", used, total)
 	}
 }
