@@ -1,6 +1,8 @@
 package main
 
 import (
+	"os"
+	"os/exec"
 	"strings"
 	"testing"
 
@@ -60,6 +62,33 @@ func TestProbationNeedsNoCache(t *testing.T) {
 	h.put("bad")
 	if code := p.Wait(); code != 3 || !strings.HasSuffix(p.Stdout.String(), "bad\n") {
 		t.Errorf("exit code %d after %q, want 3", code, p.Stdout)
+	}
+}
+
+// TestProbationAfterACrash: a supervisor restarts run, whose program may fail again at any time.
+func TestProbationAfterACrash(t *testing.T) {
+	t.Parallel()
+	h := newCachingHost(t, 1)
+	dir := t.TempDir() // a part of the consumer's identity
+	start := func(probation string) *clitest.Process {
+		c := exec.Command(os.Args[0], "run", "--server", h.NATS[0], "app.>", "--report", "status", "--probation", probation,
+			"--", "sh", "-c", "until rm crash 2>/dev/null; do sleep 0.05; done; exit 3")
+		c.Dir = dir
+		return clitest.StartCommand(t, c, nil)
+	}
+	p := start("1h")
+	h.awaitReport(protocol.ReportOK, "")
+	for _, next := range []struct {
+		probation string
+		state     protocol.ReportState
+		reason    string
+	}{{"1h", protocol.ReportPending, "on probation"}, {"1ms", protocol.ReportOK, ""}} {
+		if err := os.WriteFile(dir+"/crash", nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		p.Wait()
+		p = start(next.probation)
+		h.awaitReport(next.state, next.reason)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -18,6 +19,8 @@ import (
 type Options struct {
 	Report     string `env:"-" placeholder:"PREFIX" help:"Report the result to a key under this prefix, for watchcast rollout."`
 	ReportName string `name:"report-name" placeholder:"NAME" help:"Name in the report (default: the host name)."`
+
+	ReadsPrevious bool `kong:"-"` // the command asks whether its previous process has failed
 
 	id string
 }
@@ -47,7 +50,11 @@ func (o Options) StartReport(c *nats.Client, patterns ...string) (*nats.Reporter
 	if o.Report == "" {
 		return nil, nil
 	}
-	return c.NewReporter(nats.ReportOptions{Prefix: o.Report, Name: o.ReportName, ID: o.id}, patterns...)
+	options := nats.ReportOptions{Prefix: o.Report, Name: o.ReportName, ID: o.id}
+	if o.ReadsPrevious {
+		nats.Internal(private.Key{}).ReadPrevious(&options)
+	}
+	return c.NewReporter(options, patterns...)
 }
 
 // RunningDigest follows the digest of a set of keys through their changes. The zero value has no
