@@ -16,8 +16,8 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// DeleteReshaped is a [Planner].Review for a nested file. It deletes the maps of earlier files that
-// this one has turned into values, and the reverse. As in layers, a blank or {} replaces no map.
+// DeleteReshaped is a [Planner].Review for a nested file. It deletes the maps of earlier nested files
+// that this one has turned into values, and the reverse. As in layers, a blank or {} replaces no map.
 //
 // It also looks around unchanged entries, so that a rerun completes an import in parts.
 func (p *Planner) DeleteReshaped(ctx context.Context, d *Plan) error {
@@ -29,7 +29,7 @@ func (p *Planner) DeleteReshaped(ctx context.Context, d *Plan) error {
 	}
 	replaced := make(map[string]nats.Change)
 	err := d.findReshaped(ctx, p.Session, p.Root, p.Wanted, p.Wanted, isValue, func(stored nats.Change, key string) {
-		if IsFromFile(stored.Form) && p.Wanted[key].TTL == 0 && !slices.Contains(d.keptTTL, key) { // an expiry would leave neither
+		if isNestedEntry(stored.Form) && p.Wanted[key].TTL == 0 && !slices.Contains(d.keptTTL, key) { // an expiry would leave neither
 			replaced[stored.Key] = stored
 		}
 	})
@@ -49,6 +49,11 @@ func (p *Planner) DeleteReshaped(ctx context.Context, d *Plan) error {
 
 // IsFromFile reports whether a file has given a key its form. A put sets at most the type.
 func IsFromFile(f form.Form) bool { return f.Spelling != 0 || f.Place() != 0 }
+
+// isNestedEntry reports whether a key came from an entry of a nested file. Those of flat files have no type.
+func isNestedEntry(f form.Form) bool {
+	return IsFromFile(f) && f.Type != 0 && f.Place() != form.WholeFile
+}
 
 // findReshaped visits each stored key that the file lacks, with the key of each of some entries that it
 // clashes with, because one is a value where the other needs a map.

@@ -43,3 +43,13 @@ func TestReplacedMapKeepsKeysThatAreSealedOrHaveATTLOrCameFromPut(t *testing.T) 
 	term.Want(importApp(term, "a.yaml", "db: sqlite", "--dry-run"), `TTL: app.db.leased\n.*sealed.*: app.db.password;.*\n\+ app.db  sqlite\n- app.db.host  1\n[^-]`)
 	term.Want(importApp(term, "a.yaml", "db: sqlite"), "1 key written, 1 deleted")
 }
+
+func TestImportReplacesNoFlatEntryOrWholeFile(t *testing.T) {
+	t.Parallel()
+	n := clitest.StartNode(t)
+	term := keystest.Open(t, "-s", n.NATSURL())
+	term.Run(cli.OK, "deploy", clitest.WriteTree(t, "nginx/a.conf", "a", "nginx/b.conf", "b", "motd", "hello"), "--prefix", "app")
+	term.Run(cli.OK, "put", "app.nginx.b.conf", "b", "--type=string")
+	importApp(term, "a.properties", "log.file=/x\ndb=sqlite")
+	term.Want(importApp(term, "a.yaml", "{log: debug, db: {host: a}, nginx: true, motd: {text: a}}"), " 0 deleted")
+}
