@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strings"
 
 	"github.com/watchcast/watchcast/cmd/internal/follow"
@@ -68,11 +69,13 @@ func (d *syncedDir) isEmptied(cluster string) bool {
 
 // origin is where the content of a single file came from.
 type origin struct {
-	path   string // of the side file
-	record []byte // its content: the cluster's ID and the stored keys, one per line
+	path    string // of the side file, whose first line has the cluster's ID and the patterns
+	cluster string
+	keys    string // its other lines: the stored keys, in subject form
 }
 
-// loadOrigin reads what an earlier process has recorded, unless the file is gone.
+// loadOrigin reads what an earlier process has recorded, unless the file is gone, or is now meant for
+// other keys.
 func (t *syncedFile) loadOrigin() {
 	f, err := atomicfile.Lock(t.dir)
 	if err != nil { // the first write reports that
@@ -80,9 +83,18 @@ func (t *syncedFile) loadOrigin() {
 	}
 	defer f.Close()
 	name := sideName(clusterRecord, t.name)
-	if record, err := f.ReadFile(name); err == nil && f.Exists(t.name) {
-		t.origin.Store(&origin{f.Path(name), record})
+	record, err := f.ReadFile(name)
+	header, keys, _ := strings.Cut(string(record), "\n")
+	cluster, patterns, _ := strings.Cut(header, " ")
+	if err == nil && f.Exists(t.name) && hasPatterns(t.scope, patterns) {
+		t.origin.Store(&origin{f.Path(name), cluster, keys})
 	}
+}
+
+// hasPatterns reports whether scope has all patterns of a recorded [mirror.Scope.String]. It may have
+// more layers.
+func hasPatterns(scope mirror.Scope, recorded string) bool {
+	return !slices.ContainsFunc(strings.Fields(recorded), func(pattern string) bool { return !slices.Contains(scope.Patterns, pattern) })
 }
 
 // recordOrigin notes that the file holds s. It ignores a failure, which matters only after a restart,
@@ -91,27 +103,24 @@ func (t *syncedFile) recordOrigin(f *atomicfile.Dir, s *fanout.State, cluster st
 	if cluster == "" {
 		return
 	}
-	name, record := sideName(clusterRecord, t.name), []byte(cluster+"\n")
+	var keys strings.Builder
 	for e := range mirror.Stored(s).All() {
-		record = append(append(record, fanout.SubjectForm(e.Key)...), '\n')
+		keys.WriteString(fanout.SubjectForm(e.Key) + "\n")
 	}
-	t.origin.Store(&origin{f.Path(name), record})
-	writeSideFile(f, name, record)
+	name := sideName(clusterRecord, t.name)
+	t.origin.Store(&origin{f.Path(name), cluster, keys.String()})
+	writeSideFile(f, name, fmt.Appendf(nil, "%s %s\n%s", cluster, t.scope, keys.String()))
 }
 
 // checkCluster returns an error from [follow.KeptErrorf] if the file came from another cluster, and
 // this one lacks more of its keys than it holds keys.
 func (t *syncedFile) checkCluster(keys *follow.Keys) error {
 	o := t.origin.Load()
-	if o == nil {
-		return nil
-	}
-	former, names, _ := strings.Cut(string(o.record), "\n")
-	if !clusterid.Differ(former, keys.Cluster) {
+	if o == nil || !clusterid.Differ(o.cluster, keys.Cluster) {
 		return nil
 	}
 	stored, lacks := mirror.Stored(keys.State), 0
-	for name := range strings.FieldsSeq(names) {
+	for name := range strings.FieldsSeq(o.keys) {
 		if key, err := fanout.ParseSubjectForm(name); err != nil || stored.Entry(key) == nil {
 			lacks++
 		}
@@ -124,5 +133,5 @@ func (t *syncedFile) checkCluster(keys *follow.Keys) error {
 
 func (t *syncedFile) isEmptied(cluster string) bool {
 	o := t.origin.Load()
-	return o != nil && string(o.record) == cluster+"\n"
+	return o != nil && o.cluster == cluster && o.keys == ""
 }

@@ -250,3 +250,17 @@ func TestRestartedSyncKeepsItsFile(t *testing.T) {
 	mustSync(t, wiped, "app.>", file)
 	mustSync(t, first, "app.>", file)
 }
+
+// TestFileForOtherKeysMayChangeItsCluster: an added layer does not make them other keys.
+func TestFileForOtherKeysMayChangeItsCluster(t *testing.T) {
+	t.Parallel()
+	staging, production, file := clitest.StartNode(t), clitest.StartNode(t), filepath.Join(t.TempDir(), "app.env")
+	clitest.Put(t, staging, "stg.a", "1")
+	clitest.Put(t, staging, "stg.b", "1")
+	clitest.Put(t, production, "prod.a", "2")
+	mustSync(t, staging, "stg.>", file)
+	s := startSync(t, production.NATSURL(), "stg.>", "prod.>", file)
+	s.AwaitStderr("are from another cluster")
+	s.Stop()
+	mustSync(t, production, "prod.>", file)
+}

@@ -17,7 +17,8 @@ import (
 
 // Each target keeps its side files in a hidden subdirectory, which exists only while it holds any.
 // Programs that read a whole directory, such as logrotate, read hidden files but skip
-// subdirectories. Its name cannot collide with the file of a key, which never starts with a dot.
+// subdirectories. Its name cannot collide with the file of a key, which never starts with
+// [keyfile.SideFilePrefix].
 const (
 	dueMark       = "due"      // files have changed, and the command has not succeeded since
 	undoFile      = "undo"     // the last good files, while unchecked ones are in place
