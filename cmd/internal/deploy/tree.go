@@ -138,7 +138,7 @@ func (t *tree) keysInOrder() (files [][]string) {
 func (t *tree) add(ctx context.Context, at treePath) {
 	info, err := os.Stat(at.file)
 	if err == nil {
-		err = checkLinks(at.file)
+		err = checkLinks(at.file, at.parents)
 	} else if at.relative != "" {
 		err = fmt.Errorf("%w; to skip it, pass --exclude %s", err, cli.ShellQuote(at.relative))
 	}

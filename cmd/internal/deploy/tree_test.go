@@ -140,10 +140,13 @@ func TestLinksStayInTheVisiblePartOfAWorkTree(t *testing.T) {
 		"to .git":                 {"repo/config", []string{"repo/config/x", "../.git/config"}, hidden},
 		"to a hidden folder":      {"repo/x", []string{"repo/x", ".deploy"}, hidden},
 		"to .env in a chain":      {"repo/config", []string{"repo/config/x", "../y", "repo/y", ".env"}, hidden},
+		"to a hidden parent":      {"repo/.deploy/conf", []string{"repo/.deploy/conf/x", "../a"}, hidden},
+		"as a hidden tree":        {"repo/.deploy/x", []string{"repo/.deploy/x", "a"}, hidden},
+		"up in a hidden tree":     {"repo/.deploy", []string{"repo/.deploy/conf/x", "../a"}, ""},
 		"out of a hidden tree":    {"repo/.deploy", []string{"repo/.deploy/x", "../.env"}, hidden},
 	} {
 		dir := clitest.WriteTree(t, "repo/.git/config", "", "repo/.env", "", "repo/.htaccess", "", "repo/.deploy/a", "", "repo/config/a", "",
-			"repo/common/a", "", "repo/module/.git", "", "repo2/a", "", "secrets/a", "", "volume/..1/a", "")
+			"repo/.deploy/conf/b", "", "repo/common/a", "", "repo/module/.git", "", "repo2/a", "", "secrets/a", "", "volume/..1/a", "")
 		createLinks(t, dir, c.links...)
 		_, err := readTree(t.Context(), dir+"/"+c.from, "app", nil)
 		if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
