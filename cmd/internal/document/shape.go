@@ -28,8 +28,13 @@ func IsYAMLSequence(data []byte) bool {
 	}
 }
 
-// IsJSONList reports whether data is a list, in the syntax of [ParseJSON].
-func IsJSONList(data []byte) bool {
+// IsJSONSequence reports whether data is a list or several values, in the syntax of [ParseJSON].
+func IsJSONSequence(data []byte) bool {
 	data = bytes.TrimSpace(standardize(data))
-	return bytes.HasPrefix(data, []byte("[")) && json.Valid(data)
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	for values := 0; ; values++ {
+		if err := decoder.Decode(new(json.RawMessage)); err != nil {
+			return errors.Is(err, io.EOF) && (values > 1 || bytes.HasPrefix(data, []byte("[")))
+		}
+	}
 }

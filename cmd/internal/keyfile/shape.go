@@ -14,7 +14,7 @@ func (f Format) IsSequence(data []byte) bool {
 	switch {
 	case err != nil:
 	case f == JSON:
-		return document.IsJSONList(text)
+		return document.IsJSONSequence(text)
 	case f == YAML:
 		return document.IsYAMLSequence(text)
 	case f == Properties:
