@@ -7,6 +7,7 @@
 package document
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -132,9 +133,17 @@ func (l *memberList) add(m Node, line int32) error {
 	return nil
 }
 
-// equal reports whether two nodes have the same name and value.
+// equal reports whether two nodes have the same name and value. The order within a map does not count.
 func (n Node) equal(other Node) bool {
-	return n.Name == other.Name && n.Kind == other.Kind && n.Text == other.Text && slices.EqualFunc(n.Children, other.Children, Node.equal)
+	return n.Name == other.Name && n.Kind == other.Kind && n.Text == other.Text && slices.EqualFunc(n.sortedChildren(), other.sortedChildren(), Node.equal)
+}
+
+// sortedChildren returns the members of a map by name, or the items of a list in their order.
+func (n Node) sortedChildren() []Node {
+	if n.Kind != Map {
+		return n.Children
+	}
+	return slices.SortedFunc(slices.Values(n.Children), func(a, b Node) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 func alreadySet(name string, line int) error {
