@@ -44,7 +44,7 @@ func (t Terminal) Run(code int, args ...string) string {
 	return t.RunUntil(t.Context(), code, args...)
 }
 
-// RunUntil is run for a command that is interrupted when ctx ends.
+// RunUntil is like Run, for a command that is interrupted when ctx ends.
 func (t Terminal) RunUntil(ctx context.Context, code int, args ...string) string {
 	t.Helper()
 	withoutInput := func(c clitest.ReadingCommand) func(context.Context, []string, io.Writer, io.Writer) int {
@@ -80,7 +80,7 @@ func (t Terminal) Undo(output string) string {
 	return t.UndoWith(cli.OK, output)
 }
 
-// UndoWith is like undo, for a command that exits with a given code.
+// UndoWith is like Undo, for a command that exits with a given code.
 func (t Terminal) UndoWith(code int, output string) string {
 	t.Helper()
 	return t.runSuggested(code, output, `to undo .*: watchcast (revert .*)`)
@@ -127,7 +127,7 @@ func ConfigFile(t *testing.T, keys int, value string) string {
 	return clitest.TempFile(t, "app.yaml", text.String())
 }
 
-// Deployed starts a node with a configFile of the value "old" under the prefix app. It also returns
+// Deployed starts a node with a [ConfigFile] of the value "old" under the prefix app. It also returns
 // the revision after that.
 func Deployed(t *testing.T, keys int) (*node.Node, Terminal, string) {
 	t.Helper()

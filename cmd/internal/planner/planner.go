@@ -19,11 +19,11 @@ import (
 // and deploy share it. Its methods need the session that [request.Request.Send] opens.
 type Planner struct {
 	*request.Request
-	Root   string // the prefix of all entries; may be empty unless deletes is set
+	Root   string // the prefix of all entries; may be empty unless Deletes is set
 	Wanted map[string]keyfile.Entry
 	Parsed [][]string // the wanted keys of each file whose order is kept, in that order
 
-	Deletes bool    // the other keys under root
+	Deletes bool    // the other keys under Root
 	Missing bool    // only create keys
 	Retype  bool    // see [RetypeFlag]
 	Typed   bool    // see [Planner.checkTyped]
@@ -49,7 +49,7 @@ func (p *Planner) Plan(ctx context.Context) (*Plan, error) {
 	return p.planReporting(ctx, p.Reporter)
 }
 
-// Replan is like plan, but does not repeat its messages.
+// Replan is like Plan, but does not repeat its messages.
 func (p *Planner) Replan(ctx context.Context) (*Plan, error) {
 	return p.planReporting(ctx, connect.NewReporter("", io.Discard))
 }
@@ -145,7 +145,7 @@ func (p *Planner) CheckFits(ctx context.Context, operations []nats.Operation) er
 	return nil
 }
 
-// CheckDryRun is checkFits for a dry run. A plan is usually applied with --if-rev, whose conditions
+// CheckDryRun is CheckFits for a dry run. A plan is usually applied with --if-rev, whose conditions
 // also take room.
 func (p *Planner) CheckDryRun(ctx context.Context, d *Plan) error {
 	operations := d.Batch()

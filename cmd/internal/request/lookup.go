@@ -16,7 +16,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// A lookup reads some keys and patterns within a wider pattern, at a cost that does not depend on
+// Lookup reads some keys and patterns within a wider pattern, at a cost that does not depend on
 // the other keys there. Its requests need the same permission as those for the wider pattern.
 type Lookup struct {
 	client *nats.Client
@@ -76,8 +76,8 @@ func (l Lookup) List(ctx context.Context, visit func(nats.Change) error) (first,
 	return first, last, nil
 }
 
-// ListAtOneRevision is like list, but fails with errReadWhole unless all keys were as visited at
-// the revision that it returns.
+// ListAtOneRevision is like [Lookup.List], but fails with [ErrReadWhole] unless all keys were as
+// visited at the revision that it returns.
 func (l Lookup) ListAtOneRevision(ctx context.Context, visit func(nats.Change) error) (uint64, error) {
 	first, last, err := l.List(ctx, visit)
 	if err != nil || first == last {

@@ -13,7 +13,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-// Request holds the flags that all commands in this package share.
+// Request holds the flags that all commands which send requests and exit share.
 type Request struct {
 	JSON    bool          `name:"json" help:"Print JSON."`
 	Timeout time.Duration `placeholder:"TIME" default:"10s" help:"Timeout for the whole request, including retries while there is no leader (default: ${default})."`
@@ -22,7 +22,7 @@ type Request struct {
 
 	Watches bool `kong:"-"` // the command also needs events
 
-	// Set by send.
+	// Set by Send.
 	Session         *connect.Session `kong:"-"`
 	connectionFlags []string         // for commands that this one suggests
 }

@@ -101,7 +101,7 @@ func (r *Bulk) PrintUndo(reporter *connect.Reporter, pattern string, at UndoPoin
 	reporter.Printf("to undo %s: %s", what, r.RevertCommand(pattern, flags...))
 }
 
-// PrintUndoIfKept is like printUndo, but first calls [CheckUndo]. It prints nothing if history is
+// PrintUndoIfKept is like PrintUndo, but first calls [CheckUndo]. It prints nothing if history is
 // off, or the only key had a TTL. If the check gets no reply, it prints the command anyway, because
 // the undo of a rerun would cover only the rest.
 func (r *Bulk) PrintUndoIfKept(ctx context.Context, c *nats.Client, reporter *connect.Reporter, pattern, key string, at UndoPoint, failure error) {
