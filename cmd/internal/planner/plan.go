@@ -119,7 +119,7 @@ func compareAll(ctx context.Context, c *nats.Client, wanted map[string]keyfile.E
 	return d, err
 }
 
-// compareWith is compare for the stored keys that a lookup finds. It fails with errEnough if they
+// compareWith is compare for the stored keys that a lookup finds. It fails with [request.ErrEnough] if they
 // are more than limit.
 func compareWith(ctx context.Context, l request.Lookup, wanted map[string]keyfile.Entry, deletes bool, ttl TTLRule, limit int, p *show.Progress) (_ *Plan, err error) {
 	d := &Plan{Pattern: l.Within, stored: make(map[string]nats.Change)}

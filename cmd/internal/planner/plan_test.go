@@ -92,6 +92,7 @@ func TestLookupsCompareLikeAWholeList(t *testing.T) {
 		if err != nil || wholeErr != nil {
 			t.Fatal(err, wholeErr)
 		}
+		got.others, want.others = nil, nil // only a whole list has them
 		if !reflect.DeepEqual(got, want) {
 			t.Fatalf("for %.5q:\ngot  %.20v\nwant %.20v", keys[:min(len(keys), 5)], *got, *want)
 		}

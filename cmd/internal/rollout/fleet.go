@@ -197,7 +197,7 @@ func (h *patternHistory) record(u nats.Update) {
 		if len(h.later) == maxDigests {
 			clear(h.later)
 		}
-		if h.first != "" {
+		if h.first != "" && u.Revision != 0 { // half of a revision can look like an earlier state
 			h.later[h.digest.String()] = h.newest
 		}
 	}
