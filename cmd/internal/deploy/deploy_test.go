@@ -534,6 +534,19 @@ func TestDeployWaitsForTheConsumersOfAHotfixThatTheTreeAdopts(t *testing.T) {
 	p.finish(p.start("{web: b, jobs: bad}"), cli.Unconfirmed, `jobs +failing`)
 }
 
+func TestDeployAwaitsADeleteByHandOnlyOfItsOwnKey(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{web: 1, jobs: {a: 1, b: 1}}")
+	jobs := p.startHost("status.jobs", "app.jobs.>")
+	p.finish(p.start("{web: 1, jobs: {a: 1, b: 1}}"), cli.OK)
+	jobs.stop()
+	p.Run(cli.OK, "put", "app.jobs.leader", "me", "--ttl=1h")
+	p.Run(cli.OK, "delete", "app.jobs.leader")
+	p.finish(p.start("{web: 2, jobs: {a: 1, b: 1}}", "--wait=1ms"), cli.OK)
+	p.Run(cli.OK, "delete", "app.jobs.b")
+	p.finish(p.start("{web: 3, jobs: {a: 1}}", "--wait=1ms"), cli.Unconfirmed)
+}
+
 func TestHostThatHadMissedARenewalCausesNoRollback(t *testing.T) {
 	t.Parallel()
 	p := startPipeline(t, "{k: 1}")
@@ -557,7 +570,7 @@ func TestRollbackLeavesNothingToConfirmForAStoppedService(t *testing.T) {
 
 func TestKeysOfAStoppedServiceMayGoButNotMove(t *testing.T) {
 	t.Parallel()
-	for tree, code := range map[string]int{"{base: {k: 1}}": cli.OK, "{base: {k: 1}, production: {k: 2}}": cli.Usage} {
+	for tree, code := range map[string]int{"{base: {k: 1}}": cli.OK, "{base: {k: 1}, production: {k: 3}}": cli.Usage} {
 		const first = "{base: {k: 1}, prod: {k: 2}}"
 		p := startPipeline(t, first)
 		service := p.startHost("status.web", "app.prod.>")
@@ -575,7 +588,7 @@ func TestDeployThatIsRevertedDuringItsWaitIsUnconfirmed(t *testing.T) {
 	t.Parallel()
 	p := startPipeline(t, "{k: 1}")
 	thaw := p.freeze(p.startHost("status.web", "app.>"))
-	deploy := p.start("{k: bad}")
+	deploy := p.start("{k: 2}")
 	deploy.AwaitStderr(waiting)
 	p.Run(cli.OK, "revert", "app.k")
 	thaw()

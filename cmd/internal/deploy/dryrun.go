@@ -8,6 +8,7 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/planner"
+	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/kv/deploykey"
 	"github.com/watchcast/watchcast/nats"
 )
@@ -25,7 +26,7 @@ func (d *deployment) dryRun(ctx context.Context) (code int, err error) {
 		d.printMissingRecord()
 	}
 	if d.store.denied == nil && d.Session.LacksRightToPut(ctx, deploykey.Record(d.Root)) {
-		d.Reporter.Printf("a deploy by this user would stop: %s", connect.ErrorText(d.store.failure("write", nats.ErrRequestForbidden)))
+		d.Reporter.Printf("a deploy by this user would stop, because it may not write the record %s", fanout.SubjectForm(deploykey.Record(d.Root)))
 	}
 	plan, err := d.Plan(ctx)
 	if err == nil {

@@ -20,19 +20,13 @@ import (
 // writes for an unset variable.
 func checkEmptyFiles(t *tree, plan *planner.Plan) error {
 	isBlank := func(value []byte) bool { return len(bytes.TrimSpace(value)) == 0 }
-	isParsed := make(map[string]bool)
-	for _, f := range t.parsed {
-		isParsed[f.prefix] = true
-	}
-	// blankFileOf returns the nearest file above a deleted key, if that is blank.
+	// blankFileOf returns a blank file that may have held a deleted key.
 	blankFileOf := func(c planner.Change) string {
 		for prefix := c.Key; isUnder(prefix, t.root); {
 			prefix = prefix[:strings.LastIndexByte(prefix, '.')]
 			file, isWhole := t.empty[prefix], c.OldForm.Place() == form.WholeFile
 			if file != "" && (!isWhole || strings.HasSuffix(file, c.Key[len(prefix):])) { // it may have been stored whole, as a list is
 				return file
-			} else if isParsed[prefix+"."] {
-				break
 			}
 		}
 		return ""
@@ -44,6 +38,9 @@ func checkEmptyFiles(t *tree, plan *planner.Plan) error {
 			file = blankFileOf(c)
 		} else if t.entries[c.Key].Place() == form.WholeFile && isBlank(c.Value) && !isBlank(c.Old) {
 			file = t.files[c.Key]
+		}
+		if c.Delete && len(t.entries) == 0 && !slices.ContainsFunc(t.parsed, func(f parsedFile) bool { return strings.HasPrefix(c.Key, f.prefix) }) {
+			return connect.UsageErrorf("the tree has no keys, and no file for %s; nothing was written; is it the right path?", fanout.SubjectForm(c.Key))
 		}
 		if file != "" {
 			files, lost = append(files, file), append(lost, c.Key)
@@ -57,7 +54,7 @@ func checkEmptyFiles(t *tree, plan *planner.Plan) error {
 	if files = slices.Compact(files); len(files) > 1 {
 		verb = "are"
 	}
-	return connect.UsageErrorf("%s %s empty, so %s would be lost; nothing was written; to empty a file on purpose, put {}, [] or a comment in it, or pass --force",
+	return connect.UsageErrorf("%s %s empty, so %s would be lost; nothing was written; to empty a file on purpose, put {} or a comment in it, or [] in place of a list, or pass --force",
 		someNames(files), verb, show.Keys(lost))
 }
 
@@ -86,20 +83,17 @@ func emptiedPatterns(t *tree, deleted keySet, patterns []string) []string {
 	})
 }
 
-// movedKeys returns the keys that a plan deletes, and creates elsewhere with the same last name and
-// value. Removing the files of a stopped service is routine, whereas renaming them is an accident.
+// movedKeys returns the keys that a plan deletes, and creates elsewhere with the same last name.
+// Removing the files of a stopped service is routine, whereas renaming them is an accident.
 func movedKeys(plan *planner.Plan) keySet {
-	type entry struct{ name, value string }
-	entryOf := func(key string, value []byte) entry {
-		return entry{key[strings.LastIndexByte(key, '.'):], string(value)}
-	}
-	created := make(map[entry]bool)
+	lastName := func(key string) string { return key[strings.LastIndexByte(key, '.'):] }
+	created := make(map[string]bool)
 	for _, c := range plan.Changes {
 		if !c.Exists {
-			created[entryOf(c.Key, c.Value)] = true
+			created[lastName(c.Key)] = true
 		}
 	}
-	return changedKeys(plan, func(c planner.Change) bool { return c.Delete && created[entryOf(c.Key, c.Old)] })
+	return changedKeys(plan, func(c planner.Change) bool { return c.Delete && created[lastName(c.Key)] })
 }
 
 // statesEmptiness reports whether a file or a section with only {} or comments stands at a prefix,

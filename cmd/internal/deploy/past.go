@@ -1,40 +1,28 @@
 package deploy
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"slices"
+	"sync"
 
 	"github.com/watchcast/watchcast/cmd/internal/planner"
 	"github.com/watchcast/watchcast/cmd/internal/request"
 	"github.com/watchcast/watchcast/fanout"
+	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/nats"
 )
 
 // readPast sets d.conflicts and d.adopted, from the keys that may have been written or deleted since
 // their last deploy.
 func (d *deployment) readPast(ctx context.Context, plan *planner.Plan) error {
-	var oldest uint64
-	for _, r := range d.records.byPrefix {
-		if r.Revision != 0 {
-			oldest = min(cmp.Or(oldest, r.Revision), r.Revision)
-		}
+	deleted, forgotten, err := d.readDeletes(ctx, plan)
+	if err == nil && (d.consumers != nil || len(d.records.own().Audiences) > 0) {
+		err = d.readAdopted(ctx, plan, deleted)
 	}
-	if oldest == 0 {
-		return nil
-	}
-	deleted := make(map[string]uint64)
-	err := request.WholeLookup(d.client, plan.Pattern).Since(ctx, oldest, func(c nats.Change) error {
-		if c.Op == fanout.Delete {
-			deleted[c.Key] = c.Revision
-		}
-		return nil
-	})
-	forgotten := isUnknowable(err) // the history may reach further back
-	if err != nil && !forgotten {
+	if err != nil {
 		return err
 	}
-	d.adopted = d.records.adopted(plan, deleted)
 	var suspects []planner.Change
 	var deployed []uint64
 	for _, c := range plan.Changes {
@@ -60,6 +48,68 @@ func (d *deployment) readPast(ctx context.Context, plan *planner.Plan) error {
 	}
 	d.conflicts = findConflicts(plan, d.records, pasts)
 	return nil
+}
+
+// readDeletes returns the revisions of the deletes since the oldest record that the store can tell
+// them for. forgotten is set if there is an older one, for which the history may reach further back.
+func (d *deployment) readDeletes(ctx context.Context, plan *planner.Plan) (deleted map[string]uint64, forgotten bool, _ error) {
+	var revisions []uint64
+	for _, r := range d.records.byPrefix {
+		if r.Revision != 0 {
+			revisions = append(revisions, r.Revision)
+		}
+	}
+	slices.Sort(revisions)
+	deleted = make(map[string]uint64)
+	for _, revision := range revisions {
+		err := request.WholeLookup(d.client, plan.Pattern).Since(ctx, revision, func(c nats.Change) error {
+			if c.Op == fanout.Delete {
+				deleted[c.Key] = c.Revision
+			}
+			return nil
+		})
+		if !isUnknowable(err) {
+			return deleted, forgotten, err
+		}
+		forgotten = true
+	}
+	return deleted, forgotten, nil
+}
+
+// maxAdoptedDeletes limits the requests of readAdopted, because held keys are deleted all the time.
+const maxAdoptedDeletes = 1024
+
+// readAdopted sets d.adopted. No deploy has waited for the consumers of those keys.
+func (d *deployment) readAdopted(ctx context.Context, plan *planner.Plan, deleted map[string]uint64) error {
+	isForeign := func(key string, f form.Form, revision uint64) (since uint64, ok bool) {
+		prefix, last := d.records.lastDeployOf(key, f)
+		return last.Revision, prefix != "" && revision > last.Revision && !d.records.wrote(revision)
+	}
+	var adopted, gone keySet
+	for stored := range plan.Stored() {
+		if _, ok := isForeign(stored.Key, stored.Form, stored.Revision); ok {
+			adopted = append(adopted, formedKey{stored.Key, stored.Form})
+		}
+	}
+	var deployed []uint64
+	for key, revision := range deleted {
+		if since, ok := isForeign(key, form.Form{}, revision); ok && len(gone) < maxAdoptedDeletes {
+			gone, deployed = append(gone, formedKey{key: key}), append(deployed, since)
+		}
+	}
+	var mu sync.Mutex
+	err := request.InParallel(len(gone), func(i int) error {
+		_, err := d.client.GetAt(ctx, gone[i].key, deployed[i])
+		if isUnknowable(err) { // no deploy is known to have left it
+			return nil
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		adopted = append(adopted, gone[i])
+		return err
+	})
+	d.adopted = adopted.sorted()
+	return err
 }
 
 // readKey reads a key's value at the revision of its last deploy and, if that is not the stored one,

@@ -66,9 +66,9 @@ func sizeOf(value []byte, isDelete bool) int {
 	return len(value)
 }
 
-// describes reports whether a change of the intent's key can be its write.
-func (w *intent) describes(size int, message string) bool {
-	return w.Size == nil || *w.Size == size && w.Message == message
+// describes reports whether a version of the intent's key can be its write.
+func (w *intent) describes(v nats.Version) bool {
+	return w.Size == nil || *w.Size == sizeOf(v.Value, v.Kind == nats.VersionDelete) && w.Message == v.Author.Message
 }
 
 // thisWrite stands for the revision of a write that has not been sent yet. No write has it, because
@@ -168,6 +168,9 @@ func (r record) afterRollback(deployed record, steps []nats.Reversion, reports [
 	next.RolledBack, next.Audiences = remember(r.RolledBack, deployed.Revision, thisWrite), r.Audiences.afterRollback(deployed.Audiences, reports)
 	next.Restored = make(map[string]uint64)
 	maps.Copy(next.Restored, r.Restored)
+	for _, step := range steps {
+		delete(next.Restored, fanout.SubjectForm(step.Key))
+	}
 	for _, c := range conflicts {
 		next.Restored[fanout.SubjectForm(c.key)] = c.Revision
 	}

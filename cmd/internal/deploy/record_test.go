@@ -120,22 +120,22 @@ func TestHotfixDuringADeployStopsItAndTheNextOne(t *testing.T) {
 // A deploy that loses its lock cannot update its record, which then looks as after a crash.
 func TestDeployRecognizesTheWriteOfOneThatCrashed(t *testing.T) {
 	t.Parallel()
-	for _, history := range []bool{true, false} {
-		p := startPipeline(t, "{a: 1, b: 1}")
-		if !history {
-			if err := p.n.DisableHistory(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-		}
-		p.Want(p.beforeBatch(p.breakLock, `"key":"app.a"`).Deploy(cli.OK, "{a: 2, b: 1}"), `record is not up to date`)
-		p.put("app.b", "hotfix")
-		p.Want(p.Deploy(cli.Conflict, "{a: 1, b: 1}"), `deploy: app.b \(revision [^)]*\);`)
-		p.Deploy(cli.OK, "{a: 1, b: hotfix}")
+	p := startPipeline(t, "{a: 1, b: 1}")
+	p.Want(p.beforeBatch(p.breakLock, `"key":"app.a"`).Deploy(cli.OK, "{a: 2, b: 1}"), `record is not up to date`)
+	p.put("app.b", "hotfix")
+	p.Want(p.Deploy(cli.Conflict, "{a: 1, b: 1}"), `deploy: app.b \(revision [^)]*\);`)
+	p.Deploy(cli.OK, "{a: 1, b: hotfix}")
 
-		p.startHost("status.web", "app.>")
-		p.beforeBatch(p.breakLock, "rollback of revision", `"key":"app.`).Deploy(cli.Failing, "{a: bad, b: 2}", "--rollout=status")
-		p.Deploy(cli.OK, "{a: 1, b: 2}")
+	p.startHost("status.web", "app.>")
+	p.beforeBatch(p.breakLock, "rollback of revision", `"key":"app.`).Deploy(cli.Failing, "{a: bad, b: 2}", "--rollout=status")
+	p.Deploy(cli.OK, "{a: 1, b: 2}")
+
+	if err := p.n.DisableHistory(t.Context()); err != nil { // only a rerun of the same tree is then safe
+		t.Fatal(err)
 	}
+	p.beforeBatch(p.breakLock, `"key":"app.a"`).Deploy(cli.OK, "{a: 2, b: 2}")
+	p.Deploy(cli.Conflict, "{a: 3, b: 2}")
+	p.Deploy(cli.OK, "{a: 2, b: 2}")
 }
 
 func TestDeployDeletesOnlyTheSealedKeysOfItsTree(t *testing.T) {
@@ -335,7 +335,7 @@ func TestDeployStopsUnlessItMayUseItsRecord(t *testing.T) {
 	clitest.Put(t, n, "app.a", "hotfix")
 	ci.Deploy(cli.Conflict, "{a: 1, b: 2}")
 	ci.Want(as("reviewer").Deploy(cli.Differs, "{a: 1, b: 2}", "--dry-run", "--exit-code", "--rollout=status"), `(?s)not checking for conflicts.*not checking the consumers`)
-	ci.Want(as("narrow").Deploy(cli.OK, "{a: hotfix, b: 2}", "--dry-run"), `would stop: this user may not write the deploy's record`)
+	ci.Want(as("narrow").Deploy(cli.OK, "{a: hotfix, b: 2}", "--dry-run"), `would stop, because it may not write the record`)
 	as("blind").Deploy(cli.OK, "{a: 1, b: 2}", "--force")
 }
 
@@ -379,10 +379,20 @@ func TestDeployStopsIfItsRecordHasNoRoom(t *testing.T) {
 func TestRecordOfAnotherClusterCountsOnlyWithItsRevisions(t *testing.T) {
 	t.Parallel()
 	p := startPipeline(t, "{a: 1}")
+	p.Run(cli.OK, "deploy", clitest.TempFile(t, "old.yaml", "k: 1"), "--prefix=app.old")
 	p.put("app.a", "hotfix")
 	backup := p.backUp()
 	recovered := nodetest.Start(t, func(c *node.Config) { c.FromBackup = backup })
-	keystest.Open(t, "-s", recovered.NATSURL()).Deploy(cli.Conflict, "{a: 1}")
+	term := keystest.Open(t, "-s", recovered.NATSURL())
+	term.Deploy(cli.Conflict, "{a: 1}")
+
+	// The store cannot tell the deletes since the other record, which must not hide later ones.
+	if err := recovered.DisableHistory(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	term.Deploy(cli.OK, "{a: hotfix, b: 1}")
+	term.Run(cli.OK, "delete", "app.b")
+	term.Deploy(cli.Conflict, "{a: hotfix, b: 1}")
 
 	restored := clitest.StartNode(t)
 	if _, err := restored.Restore(t.Context(), strings.NewReader(clitest.ReadFile(backup))); err != nil {
@@ -410,6 +420,7 @@ func TestTreeCanStateThatItHasNoKeys(t *testing.T) {
 	t.Parallel()
 	p := startPipeline(t, "{a: 1}")
 	p.Deploy(cli.Usage, "")
+	p.Run(cli.Usage, "deploy", clitest.WriteTree(t, "other.yaml", "{}"), "--prefix=app")
 	p.Deploy(cli.OK, "{}")
 	p.wantKeys("")
 }

@@ -46,25 +46,6 @@ func (all records) wrote(revision uint64) bool {
 	return false
 }
 
-// adopted returns the keys that others have written or deleted since their last deploy, as far as the
-// store remembers. No deploy has waited for their consumers, although the tree may now agree.
-func (all records) adopted(plan *planner.Plan, deleted map[string]uint64) (s keySet) {
-	add := func(key string, f form.Form, revision uint64) {
-		if prefix, last := all.lastDeployOf(key, f); prefix != "" && revision > last.Revision && !all.wrote(revision) {
-			s = append(s, formedKey{key, f})
-		}
-	}
-	for stored := range plan.Stored() {
-		add(stored.Key, stored.Form, stored.Revision)
-	}
-	for key, revision := range deleted {
-		if owner, _ := all.lastDeployOf(key, form.Form{}); !isUnder(owner, all.root) {
-			add(key, form.Form{}, revision)
-		}
-	}
-	return s.sorted()
-}
-
 // deleteSealed makes a plan delete the sealed keys that came from an earlier tree. A host could have
 // forged the record, but not the key's form.
 func (all records) deleteSealed(plan *planner.Plan) {

@@ -142,8 +142,8 @@ func firstToken(key string) string {
 	return token
 }
 
-// settle returns the record after its announced write if that took effect, and otherwise the record
-// before it.
+// settle returns the record after its announced write if the history shows that write, and otherwise
+// the record before it. At worst, the write's keys then conflict, which loses nothing.
 func (s *recordStore) settle(ctx context.Context, prefix string, r record) (record, error) {
 	w := r.Writing
 	if r = r.at(0); w == nil {
@@ -153,31 +153,20 @@ func (s *recordStore) settle(ctx context.Context, prefix string, r record) (reco
 	if err != nil || !isUnder(key, prefix) {
 		return record{}, nil
 	}
-	var revision uint64
 	versions, err := s.session.Client.History(ctx, key)
-	first := slices.IndexFunc(versions, func(v nats.Version) bool { return v.Revision <= w.After }) - 1 // they are newest first
-	if first < -1 {
-		first = len(versions) - 1
+	if err != nil && !isUnknowable(err) {
+		return r, err
 	}
-	if first >= 0 && versions[first].Kind != nats.VersionTTL {
-		if v := versions[first]; w.describes(sizeOf(v.Value, v.Kind == nats.VersionDelete), v.Author.Message) && s.isAuthorOf(ctx, prefix, v.Author.Name) {
-			revision = v.Revision
+	for _, v := range slices.Backward(versions) { // oldest first
+		if v.Revision <= w.After {
+			continue
 		}
-	} else if err == nil || isUnknowable(err) {
-		err = request.NewLookup(s.session.Client, fanout.SubjectForm(prefix)+".>", []string{w.Key}).Since(ctx, w.After, func(c nats.Change) error {
-			if w.describes(sizeOf(c.Value, c.Op != fanout.Put), w.Message) {
-				revision = c.Revision
-			}
-			return nil
-		})
+		if v.Kind != nats.VersionTTL && w.describes(v) && s.isAuthorOf(ctx, prefix, v.Author.Name) {
+			return w.Then.at(v.Revision), nil
+		}
+		break
 	}
-	switch {
-	case revision != 0:
-		return w.Then.at(revision), nil
-	case isUnknowable(err): // if it did take effect, its keys conflict, which loses nothing
-		return r, nil
-	}
-	return r, err
+	return r, nil
 }
 
 // isAuthorOf reports whether the last write of a prefix's record can be by an author.

@@ -172,7 +172,7 @@ func TestThirdRule(t *testing.T) {
 		"an empty file above":                {files{"env.yaml", "prod: {k: 1}"}, files{"env.yaml", "{}"}, "app.env.prod.>", ""},
 		"an empty file in its folder":        {files{"keys/bob", "key"}, files{"keys/none.yaml", "{}"}, "app.keys.>", ""},
 		"a file above that was always empty": {files{prod, "k: 1", "env.yaml", "# none"}, files{"env/production.yaml", "k: 1", "env.yaml", "# none"}, "app.env.prod.>", emptied},
-		"a blank file beside its folder":     {files{"env.yaml", "", prod, "{k: 1, j: 1}"}, files{"env.yaml", "", prod, "k: 1"}, "app.env.>", ""},
+		"truncated beside its folder":        {files{"env.yaml", "prod: {j: 1}", prod, "k: 1"}, files{"env.yaml", "", prod, "k: 1"}, "", isEmpty},
 		"two at a time":                      {files{"a.yaml", "k: 1", "b.conf", "1"}, files{"a.yaml", "", "b.conf", ""}, "", "b.conf"},
 		"an empty neighbor":                  {usual, files{"env/prod2.yaml", "{}"}, "app.env.prod.>", emptied},
 		"a pattern with others' keys":        {usual, nil, "*.env.prod.k", ""},
