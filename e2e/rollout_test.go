@@ -138,6 +138,10 @@ func TestCanaryRecipe(t *testing.T) {
 	wantAllServe("first")
 
 	writeSite(t, "return 200 fourth")
-	wantExit(t, "mv site/hello.conf site/renamed.conf && "+deploy, 0, "") // nginx prefers the first file
+	stuck := start(t, "bash", "-c", "mv site/hello.conf site/renamed.conf && "+deploy) // nginx prefers the first file
+	if code := stuck.exit(); code != 4 {
+		t.Fatalf("after the revert, the exit code is %d, want 4:\n%s", code, stuck.output())
+	}
+	wantExit(t, stuck.waitFor(`watchcast deploy --prefix .*`)[0]+" && "+deploy, 0, "")
 	wantAllServe("fourth")
 }
