@@ -25,9 +25,9 @@ type scripted struct {
 	conn    *nats.Conn
 	log     natstest.LogBuffer
 
-	proposals        chan proposal
-	dropped, flooded atomic.Int64
-	publishes        atomic.Int32 // a Backlog
+	proposals chan proposal
+	dropped   atomic.Int64
+	publishes atomic.Int32 // a Backlog
 }
 
 type proposal struct {
@@ -41,7 +41,7 @@ func startScripted(t *testing.T, memory int64) *scripted {
 	var err error
 	s.service, err = Start(s, Options{
 		Conn:   natstest.Dial(t, "", protocol.InProcess(broker), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})),
-		Memory: memory, DroppedWrites: &s.dropped, Flooded: func() { s.flooded.Add(1) },
+		Memory: memory, DroppedWrites: &s.dropped,
 		Version: "1.2.3", Logger: slog.New(slog.NewTextHandler(&s.log, nil)),
 	})
 	if err != nil {
@@ -185,9 +185,6 @@ func TestPublishesAreShedWhileTheirLaneIsFull(t *testing.T) {
 		}
 	}
 	wait.Eventually(t, "1,002 writes count as dropped", func() bool { return s.dropped.Load() == 1002 })
-	if s.flooded.Load() == 0 {
-		t.Error("the flood was not reported")
-	}
 }
 
 func TestLoadFollowsThePublishes(t *testing.T) {

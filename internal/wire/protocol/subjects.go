@@ -100,8 +100,8 @@ func (s Subjects) Progress() string { return "_" + s.watchRoot() + ".progress" }
 // Ack returns the subject on which nodes acknowledge beacons with an [Ack].
 func (s Subjects) Ack() string { return "_" + s.watchRoot() + ".ack" }
 
-// Flood returns the subject on which the leader tells the nodes that writes arrive too fast. The
-// subjects under it carry their questions and its replies.
+// Flood returns the root of the subjects on which the nodes ask the leader whether writes arrive too
+// fast, and get its replies.
 func (s Subjects) Flood() string { return "_" + s.watchRoot() + ".flood" }
 
 // Reset returns the subject on which the leader publishes a [Reset].

@@ -43,7 +43,7 @@ func scriptLeader(t *testing.T, b *Broker) *scriptedLeader {
 	t.Cleanup(reporting.Wait)
 	before := 0
 	reporting.Go(func() {
-		l.ReportFloods(t.Context(), nil, func(context.Context) service.Load {
+		l.ReportFloods(t.Context(), func(context.Context) service.Load {
 			now := l.arrived()
 			l.largest.Store(max(l.largest.Load(), int64(now-before)))
 			before = now
