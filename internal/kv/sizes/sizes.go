@@ -7,6 +7,13 @@ const (
 	LargeBatch = 4096 // from log format 5 on
 )
 
+// A write weighs its keys and values plus these: the bytes that take as long to commit as an empty
+// write, or as another operation in a batch. The leader's queue and each node's brake count weight.
+const (
+	WriteWeight     = 2 << 10
+	OperationWeight = 768
+)
+
 // EventOverhead is the memory that a fanout.Event uses in addition to its key and values: the
 // struct, rounded up to an allocator size class, and its slot in the ring.
 const EventOverhead = 192

@@ -13,6 +13,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/kv/sizes"
 	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
@@ -139,7 +140,7 @@ func (l *leader) wantHeld(inFlight ...fsm.Command) {
 	synctest.Wait()
 	var weight int64
 	for _, c := range inFlight {
-		weight += writeWeight + sizeOf(&c)
+		weight += sizes.WriteWeight + sizeOf(&c)
 	}
 	if waiting, got := l.Held(); waiting != 0 || got != weight {
 		l.t.Errorf("%d writes are waiting, and those in flight weigh %d; want 0 and %d", waiting, got, weight)
@@ -190,7 +191,7 @@ func (l *leader) send(sender string, c fsm.Command) <-chan service.Pending {
 func (l *leader) fill(sender string) (end func()) {
 	l.queue.mu.Lock()
 	defer l.queue.mu.Unlock()
-	c := putOf("", loneShare-writeWeight)
+	c := putOf("", loneShare-sizes.WriteWeight)
 	t := l.queue.take(l.queue.laneOf(sender), &c)
 	return func() { t.leave(false) }
 }

@@ -5,20 +5,17 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/kv/sizes"
 	"github.com/watchcast/watchcast/internal/server/service"
 )
 
-// A write weighs its size plus constants: the bytes that take as long to commit as an empty write, or
-// as another operation in a batch.
-// A limit may be exceeded by one write, so none is too large.
-const (
-	writeWeight     = 2 << 10
-	operationWeight = 512
-	operationBytes  = 256 // the memory of an operation in a batch, besides its key and value
+const operationBytes = 256 // the memory of an operation in a batch, besides its key and value
 
-	maxInFlight = service.MaxWrites * writeWeight // for all senders together
-	loneShare   = maxInFlight / 2                 // for a sender while no other one writes
-	minShare    = 128 * writeWeight               // the least while others do
+// Limits on the weight of writes. One write may exceed a limit, so none is too large.
+const (
+	maxInFlight = service.MaxWrites * sizes.WriteWeight // for all senders together
+	loneShare   = maxInFlight / 2                       // for a sender while no other one writes
+	minShare    = 128 * sizes.WriteWeight               // the least while others do
 
 	companyTime = time.Second // how long senders count as writing together
 )
@@ -33,7 +30,7 @@ func sizeOf(c *fsm.Command) int64 {
 }
 
 func weightOf(c *fsm.Command) int64 {
-	return writeWeight + operationWeight*int64(len(c.Batch)) + sizeOf(c)
+	return sizes.WriteWeight + (sizes.OperationWeight-operationBytes)*int64(len(c.Batch)) + sizeOf(c)
 }
 
 // pace decides how much each sender may have in flight. Whatever is in Raft delays everybody, but

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
 
+	"github.com/watchcast/watchcast/internal/kv/sizes"
 	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
@@ -155,7 +156,7 @@ func TestBrakeHoldsManyClients(t *testing.T) {
 			l.publishFromEach(1, 1, int(narrowWindow.node), "kv.put.k")
 			l.awaitArrived(1)
 			l.publishFromEach(c.clients, c.count, c.size, c.subject)
-			if passed := l.awaitHeld(c.clients) - narrowWindow.node - writeWeight; passed > c.free+int64(server.LEN_CR_LF) {
+			if passed := l.awaitHeld(c.clients) - narrowWindow.node - sizes.WriteWeight; passed > c.free+int64(server.LEN_CR_LF) {
 				t.Errorf("writes with a weight of %d have passed a full window; want at most %d", passed, c.free)
 			}
 			l.load.Store(new(service.Load))
@@ -234,7 +235,7 @@ func TestBrakeLimitsTheUnsortedRequests(t *testing.T) {
 		l.brake.confirm(service.Load{Slow: []string{aliasOf("flood.")}}) // as after an earlier question
 		sendMany(t, natstest.Dial(t, l.URL()), count, "kv.put.k", reply)
 		l.awaitArrived(count)
-		if got, limit := l.largest.Load(), (window.client+2*freeWeight)/writeWeight+1; got == 0 || got > limit {
+		if got, limit := l.largest.Load(), (window.client+2*freeWeight)/sizes.WriteWeight+1; got == 0 || got > limit {
 			t.Errorf("%d requests with the reply subject %s arrived between two questions; want 1 to %d", got, reply, limit)
 		}
 	}
