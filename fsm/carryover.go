@@ -123,7 +123,7 @@ func (e *Entry) renumbered(renumber func(uint64) uint64) *Entry {
 }
 
 func (c historyCopy) renumbered(renumber func(uint64) uint64) historyCopy {
-	moved := historyCopy{limits: c.limits, floors: prefixFloors{common: renumber(c.floors.common)}}
+	moved := historyCopy{limits: c.limits, floors: historyFloors{common: renumber(c.floors.common)}}
 	for prefix, floor := range c.floors.own.All("", "", 0) {
 		moved.floors.own.Set(prefix, renumber(floor), renumber(floor))
 	}

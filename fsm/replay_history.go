@@ -21,7 +21,7 @@ type changeIndex struct {
 	after     uint64 // it holds the changes above this revision, and up to all.through
 	all       span
 	truncated tree[struct{}] // the keys that may have lost a version above after, at the revision of their oldest
-	omitted   prefixFloors
+	omitted   historyFloors
 	pass      *historyPass // nil once it is complete
 }
 

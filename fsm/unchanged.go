@@ -37,8 +37,8 @@ func (s *store) trackPermanence(old, e *Entry, revision uint64) {
 }
 
 // checkUnchanged returns an error unless the state proves that no permanent key under prefix has
-// been created, changed or deleted after the revision since. It must not use floors, which differs
-// between replicas.
+// been created, changed or deleted after the revision since. It must not use tombstoneFloors,
+// which differ between replicas.
 func (s *store) checkUnchanged(prefix string, since uint64) error {
 	conflict := &prefixConflict{prefix, since}
 	if since < max(s.floor, s.retired.since) || since >= s.revision {

@@ -18,7 +18,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/internal/network/tcpsock"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // Members tells the NATS servers of this node's cluster from those that merely share its secret or
@@ -128,7 +128,7 @@ func (g *routeGate) Check(c server.ClientAuthentication) bool {
 	if retracted {
 		writeTo(c, fmt.Sprintf("INFO {\"server_id\":%q,\"ldm\":true}\r\n", own))
 	}
-	if g.await(id, c.RemoteAddress()) && !retracted && g.admit(id, tcpsock.Under(private.ClientOf(c).Conn())) {
+	if g.await(id, c.RemoteAddress()) && !retracted && g.admit(id, tcpsock.Under(unexported.ClientOf(c).Conn())) {
 		g.yield(id)
 		return true
 	}
@@ -241,7 +241,7 @@ func isAdmitted(r *server.RouteInfo) bool { return r.NumSubs > 0 }
 
 // writeTo bypasses nats-server to write to a connection that it is authenticating.
 func writeTo(c server.ClientAuthentication, text string) {
-	if conn := private.ClientOf(c).Conn(); conn != nil && conn.SetWriteDeadline(time.Now().Add(routePing)) == nil {
+	if conn := unexported.ClientOf(c).Conn(); conn != nil && conn.SetWriteDeadline(time.Now().Add(routePing)) == nil {
 		_, _ = io.WriteString(conn, text) // an error means that the other server has left
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/watchcast/watchcast/internal/network/tcpsock"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 	"github.com/watchcast/watchcast/node/internal/nats/uplink"
 )
 
@@ -74,12 +74,12 @@ func (b *Broker) DisconnectSlow(c uplink.Conn, logged ...any) {
 
 // ClientSocket implements [uplink.Server]. It omits the TLS, whose Close would wait for the client.
 func (b *Broker) ClientSocket(id uint64) net.Conn {
-	return tcpsock.Under(private.ClientOf(natsServer(b).GetClient(id)).Conn())
+	return tcpsock.Under(unexported.ClientOf(natsServer(b).GetClient(id)).Conn())
 }
 
 // ListRoutes implements [uplink.Server].
 func (b *Broker) ListRoutes() (listed []uplink.Conn) {
-	for _, route := range private.Routes(natsServer(b)) {
+	for _, route := range unexported.Routes(natsServer(b)) {
 		socket := tcpsock.Under(route.Conn())
 		if pings, ok := route.Pings(); ok && socket != nil {
 			listed = append(listed, uplink.Conn{Socket: socket, Pings: pings, ForgetPings: route.ForgetPings})

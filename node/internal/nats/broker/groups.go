@@ -9,7 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/node/internal/lifecycle"
 	"github.com/watchcast/watchcast/node/internal/nats/delivery"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 const (
@@ -28,7 +28,7 @@ const groupsOffMessage = "groups of subscribers are off with this version of nat
 // regroup keeps the groups current until ctx is done, or logs why there are none.
 func (b *Broker) regroup(ctx context.Context) {
 	if b.groups() == nil {
-		b.log.Warn(groupsOffMessage, "version", server.VERSION, "supported", private.Version)
+		b.log.Warn(groupsOffMessage, "version", server.VERSION, "supported", unexported.Version)
 		return
 	}
 	e := &b.options.Embedded

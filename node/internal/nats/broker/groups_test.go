@@ -11,7 +11,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/nats/delivery"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 func TestClientDroppedByAGroupIsLoggedAndCounted(t *testing.T) {
@@ -25,7 +25,7 @@ func TestClientDroppedByAGroupIsLoggedAndCounted(t *testing.T) {
 	all := connections(t, b, server.ConnOpen)
 	stuck := all[len(all)-1]
 	wait.Eventually(t, "the client's backlog is empty", func() bool { return listConnections(b, server.ConnzOptions{CID: stuck.Cid})[0].Pending == 0 })
-	b.groups().Adopt(private.ClientOf(s.GetClient(stuck.Cid)))
+	b.groups().Adopt(unexported.ClientOf(s.GetClient(stuck.Cid)))
 	b.groups().Regroup(1)
 	for range 2 * large >> 12 {
 		if err := b.Publisher.Publish("watch.k", make([]byte, 1<<12)); err != nil {
@@ -43,9 +43,9 @@ func TestClientDroppedByAGroupIsLoggedAndCounted(t *testing.T) {
 }
 
 func TestAnotherVersionIsLogged(t *testing.T) { // not parallel, because it changes the supported version
-	defer func(before string) { private.Version = before }(private.Version)
+	defer func(before string) { unexported.Version = before }(unexported.Version)
 	for supported, lines := range map[string]int{server.VERSION: 0, "1.2.3": 1} {
-		private.Version = supported
+		unexported.Version = supported
 		var log natstest.LogBuffer
 		b, err := Start(wait.Bounded(t), Options{
 			ID: "n1", Subjects: nats.Subjects{Watch: "watch", KV: "kv"}, Logger: slog.New(slog.NewTextHandler(&log, nil)),

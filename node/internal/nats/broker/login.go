@@ -26,7 +26,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 	"github.com/watchcast/watchcast/node/internal/access/rights"
 	"github.com/watchcast/watchcast/node/internal/nats/delivery"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // clientAuth authenticates the clients of the embedded server. It follows the rules of nats-server's
@@ -73,7 +73,7 @@ type userTable struct {
 	lockedOut map[string]bool
 	pins      server.PinnedCertSet // pinned_certs; nil allows every certificate
 
-	rules sync.Map // a cache of *private.SharedRules, by *server.Permissions
+	rules sync.Map // a cache of *unexported.SharedRules, by *server.Permissions
 }
 
 // newUserTable indexes the users in o, which come from file.
@@ -203,7 +203,7 @@ func (a *clientAuth) Check(c server.ClientAuthentication) bool {
 			}
 			return false
 		case a.register(c, user, users):
-			a.groups.Adopt(private.ClientOf(c))
+			a.groups.Adopt(unexported.ClientOf(c))
 			return true
 		}
 	}
@@ -214,7 +214,7 @@ func (a *clientAuth) Check(c server.ClientAuthentication) bool {
 //
 // WORKAROUND(nats-io/nats-server): remove when [server.Authentication] can return an error.
 func sendLoginError(c server.ClientAuthentication, text string) {
-	conn := private.ClientOf(c).Conn()
+	conn := unexported.ClientOf(c).Conn()
 	if conn != nil && connectionType(c) == jwt.ConnectionTypeStandard && conn.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
 		_, _ = io.WriteString(conn, "-ERR '"+text+"'\r\n") // an error means that it has already left
 	}
@@ -266,8 +266,8 @@ func (a *clientAuth) register(c server.ClientAuthentication, user *server.User, 
 		}
 	}
 	c.RegisterUser(user)
-	rules, _ := users.rules.LoadOrStore(user.Permissions, new(private.SharedRules))
-	rules.(*private.SharedRules).Share(private.ClientOf(c))
+	rules, _ := users.rules.LoadOrStore(user.Permissions, new(unexported.SharedRules))
+	rules.(*unexported.SharedRules).Share(unexported.ClientOf(c))
 	s.permissions = user.Permissions
 	return true
 }

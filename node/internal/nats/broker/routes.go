@@ -11,7 +11,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/base/timing"
 	"github.com/watchcast/watchcast/internal/network/tcpsock"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // gossipTime is how long nats-server gets to establish a route on its own. It redials every second.
@@ -81,7 +81,7 @@ func (b *Broker) CloseRoutes(trusted func(tls.ConnectionState) bool) (closed int
 	if b.Server() == nil {
 		return 0
 	}
-	for _, route := range private.Routes(natsServer(b)) {
+	for _, route := range unexported.Routes(natsServer(b)) {
 		state, socket := route.TLS(), tcpsock.Under(route.Conn())
 		if state != nil && socket != nil && !trusted(*state) {
 			socket.Close()

@@ -20,7 +20,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/freeport"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/nats"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // TestAddingARouteLeavesClientsAlone: with and without a config file, the reload disconnects no
@@ -165,7 +165,7 @@ func TestRouteSendsNothingAfterHalfAMessage(t *testing.T) {
 	_, err = fmt.Fprintf(peer, `CONNECT {"user":%q,"name":"n2","cluster":%q}`+"\r\n"+`INFO {"server_id":"n2"}`+"\r\nRS+ $G k\r\n", routeUser, o.Cluster.Name)
 	check(err, peer.SetDeadline(time.Now().Add(wait.Timeout)))
 	wait.Eventually(t, "the peer has subscribed", func() bool { return s.GlobalAccount().SubscriptionInterest("k") })
-	socket := private.Routes(s)[0].Conn().(*net.TCPConn)
+	socket := unexported.Routes(s)[0].Conn().(*net.TCPConn)
 	check(socket.SetWriteBuffer(64<<10), peer.SetReadBuffer(64<<10))
 
 	client, err := natsgo.Connect("", natsgo.InProcessServer(s), natsgo.Timeout(wait.Timeout))

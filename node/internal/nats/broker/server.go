@@ -28,7 +28,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/listen"
 	"github.com/watchcast/watchcast/node/internal/nats/delivery"
 	"github.com/watchcast/watchcast/node/internal/nats/loops"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // Embedded configures the embedded server. Addresses are host:port; with port 0 the system chooses
@@ -176,7 +176,7 @@ func (b *Broker) tryServer() error {
 	}
 	// A route that breaks during a DNS outage is then reestablished. A late answer applies only to the
 	// next dial. If another cluster has taken over a remembered address, its gate refuses the route.
-	private.SetRouteResolver(o, b.names)
+	unexported.SetRouteResolver(o, b.names)
 	b.installRouteGate(o)
 	auth, err := installClientAuth(b.alive, o, cmp.Or(e.File, &Config{options: new(server.Options)}))
 	if err != nil {

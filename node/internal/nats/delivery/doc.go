@@ -16,12 +16,12 @@
 //
 // # What it relies on
 //
-// These properties of nats-server must hold for [private.Version]:
+// These properties of nats-server must hold for [unexported.Version]:
 //   - Only writeLoop waits on out.sg, and flushes a client that has logged in. Whatever is added to
 //     a backlog or closes the client is followed by a signal, under the client's lock.
 //   - After every wait, writeLoop checks whether the client is closed, and flushes the whole backlog.
 //   - flushOutbound and the WebSocket framing accept empty buffers, and buffers from no pool.
-//   - deliverMsg makes only the checks of [private.Subscription.Admits] for a client without response
+//   - deliverMsg makes only the checks of [unexported.Subscription.Admits] for a client without response
 //     permissions, and msgHeader formats a message like [message.fill].
 //   - A subscription that is missing from the index can still be closed.
 package delivery

@@ -6,20 +6,20 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // member is a subscription that a group serves.
 type member struct {
-	writer *writer
-	sub    private.Subscription
-	form   form
+	writer   *writer
+	sub      unexported.Subscription
+	encoding encoding
 }
 
 func (m member) ended() bool { return m.sub.Closed() }
 
-// form is all that makes a message differ between subscriptions.
-type form struct {
+// encoding is all that makes a message differ between subscriptions.
+type encoding struct {
 	id      string
 	headers bool
 }
@@ -27,28 +27,28 @@ type form struct {
 // group is the subscriptions to one subject. They never change, because a publisher can keep using
 // what it has found in the index after that has been replaced.
 type group struct {
-	callback private.Subscription
+	callback unexported.Subscription
 	streams  []*stream
 
 	delivering sync.Mutex // after a leader change, two publishers can deliver simultaneously
 }
 
 func newGroup(owner *Groups, subject string, members []member) *group {
-	g, byForm := new(group), make(map[form]*stream)
+	g, byEncoding := new(group), make(map[encoding]*stream)
 	for _, m := range members {
-		s := byForm[m.form]
+		s := byEncoding[m.encoding]
 		if s == nil {
-			s = &stream{owner: owner, form: m.form}
+			s = &stream{owner: owner, encoding: m.encoding}
 			s.end.Store(new(message))
-			byForm[m.form], g.streams = s, append(g.streams, s)
+			byEncoding[m.encoding], g.streams = s, append(g.streams, s)
 		}
-		s.seats = append(s.seats, seat{stream: s, writer: m.writer, client: m.writer.client, sub: m.sub})
+		s.recipients = append(s.recipients, recipient{stream: s, writer: m.writer, client: m.writer.client, sub: m.sub})
 	}
 	g.callback = owner.index.Callback(subject, g.deliver)
 	return g
 }
 
-func (g *group) deliver(m private.Message) {
+func (g *group) deliver(m unexported.Message) {
 	g.delivering.Lock()
 	defer g.delivering.Unlock()
 	for _, s := range g.streams {
@@ -56,11 +56,11 @@ func (g *group) deliver(m private.Message) {
 	}
 }
 
-// seats yields the seats of all streams.
-func (g *group) seats(yield func(*seat) bool) {
+// recipients yields the recipients of all streams.
+func (g *group) recipients(yield func(*recipient) bool) {
 	for _, s := range g.streams {
-		for i := range s.seats {
-			if !yield(&s.seats[i]) {
+		for i := range s.recipients {
+			if !yield(&s.recipients[i]) {
 				return
 			}
 		}
@@ -68,40 +68,40 @@ func (g *group) seats(yield func(*seat) bool) {
 }
 
 func (g *group) members() (members []member) {
-	for s := range g.seats {
-		members = append(members, member{s.writer, s.sub, s.stream.form})
+	for r := range g.recipients {
+		members = append(members, member{r.writer, r.sub, r.stream.encoding})
 	}
 	return members
 }
 
 // survey returns the number of members, and whether any has ended.
 func (g *group) survey() (size int, ended bool) {
-	for s := range g.seats {
-		size, ended = size+1, ended || s.sub.Closed()
+	for r := range g.recipients {
+		size, ended = size+1, ended || r.sub.Closed()
 	}
 	return size, ended
 }
 
-// stream is the messages for the members that have one form, as a list that only grows at its end.
-// Those that no writer holds any longer are garbage.
+// stream is the messages for the members that have one encoding, as a list that only grows at its
+// end. Those that no writer holds any longer are garbage.
 //
 // Adding a message to a backlog takes the client's lock, and several cache misses. So a writer that
 // holds the last message tails the stream: it also holds all later ones, and learns how many when
 // it stops. That is exact, because before each message the stream ends the tailing of
 // every client that has been disturbed, for example by a reply or by unsubscribing.
 type stream struct {
-	owner *Groups
-	form  form
-	seats []seat
-	end   atomic.Pointer[message] // still empty
+	owner      *Groups
+	encoding   encoding
+	recipients []recipient
+	end        atomic.Pointer[message] // still empty
 }
 
-// seat is a member's place in its stream.
-type seat struct {
+// recipient is a member, with its progress in its stream.
+type recipient struct {
 	stream *stream
 	writer *writer
-	client private.Client // the writer's; it is copied here to save a cache miss
-	sub    private.Subscription
+	client unexported.Client // the writer's; it is copied here to save a cache miss
+	sub    unexported.Subscription
 
 	tailing atomic.Bool // changes under the client's lock, like has
 	has     int64       // the stream's count of messages when the client last stopped tailing
@@ -111,20 +111,20 @@ type seat struct {
 	fullAt  int64 // the stream's count of bytes at which the client holds a full write
 }
 
-func (s *stream) deliver(published private.Message) {
+func (s *stream) deliver(published unexported.Message) {
 	m := s.end.Load()
-	for i := range s.seats {
-		seat := &s.seats[i]
-		if seat.tailing.Load() && (m.before.bytes >= seat.fullAt || !seat.sub.Undisturbed(seat.client, seat.pending)) {
-			seat.interrupt()
+	for i := range s.recipients {
+		r := &s.recipients[i]
+		if r.tailing.Load() && (m.before.bytes >= r.fullAt || !r.sub.Undisturbed(r.client, r.pending)) {
+			r.interrupt()
 		}
 	}
-	m.fill(published, s.form)
+	m.fill(published, s.encoding)
 	// A writer clears tailing before it loads the end. So if that is still set here, it gets m.
 	s.end.Store(m.next)
 	var receivers int64
-	for i := range s.seats {
-		if seat := &s.seats[i]; seat.tailing.Load() || seat.add(m, published.Subject) {
+	for i := range s.recipients {
+		if r := &s.recipients[i]; r.tailing.Load() || r.add(m, published.Subject) {
 			receivers++
 		}
 	}
@@ -136,52 +136,52 @@ func (s *stream) deliver(published private.Message) {
 // If the client holds a full write, add first waits until that has been passed to the socket, or has
 // become an ordinary backlog. A burst then waits in one copy, and a client that does not read delays
 // nobody.
-func (s *seat) add(m *message, subject string) (added bool) {
-	w, owner := s.writer, s.stream.owner
-	s.client.Lock()
-	defer s.client.Unlock()
-	if s.has > m.before.messages {
+func (r *recipient) add(m *message, subject string) (added bool) {
+	w, owner := r.writer, r.stream.owner
+	r.client.Lock()
+	defer r.client.Unlock()
+	if r.has > m.before.messages {
 		return true
 	}
 	w.stopTailing() // another stream
 	full := owner.full.Load()
 	if w.heldBytes >= full {
-		s.client.Unlock()
+		r.client.Unlock()
 		w.queue.wait()
-		s.client.Lock()
+		r.client.Lock()
 		w.stopTailing()
 	}
-	if !s.sub.Admits(subject) {
+	if !r.sub.Admits(subject) {
 		return false
 	}
-	s.count(span{m, m.next})
+	r.count(span{m, m.next})
 	// A reload removes a deny filter for a moment, which only the lock hides.
-	if w.add(m) && s.sub.Undisturbed(s.client, *s.client.Pending()) {
-		w.tailing, s.pending, s.fullAt = s, *s.client.Pending(), m.next.before.bytes+full-w.heldBytes
-		s.tailing.Store(true)
+	if w.add(m) && r.sub.Undisturbed(r.client, *r.client.Pending()) {
+		w.tailing, r.pending, r.fullAt = r, *r.client.Pending(), m.next.before.bytes+full-w.heldBytes
+		r.tailing.Store(true)
 	}
 	return true
 }
 
 // interrupt stops the client from tailing any stream.
-func (s *seat) interrupt() {
-	s.client.Lock()
-	defer s.client.Unlock()
-	s.writer.stopTailing()
+func (r *recipient) interrupt() {
+	r.client.Lock()
+	defer r.client.Unlock()
+	r.writer.stopTailing()
 }
 
 // stopTailing returns the messages from first on. The caller holds the client's lock.
-func (s *seat) stopTailing(first *message) span {
-	s.tailing.Store(false)
-	gained := span{first, s.stream.end.Load()}
-	s.has = gained.end.before.messages
-	s.count(gained)
+func (r *recipient) stopTailing(first *message) span {
+	r.tailing.Store(false)
+	gained := span{first, r.stream.end.Load()}
+	r.has = gained.end.before.messages
+	r.count(gained)
 	return gained
 }
 
-func (s *seat) count(delivered span) {
+func (r *recipient) count(delivered span) {
 	from, to := delivered.first.before, delivered.end.before
-	s.stream.owner.index.Count(s.sub, to.messages-from.messages, to.data-from.data)
+	r.stream.owner.index.Count(r.sub, to.messages-from.messages, to.data-from.data)
 }
 
 // message is an element of a stream. It is immutable once it is filled.
@@ -193,15 +193,15 @@ type message struct {
 
 type totals struct{ messages, bytes, data int64 }
 
-func (m *message) fill(published private.Message, f form) {
+func (m *message) fill(published unexported.Message, e encoding) {
 	verb, data, reply, headerSize := "MSG", published.Data[published.HeaderSize:], "", ""
-	if f.headers && published.HeaderSize > 0 {
+	if e.headers && published.HeaderSize > 0 {
 		verb, data, headerSize = "HMSG", published.Data, fmt.Sprint(" ", published.HeaderSize)
 	}
 	if published.Reply != "" {
 		reply = " " + published.Reply
 	}
-	line := fmt.Appendf(nil, "%s %s %s%s%s %d\r\n", verb, published.Subject, f.id, reply, headerSize, len(data))
+	line := fmt.Appendf(nil, "%s %s %s%s%s %d\r\n", verb, published.Subject, e.id, reply, headerSize, len(data))
 	m.text = slices.Concat(line, data, []byte("\r\n"))
 	m.next = &message{before: totals{m.before.messages + 1, m.before.bytes + int64(len(m.text)), m.before.data + int64(len(data))}}
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // fullWrite is how many bytes a client may hold before the delivery waits for the sockets. A larger
@@ -19,7 +19,7 @@ const fullWrite = 64 << 10
 
 // Groups delivers for one server. A nil *Groups leaves everything to nats-server.
 type Groups struct {
-	index   private.Index
+	index   unexported.Index
 	roots   [][]byte // of the subjects that form groups
 	queues  []*queue
 	full    atomic.Int64 // fullWrite, or less under a memory limit
@@ -31,14 +31,14 @@ type Groups struct {
 	generation uint64 // of the index, when it was last searched
 }
 
-// New returns the groups of a server, or nil if nats-server is not [private.Version]. They form for
+// New returns the groups of a server, or nil if nats-server is not [unexported.Version]. They form for
 // the subjects under these patterns, which end with ">". No client that was adopted may publish to
 // those.
 func New(s *server.Server, patterns []string) *Groups {
-	if !private.Exact() {
+	if !unexported.Exact() {
 		return nil
 	}
-	g := &Groups{index: private.IndexOf(s), bySubject: make(map[string]*group)}
+	g := &Groups{index: unexported.IndexOf(s), bySubject: make(map[string]*group)}
 	g.full.Store(fullWrite)
 	for _, pattern := range patterns {
 		g.roots = append(g.roots, []byte(strings.TrimSuffix(pattern, ">")))
@@ -51,8 +51,8 @@ func New(s *server.Server, patterns []string) *Groups {
 
 // Adopt takes over the writer of a client that is logging in, before its first flush. It skips
 // in-process clients, which include the node's own.
-func (g *Groups) Adopt(c private.Client) {
-	if g != nil && c != (private.Client{}) {
+func (g *Groups) Adopt(c unexported.Client) {
+	if g != nil && c != (unexported.Client{}) {
 		adopt(g, c, g.queues[c.ID()%uint64(len(g.queues))])
 	}
 }
@@ -117,8 +117,8 @@ func (g *Groups) Regroup(least int) (examined int) {
 }
 
 // sort returns the subscriptions under the roots, by subject.
-func (g *Groups) sort(all []private.Subscription) map[string][]private.Subscription {
-	bySubject := make(map[string][]private.Subscription)
+func (g *Groups) sort(all []unexported.Subscription) map[string][]unexported.Subscription {
+	bySubject := make(map[string][]unexported.Subscription)
 	for _, sub := range all {
 		subject := sub.Subject()
 		if slices.ContainsFunc(g.roots, func(root []byte) bool { return bytes.HasPrefix(subject, root) }) {
@@ -130,7 +130,7 @@ func (g *Groups) sort(all []private.Subscription) map[string][]private.Subscript
 
 // membersOf returns the subscriptions that a group can serve, or none if those are fewer
 // than least.
-func membersOf(subs []private.Subscription, least int) (members []member) {
+func membersOf(subs []unexported.Subscription, least int) (members []member) {
 	if len(subs) < least {
 		return nil
 	}
@@ -138,7 +138,7 @@ func membersOf(subs []private.Subscription, least int) (members []member) {
 		c := sub.Client()
 		c.Lock()
 		if w := writerOf(c); w != nil && sub.Plain() {
-			members = append(members, member{w, sub, form{sub.ID(), c.Headers()}})
+			members = append(members, member{w, sub, encoding{sub.ID(), c.Headers()}})
 		}
 		c.Unlock()
 	}
@@ -150,7 +150,7 @@ func membersOf(subs []private.Subscription, least int) (members []member) {
 
 // replace gives a subject a new group, with the old one's open subscriptions and those that join.
 func (g *Groups) replace(subject string, members []member) {
-	var unlisted []private.Subscription
+	var unlisted []unexported.Subscription
 	for _, m := range members {
 		unlisted = append(unlisted, m.sub)
 	}
@@ -175,7 +175,7 @@ func (g *Groups) Count() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, group := range g.bySubject {
-		for s := range group.seats {
+		for s := range group.recipients {
 			if s.tailing.Load() {
 				s.interrupt()
 			}

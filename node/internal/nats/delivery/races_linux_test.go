@@ -33,7 +33,7 @@ func TestMessageDuringAPartialWrite(t *testing.T) {
 	r.publish("watch.k", "first", large)
 	setBlocking(true)
 	r.resume()
-	w := r.stream("watch.k").seats[0].writer
+	w := r.stream("watch.k").recipients[0].writer
 	wait.Eventually(t, "the write begins", func() bool {
 		w.client.Lock()
 		defer w.client.Unlock()

@@ -39,7 +39,7 @@ func (c *client) expect(values ...string) {
 }
 
 // TestTailingEndsDuringADelivery: a client that stops tailing after a message has joined the
-// stream, but before the stream has reached its seat, gets that message once.
+// stream, but before the stream has reached that client, gets that message once.
 func TestTailingEndsDuringADelivery(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true, false)
@@ -48,13 +48,13 @@ func TestTailingEndsDuringADelivery(t *testing.T) {
 	r.pause()
 	r.publish("watch.k", "1")
 	s := r.stream("watch.k")
-	earlier, end := &s.seats[0], s.end.Load()
+	earlier, end := &s.recipients[0], s.end.Load()
 	earlier.interrupt()
 	earlier.client.Lock() // the delivery stops here
 	proceed := wait.Release(t, earlier.client.Unlock)
 	r.check(r.publisher.Publish("watch.k", []byte("2")))
 	wait.Eventually(t, "the stream has the message", func() bool { return s.end.Load() != end })
-	s.seats[1].interrupt()
+	s.recipients[1].interrupt()
 	proceed()
 	r.flush()
 	r.resume()
@@ -70,7 +70,7 @@ func TestFilteredClientNeverFollows(t *testing.T) {
 	r.subscribe("watch.>")
 	r.pause()
 	r.publish("watch.public", "1")
-	if r.stream("watch.>").seats[0].tailing.Load() {
+	if r.stream("watch.>").recipients[0].tailing.Load() {
 		t.Error("the client tails the stream")
 	}
 }
@@ -98,7 +98,7 @@ func TestBusyQueueKeepsNoMessages(t *testing.T) {
 	r.subscribe("watch.a")
 	r.subscribe("watch.b")
 	block := func(subject string) (proceed func()) {
-		w := r.stream(subject).seats[0].writer
+		w := r.stream(subject).recipients[0].writer
 		w.serving.Lock()
 		return wait.Release(t, w.serving.Unlock)
 	}

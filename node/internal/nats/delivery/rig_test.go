@@ -26,7 +26,7 @@ import (
 	"github.com/watchcast/watchcast/internal/network/tcpsock"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // rig is a NATS server, with groups or without, and a publisher.
@@ -187,7 +187,9 @@ func (r *rig) connect(l login) *client {
 // socketBuffer is small, so that a stalled client soon has a backlog.
 const socketBuffer = 64 << 10
 
-func (c *client) inServer() private.Client { return private.ClientOf(c.rig.server.GetClient(c.id)) }
+func (c *client) inServer() unexported.Client {
+	return unexported.ClientOf(c.rig.server.GetClient(c.id))
+}
 
 // upgrade opens a WebSocket, and returns the content of its frames.
 func (c *client) upgrade() io.Reader {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/internal/network/tcpsock"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // The capacities of nats-server's buffers.
@@ -30,13 +30,13 @@ const maxDirect = 512 << 10
 // connection would keep. With TLS, it also sends a record for each buffer of 512 bytes.
 type writer struct {
 	owner   *Groups
-	client  private.Client
+	client  unexported.Client
 	queue   *queue
 	serving sync.Mutex // held while the queue writes, which keeps the goroutine from waking
 
 	// The client's lock guards these.
-	held      []span // the start of the backlog; empty unless asleep
-	tailing   *seat  // whose stream extends the last span, or nil
+	held      []span     // the start of the backlog; empty unless asleep
+	tailing   *recipient // whose stream extends the last span, or nil
 	heldBytes int64
 	asleep    bool
 	queued    bool
@@ -47,7 +47,7 @@ type writer struct {
 
 // adopt installs a writer, unless the client has one. It leaves a client to nats-server whose
 // goroutine may be waking, which takes a client that sends something before it logs in.
-func adopt(owner *Groups, c private.Client, q *queue) {
+func adopt(owner *Groups, c unexported.Client, q *queue) {
 	c.Lock()
 	defer c.Unlock()
 	if c.InProcess() || c.Closed() || *c.Pending() != 0 || writerOf(c) != nil {
@@ -57,7 +57,7 @@ func adopt(owner *Groups, c private.Client, q *queue) {
 }
 
 // writerOf returns a client's writer, or nil. The caller holds the client's lock.
-func writerOf(c private.Client) (w *writer) {
+func writerOf(c unexported.Client) (w *writer) {
 	if wakeup := c.Wakeup(); wakeup != nil {
 		w, _ = wakeup.L.(*writer)
 	}
@@ -105,7 +105,7 @@ func (w *writer) Lock() {
 // after [adopt], and the race detector does not know about signals.
 //
 //go:norace
-func (w *writer) lockClient() private.Client {
+func (w *writer) lockClient() unexported.Client {
 	w.client.Lock()
 	return w.client
 }

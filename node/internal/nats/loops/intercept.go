@@ -9,7 +9,7 @@ import (
 
 	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // maxPositionBytes exceeds every position that a node sends.
@@ -29,8 +29,8 @@ func Attach(t *Table, s *server.Server) {
 	attached := true
 	for _, op := range []string{"since", "stale.since"} {
 		root := strings.TrimSuffix(t.subjects.Request(op, "k"), ".k")
-		handle := func(from private.Client, m private.Message) { t.intercept(from, m, root, op != "since") }
-		attached = attached && private.InterceptMessages(s, root, handle) && private.InterceptMessages(s, root+".>", handle)
+		handle := func(from unexported.Client, m unexported.Message) { t.intercept(from, m, root, op != "since") }
+		attached = attached && unexported.InterceptMessages(s, root, handle) && unexported.InterceptMessages(s, root+".>", handle)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -41,7 +41,7 @@ func Attach(t *Table, s *server.Server) {
 }
 
 // intercept handles a message on root or under it, unless it is no follow request.
-func (t *Table) intercept(from private.Client, raw private.Message, root string, stale bool) {
+func (t *Table) intercept(from unexported.Client, raw unexported.Message, root string, stale bool) {
 	m, ok := parse(raw)
 	if !ok || !t.mayReply(m.reply) {
 		return
@@ -64,7 +64,7 @@ func (t *Table) mayReply(subject string) bool {
 
 // parse returns false unless a message has a valid time to wait. Like the service, it ignores the case
 // of the headers' names.
-func parse(raw private.Message) (m message, ok bool) {
+func parse(raw unexported.Message) (m message, ok bool) {
 	m = message{subject: raw.Subject, reply: raw.Reply, payload: raw.Data[raw.HeaderSize:]}
 	for line := range bytes.Lines(raw.Data[:raw.HeaderSize]) {
 		switch name, value, _ := bytes.Cut(line, []byte(":")); {

@@ -1,4 +1,4 @@
-// Package private is the only code that reaches nats-server's private state. This file lists every
+// Package unexported is the only code that reaches nats-server's private state. This file lists every
 // field, and finds each when the process starts.
 //
 // An application may build with another version of nats-server. Each function then does nothing if
@@ -6,7 +6,7 @@
 //
 // WORKAROUND(nats-io/nats-server): remove each function when the server has a hook for it.
 // docs/architecture.md lists what depends on them.
-package private
+package unexported
 
 import (
 	"net"

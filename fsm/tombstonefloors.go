@@ -7,7 +7,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 )
 
-// floors holds the oldest revision since which all changes are known, by hashes of the keys'
+// tombstoneFloors holds the oldest revision since which all changes are known, by hashes of the keys'
 // prefixes. A collision only makes a reader list its keys again. Each depth has its own table, so
 // that many different prefixes fill only the deeper ones.
 //
@@ -23,7 +23,7 @@ import (
 //
 // It is nil until the store drops a tombstone. Snapshots omit it, and only a clean stop saves it,
 // so it differs between replicas, and must never influence a command or an event.
-type floors []uint64
+type tombstoneFloors []uint64
 
 const (
 	floorDepths = 4 // as many as have links; see ADR 49
@@ -54,7 +54,7 @@ func floorSlotsOf(text string, isKey bool) iter.Seq[int] {
 }
 
 // raise records that a tombstone was dropped. common is the store's floor until then.
-func (f *floors) raise(dropped *tombstone, common uint64) {
+func (f *tombstoneFloors) raise(dropped *tombstone, common uint64) {
 	if *f == nil {
 		*f = slices.Repeat([]uint64{common}, floorSlots)
 	}
@@ -64,7 +64,7 @@ func (f *floors) raise(dropped *tombstone, common uint64) {
 }
 
 // of returns the floor for the keys that filter matches. common is the store's floor.
-func (f floors) of(filter fanout.Filter, common uint64) (floor uint64) {
+func (f tombstoneFloors) of(filter fanout.Filter, common uint64) (floor uint64) {
 	for _, part := range filter.Each() {
 		prefix := part.Prefix()
 		if f == nil || prefix == "" {

@@ -1,4 +1,4 @@
-package private
+package unexported
 
 import "github.com/nats-io/nats-server/v2/server"
 

@@ -13,17 +13,17 @@ import (
 // maxFloors is the number of prefixes that can have their own floor. All replicas must agree on it.
 const maxFloors = 4096
 
-// prefixFloors holds a revision for each prefix ([prefixOf]) in bounded space. It may report a
+// historyFloors holds a revision for each prefix ([prefixOf]) in bounded space. It may report a
 // higher revision than a prefix was raised to, but never a lower one. It is part of the replicated
 // state.
-type prefixFloors struct {
+type historyFloors struct {
 	common uint64       // applies to every prefix
 	own    tree[uint64] // of the prefixes that are above common
 }
 
 // raise moves the floor of prefix up to revision. If too many prefixes have their own floor, the
 // lower half merges into the common one.
-func (p *prefixFloors) raise(prefix string, revision uint64) {
+func (p *historyFloors) raise(prefix string, revision uint64) {
 	if revision <= p.common {
 		return
 	}
@@ -37,17 +37,17 @@ func (p *prefixFloors) raise(prefix string, revision uint64) {
 		revisions = append(revisions, floor)
 	}
 	slices.Sort(revisions)
-	*p = prefixFloors{common: revisions[maxFloors/2]}
+	*p = historyFloors{common: revisions[maxFloors/2]}
 	for prefix, floor := range all.All("", "", p.common+1) {
 		p.own.Set(prefix, floor, floor)
 	}
 }
 
 // of returns the floor of key's prefix.
-func (p *prefixFloors) of(key string) uint64 { return max(p.common, p.own.Get(prefixOf(key))) }
+func (p *historyFloors) of(key string) uint64 { return max(p.common, p.own.Get(prefixOf(key))) }
 
 // under returns the highest floor of the keys that begin with start.
-func (p *prefixFloors) under(start string) uint64 {
+func (p *historyFloors) under(start string) uint64 {
 	if prefixOf(start+"x") != "" { // start includes the whole first token
 		return p.of(start + "x")
 	}
@@ -59,7 +59,7 @@ func (p *prefixFloors) under(start string) uint64 {
 }
 
 // ofFilter returns the highest floor of the keys that filter can match.
-func (p *prefixFloors) ofFilter(filter fanout.Filter) (floor uint64) {
+func (p *historyFloors) ofFilter(filter fanout.Filter) (floor uint64) {
 	for _, part := range filter.Each() {
 		if key, one := part.Key(); one {
 			floor = max(floor, p.of(key))
@@ -71,7 +71,7 @@ func (p *prefixFloors) ofFilter(filter fanout.Filter) (floor uint64) {
 }
 
 // copy needs the lock for writing; see [keytree.Tree].
-func (p *prefixFloors) copy() prefixFloors { return prefixFloors{p.common, p.own.Copy()} }
+func (p *historyFloors) copy() historyFloors { return historyFloors{p.common, p.own.Copy()} }
 
 // Fields of a floor in a snapshot; see snapshot.go.
 const (
@@ -80,7 +80,7 @@ const (
 )
 
 // write writes a record for each prefix that has its own floor. The common one is in the header.
-func (p *prefixFloors) write(w *snapshotWriter, kind protowire.Number) {
+func (p *historyFloors) write(w *snapshotWriter, kind protowire.Number) {
 	for prefix, floor := range p.own.All("", "", 0) {
 		w.record(kind, func(dst []byte) []byte {
 			return appendUint(appendBytes(dst, floorPrefix, prefix), floorRevision, floor)
@@ -89,7 +89,7 @@ func (p *prefixFloors) write(w *snapshotWriter, kind protowire.Number) {
 }
 
 // floor reads a record into floors, which snapshots have from format on.
-func (r *snapshotReader) floor(f *fields, floors *prefixFloors, format int) error {
+func (r *snapshotReader) floor(f *fields, floors *historyFloors, format int) error {
 	var (
 		prefix string
 		floor  uint64
