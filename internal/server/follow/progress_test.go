@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/base/cores"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 )
 
@@ -167,7 +168,7 @@ func TestFleetOfSearchesFinishes(t *testing.T) {
 		w.searchTurns = func(uint64) int { return 12 }
 		w.put("k", "v")
 		var loops sync.WaitGroup
-		for i := range 1000 * max(1, runtime.GOMAXPROCS(0)/2) {
+		for i := range 1000 * cores.Half() {
 			loops.Go(func() {
 				l := newLoop(w.replica, fmt.Sprint("k\nown.", i))
 				l.request.Position = "1-c1"
@@ -231,7 +232,7 @@ func TestFleetStartsOnASlowLeader(t *testing.T) {
 			w.put("k", "v")
 			w.listTime.Store(int64(5 * time.Millisecond))
 			w.proofTime.Store(int64(proofTime))
-			fleet, began := 1000*max(1, runtime.GOMAXPROCS(0)/2), time.Now()
+			fleet, began := 1000*cores.Half(), time.Now()
 			var loops sync.WaitGroup
 			for i := range fleet {
 				loops.Go(func() {
@@ -329,7 +330,7 @@ func TestIdleLoopsLeaveRoomForAChange(t *testing.T) {
 func TestNoReadForAClientThatHasLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 64, 1<<30)
-		for range max(1, runtime.GOMAXPROCS(0)/2) {
+		for range cores.Half() {
 			release, err := w.pace.Take(t.Context())
 			if err != nil {
 				t.Fatal(err)

@@ -11,8 +11,9 @@ package scan
 
 import (
 	"context"
-	"runtime"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/base/cores"
 )
 
 // Pace is a service.Pace.
@@ -45,7 +46,7 @@ type Queue struct {
 // NewQueue returns a queue that admits a scan for every second core, which is as many as the pace
 // has turns.
 func NewQueue(pace Pace) *Queue {
-	return &Queue{pace: pace, places: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))}
+	return &Queue{pace: pace, places: make(chan struct{}, cores.Half())}
 }
 
 // Turns returns the turns of a new reader, which has none yet.

@@ -2,10 +2,11 @@ package scan
 
 import (
 	"context"
-	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/watchcast/watchcast/internal/base/cores"
 )
 
 // countingPace has any number of turns, and counts those in use.
@@ -32,7 +33,7 @@ func TestLongScansQueue(t *testing.T) {
 			return &turns
 		}
 		var long []*Turns
-		for range max(1, runtime.GOMAXPROCS(0)/2) {
+		for range cores.Half() {
 			long = append(long, after(10*ShortPauses))
 		}
 		left, leave := context.WithCancel(t.Context())

@@ -3,10 +3,10 @@ package service
 import (
 	"context"
 	"io"
-	"runtime"
 	"sync/atomic"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/base/cores"
 	"github.com/watchcast/watchcast/internal/base/timing"
 )
 
@@ -41,7 +41,7 @@ type Pace struct {
 
 // NewPace returns a Pace to share among all readers of a process.
 func NewPace() *Pace {
-	turns := max(1, runtime.GOMAXPROCS(0)/2)
+	turns := cores.Half()
 	p := newPace(turns)
 	p.small = newPace(turns)
 	return p

@@ -6,13 +6,13 @@ import (
 	"crypto/subtle"
 	"errors"
 	"regexp"
-	"runtime"
 	"sync"
 	"time"
 
 	"golang.org/x/crypto/bcrypt"
 	"golang.org/x/time/rate"
 
+	"github.com/watchcast/watchcast/internal/base/cores"
 	"github.com/watchcast/watchcast/internal/base/timing"
 )
 
@@ -30,7 +30,7 @@ const (
 
 // bcryptSlots keeps logins from occupying more than half of the cores. A user waits for one slot at
 // a time, so users take turns.
-var bcryptSlots = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
+var bcryptSlots = make(chan struct{}, cores.Half())
 
 var hash = regexp.MustCompile(`^\$2[abxy]\$\d{2}\$`)
 

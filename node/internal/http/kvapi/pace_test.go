@@ -14,6 +14,7 @@ import (
 
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/fsm"
+	"github.com/watchcast/watchcast/internal/base/cores"
 	"github.com/watchcast/watchcast/internal/kv/keyhistory"
 	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/testing/natstest"
@@ -119,7 +120,7 @@ func arrives(found <-chan struct{}) bool {
 // occupy takes every turn until release is called.
 func occupy(t *testing.T, pace *service.Pace) (release func()) {
 	var turns []func()
-	for range max(1, runtime.GOMAXPROCS(0)/2) {
+	for range cores.Half() {
 		end, err := pace.Take(t.Context())
 		if err != nil {
 			t.Fatal(err)

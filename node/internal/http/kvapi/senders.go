@@ -1,11 +1,11 @@
 package kvapi
 
 import (
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/watchcast/watchcast/internal/base/cores"
 	"github.com/watchcast/watchcast/internal/server/panics"
 )
 
@@ -35,7 +35,7 @@ type senders struct {
 	replaced atomic.Int32 // senders that are still in their long turn
 }
 
-func newSenders() senders { return senders{limit: max(1, runtime.GOMAXPROCS(0)/2)} }
+func newSenders() senders { return senders{limit: cores.Half()} }
 
 // job is a stream as the senders see it.
 type job struct {

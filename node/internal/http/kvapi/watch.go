@@ -13,6 +13,7 @@ import (
 	"github.com/watchcast/watchcast/fanout"
 	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/base/stall"
+	"github.com/watchcast/watchcast/internal/kv/clusterid"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node/internal/access/rights"
 )
@@ -141,15 +142,11 @@ func (h *Handler) tooManyWatches() error {
 	}
 }
 
-// An event ID is a revision and the start of the cluster's ID, as in 1234-5f0c2a91. It includes the
-// cluster because a new cluster that replaces a lost one starts its revisions from zero.
-
-const shownCluster = 8 // bytes of the cluster's ID in an event ID
-
+// addID adds an event ID, which is the text of a [clusterid.Position], without allocating.
 func (s *stream) addID(revision uint64) {
 	s.write("id: ")
 	*s.text = strconv.AppendUint(*s.text, revision, 10)
-	s.write("-", s.cluster[:min(shownCluster, len(s.cluster))], "\n")
+	s.write("-", clusterid.At(revision, s.cluster).Cluster, "\n")
 }
 
 // positionOf returns the revision after which the client resumes, or 0 for a new watch. foreign
@@ -159,14 +156,15 @@ func positionOf(id, cluster string) (after uint64, foreign bool, err error) {
 	if id == "" {
 		return 0, false, nil
 	}
-	text, of, named := strings.Cut(id, "-")
-	if after, err = strconv.ParseUint(text, 10, 64); err != nil || after == never {
+	revision, of, named := strings.Cut(id, "-") // a malformed cluster is foreign, not an error
+	at, err := clusterid.ParsePosition(revision)
+	if err != nil {
 		return 0, false, badRequestf("Last-Event-ID is %.100q; send an event ID or a revision", id)
 	}
-	if named && of != cluster[:min(shownCluster, len(cluster))] {
+	if named && of != clusterid.At(0, cluster).Cluster {
 		return 0, true, nil
 	}
-	return after, after == 0, nil
+	return at.Revision, at.Revision == 0, nil
 }
 
 // follow returns a watcher that starts after a revision, or with the next change if that is 0. If

@@ -324,6 +324,8 @@ func TestPosition(t *testing.T) {
 		{"0", 0, true, false}, // the position is unknown, so the stream starts with a reset
 		{"7-5f0c2a91", 7, false, false},
 		{"7-another-", 0, true, false},
+		{"7-5f0c2a91-1234", 0, true, false},
+		{"7-", 0, true, false},
 		{"seven", 0, false, true},
 		{"-5f0c2a91", 0, false, true},
 		{"18446744073709551615", 0, false, true},

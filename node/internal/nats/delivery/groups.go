@@ -2,7 +2,6 @@ package delivery
 
 import (
 	"bytes"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"github.com/watchcast/watchcast/internal/base/cores"
 	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
@@ -43,7 +43,7 @@ func New(s *server.Server, patterns []string) *Groups {
 	for _, pattern := range patterns {
 		g.roots = append(g.roots, []byte(strings.TrimSuffix(pattern, ">")))
 	}
-	for range max(1, runtime.GOMAXPROCS(0)/2) { // the other cores are for Raft and requests
+	for range cores.Half() {
 		g.queues = append(g.queues, newQueue())
 	}
 	return g
@@ -175,9 +175,9 @@ func (g *Groups) Count() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, group := range g.bySubject {
-		for s := range group.recipients {
-			if s.tailing.Load() {
-				s.interrupt()
+		for r := range group.recipients {
+			if r.tailing.Load() {
+				r.interrupt()
 			}
 		}
 	}
