@@ -2,18 +2,19 @@
 package keystest
 
 import (
-	"bytes"
 	"context"
 	"encoding/base64"
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 
@@ -25,9 +26,16 @@ import (
 	"github.com/watchcast/watchcast/internal/kv/typed"
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
+	"github.com/watchcast/watchcast/internal/server/service"
 	"github.com/watchcast/watchcast/internal/testing/proctest"
+	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node"
 )
+
+// The default --timeout is too short for a busy host. Advisory reads get a quarter of it, and change
+// a command's output if they time out. The variable also reaches the commands that a test starts
+// without a [Terminal].
+func init() { os.Setenv("WATCHCAST_TIMEOUT", (4 * clitest.Timeout).String()) }
 
 // Terminal runs commands against one node.
 type Terminal struct {
@@ -61,7 +69,17 @@ func (t Terminal) RunUntil(ctx context.Context, code int, args ...string) string
 		"export": transfer.Export,
 	}[args[0]]
 	var out strings.Builder
-	if got := command(ctx, append(t.Args[:len(t.Args):len(t.Args)], args[1:]...), &out, &out); got != code {
+	var got int
+	for range 5 {
+		out.Reset()
+		began := time.Now()
+		got = command(ctx, slices.Concat(t.Args, args[1:]), &out, &out)
+		// No flag extends the node's limit on a search of the history, which a busy host can use up.
+		if args[0] != "history" || slices.Contains(args, "--purge") || time.Since(began) < service.TimelineTimeout {
+			break
+		}
+	}
+	if got != code {
 		t.Fatalf("%q: exit code %d, want %d; it printed:\n%s", args, got, code, &out)
 	}
 	return out.String()
@@ -142,12 +160,23 @@ func Deployed(t *testing.T, keys int) (*node.Node, Terminal, string) {
 func Racing(t *testing.T, n *node.Node, nth int, race func()) Terminal {
 	t.Helper()
 	return Observed(t, n, func(sent []byte) {
-		if race != nil && bytes.Count(sent, []byte("PUB kv.batch")) >= nth {
+		if race != nil && countBatches(sent) >= nth {
 			race()
 			race = nil
 		}
 	})
 }
+
+// countBatches counts the batches of writes that a command has sent, but not their retries.
+func countBatches(sent []byte) int {
+	ids := make(map[string]bool)
+	for _, match := range batchID.FindAllSubmatch(sent, -1) {
+		ids[string(match[1])] = true
+	}
+	return len(ids)
+}
+
+var batchID = regexp.MustCompile(`PUB kv\.batch(?:.+\r\n)+?` + protocol.HeaderRequestID + `: (.+)\r\n`)
 
 // Observed returns a terminal for one command. Before more data reaches the node, it calls observe
 // with all that the command has sent, whose end observe may still change.
@@ -157,28 +186,33 @@ func Observed(t *testing.T, n *node.Node, observe func(sent []byte)) Terminal {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, err := net.Dial("tcp", strings.TrimPrefix(n.NATSURL(), "nats://"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	var wg sync.WaitGroup
-	t.Cleanup(func() { listener.Close(); server.Close(); wg.Wait() })
+	t.Cleanup(func() { listener.Close(); wg.Wait() })
 	wg.Go(func() {
-		client, err := listener.Accept()
-		if err != nil {
-			return
-		}
-		wg.Go(func() { io.Copy(client, server); client.Close() })
 		var sent []byte
-		for piece := make([]byte, 32<<10); err == nil; {
-			var size int
-			size, err = client.Read(piece)
-			sent = append(sent, piece[:size]...)
-			observe(sent)
-			server.Write(sent[len(sent)-size:])
+		for { // on a busy host, the command may reconnect
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			server, err := net.Dial("tcp", strings.TrimPrefix(n.NATSURL(), "nats://"))
+			if err != nil {
+				client.Close()
+				t.Error(err)
+				return
+			}
+			context.AfterFunc(t.Context(), func() { server.Close() })
+			wg.Go(func() { io.Copy(client, server); client.Close() })
+			for piece := make([]byte, 32<<10); err == nil; {
+				var size int
+				size, err = client.Read(piece)
+				sent = append(sent, piece[:size]...)
+				observe(sent)
+				server.Write(sent[len(sent)-size:])
+			}
 		}
 	})
-	return Terminal{t, []string{"-s", listener.Addr().String(), "--timeout", clitest.Timeout.String()}}
+	return Terminal{t, []string{"-s", listener.Addr().String()}}
 }
 
 // WantCount checks how many keys have a value.

@@ -163,7 +163,7 @@ func TestInterruptedCommandsPrintTheirUndo(t *testing.T) {
 		{"import", 2, []string{"import", keystest.ConfigFile(t, 300, "new"), "--prefix=app", "--in-parts"}, "128 of 300 changes written"},
 		{"atomic import", 1, []string{"import", keystest.ConfigFile(t, 300, "new"), "--prefix=app"}, "all changes take effect or none"},
 		{"delete", 2, []string{"delete", "--all", "app.>", "--in-parts"}, "rerun"},
-		{"revert", 3, []string{"revert", "app.>", "--to", "1", "--in-parts"}, "128 reverted"},
+		{"revert", 2, []string{"revert", "app.>", "--to", "1", "--in-parts"}, "128 reverted"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

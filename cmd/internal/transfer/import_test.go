@@ -97,7 +97,7 @@ func TestStaleExportIncludesTTLs(t *testing.T) {
 	url := clitest.StartNode(t).NATSURL()
 	keystest.Open(t, "-s", url).Run(cli.OK, "put", "svc.web", "here", "--ttl", "1h")
 	var stdout, stderr strings.Builder
-	code := transfer.Export(t.Context(), []string{"svc.>", "-s", url, "--timeout", "30s", "--stale", "--with-ttl"}, &stdout, &stderr)
+	code := transfer.Export(t.Context(), []string{"svc.>", "-s", url, "--stale", "--with-ttl"}, &stdout, &stderr)
 	if code != cli.OK || stderr.Len() > 0 || !strings.Contains(stdout.String(), "$ttl") {
 		t.Errorf("exit code %d, stdout %q, stderr %q; want the TTL, and no warning", code, &stdout, &stderr)
 	}

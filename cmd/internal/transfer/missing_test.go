@@ -2,7 +2,6 @@ package transfer_test
 
 import (
 	"encoding/json"
-	"fmt"
 	"strings"
 	"testing"
 
@@ -67,7 +66,7 @@ func TestReplicasImportMissingKeysTogether(t *testing.T) {
 		var replicas []*clitest.Command
 		for range 10 {
 			replicas = append(replicas, clitest.StartReading(t, transfer.Import, nil, n.NATSURL(),
-				file, "--prefix=app", "--missing", "--json", flag, fmt.Sprint("--timeout=", clitest.Timeout)))
+				file, "--prefix=app", "--missing", "--json", flag))
 		}
 		written := 0
 		for _, r := range replicas {

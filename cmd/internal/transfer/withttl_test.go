@@ -33,7 +33,7 @@ func TestExportSkipsKeysWithATTL(t *testing.T) {
 		{"shop.web.*", cli.NotFound, "", backend + `.*no other key matches.*\n`},
 	} {
 		var stdout, stderr strings.Builder
-		code := transfer.Export(t.Context(), append(strings.Fields(c.args), "-s", url, "--timeout=30s"), &stdout, &stderr)
+		code := transfer.Export(t.Context(), append(strings.Fields(c.args), "-s", url), &stdout, &stderr)
 		got := strings.Join(regexp.MustCompile("setting|backend|holder").FindAllString(stdout.String(), -1), " ")
 		if code != c.code || got != c.values {
 			t.Errorf("export %s exited with %d and wrote %q; want %d and %q", c.args, code, got, c.code, c.values)

@@ -211,10 +211,11 @@ func (b *Broker) Connect(user string, options ...natsgo.Option) (*natsgo.Conn, e
 		natsgo.NoCallbacksAfterClientClose(),
 		natsgo.ClosedHandler(func(conn *natsgo.Conn) { b.failOnClose(user, conn) }),
 	}, own, options, []natsgo.Option{natslink.Wrap(), natslink.Resolve(b.names), natslink.HurryAfter(b.patient)})
-	begun := time.Now()
-	conn, err := natsgo.Connect(target, options...)
-	for err != nil && b.Server() != nil && time.Since(begun) < startTimeout {
-		conn, err = natsgo.Connect(target, options...) // the server may be at its connection limit; see InProcessConn
+	var conn *natsgo.Conn
+	for range startAttempts { // the embedded server may be at its connection limit; see InProcessConn
+		if conn, err = natsgo.Connect(target, options...); err == nil || b.Server() == nil {
+			break
+		}
 	}
 	if err != nil {
 		err = nats.RedactError(target, err)

@@ -237,9 +237,21 @@ func (b *Broker) runServer(o *server.Options, auth *clientAuth, created func()) 
 	return awaitServer(fatal, s.ReadyForConnections)
 }
 
+// startAttempts yields until startTimeout has passed. An attempt uses up at most a fifth of that, so
+// that a start does not fail because the host paused the process, and the server with it.
+func startAttempts(yield func() bool) {
+	for waited := time.Duration(0); waited < startTimeout; {
+		began := time.Now()
+		if !yield() {
+			return
+		}
+		waited += min(time.Since(began), startTimeout/5)
+	}
+}
+
 // awaitServer waits until the server is ready or reports a fatal error.
 func awaitServer(fatal <-chan string, ready func(time.Duration) bool) error {
-	for end := time.Now().Add(startTimeout); time.Now().Before(end); {
+	for range startAttempts {
 		ok := ready(startPoll)
 		select {
 		case text := <-fatal:

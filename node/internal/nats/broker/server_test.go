@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"net"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	natsgo "github.com/nats-io/nats.go"
@@ -42,6 +44,27 @@ func TestAddressTakenAfterCheck(t *testing.T) {
 		}
 		b.stopServer()
 	}
+}
+
+// TestStartOutlastsAPausedHost: only a server that has had its time counts as stuck.
+func TestStartOutlastsAPausedHost(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		polls := 0
+		err := awaitServer(nil, func(time.Duration) bool {
+			time.Sleep(2 * startTimeout)
+			polls++
+			return polls == 3
+		})
+		if err != nil {
+			t.Errorf("after a pause: %v", err)
+		}
+		began := time.Now()
+		err = awaitServer(nil, func(poll time.Duration) bool { time.Sleep(poll / 10); return false })
+		if took := time.Since(began); err == nil || took != startTimeout {
+			t.Errorf("a stuck server: error %v after %v, want one after %v", err, took, startTimeout)
+		}
+	})
 }
 
 func TestDepartedClientsAreForgotten(t *testing.T) {
