@@ -28,7 +28,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/listen"
 	"github.com/watchcast/watchcast/node/internal/nats/delivery"
 	"github.com/watchcast/watchcast/node/internal/nats/loops"
-	"github.com/watchcast/watchcast/node/internal/nats/private"
+	"github.com/watchcast/watchcast/node/internal/nats/unexported"
 )
 
 // Embedded configures the embedded server. Addresses are host:port; with port 0 the system chooses
@@ -176,7 +176,7 @@ func (b *Broker) tryServer() error {
 	}
 	// A route that breaks during a DNS outage is then reestablished. A late answer applies only to the
 	// next dial. If another cluster has taken over a remembered address, its gate refuses the route.
-	private.SetRouteResolver(o, b.names)
+	unexported.SetRouteResolver(o, b.names)
 	b.installRouteGate(o)
 	auth, err := installClientAuth(b.alive, o, cmp.Or(e.File, &Config{options: new(server.Options)}))
 	if err != nil {
@@ -237,9 +237,21 @@ func (b *Broker) runServer(o *server.Options, auth *clientAuth, created func()) 
 	return awaitServer(fatal, s.ReadyForConnections)
 }
 
+// startAttempts yields until startTimeout has passed. An attempt uses up at most a fifth of that, so
+// that a start does not fail because the host paused the process, and the server with it.
+func startAttempts(yield func() bool) {
+	for waited := time.Duration(0); waited < startTimeout; {
+		began := time.Now()
+		if !yield() {
+			return
+		}
+		waited += min(time.Since(began), startTimeout/5)
+	}
+}
+
 // awaitServer waits until the server is ready or reports a fatal error.
 func awaitServer(fatal <-chan string, ready func(time.Duration) bool) error {
-	for end := time.Now().Add(startTimeout); time.Now().Before(end); {
+	for range startAttempts {
 		ok := ready(startPoll)
 		select {
 		case text := <-fatal:
