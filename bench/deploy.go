@@ -72,7 +72,7 @@ func deployOneChange(ctx context.Context, s *store, members []*member, size size
 		return nil, err
 	}
 	deployTree := func() error {
-		return runCommand(ctx, members[0], "deploy", tree, "--prefix", "shop", "--rollout", reportPrefix)
+		return runCommand(ctx, members[0], "deploy", tree, "--prefix", "shop", "--rollout", reportPrefix, "--force") // the baseline changes the same key
 	}
 	var deploys, baselines []float64
 	for range deployRounds {
