@@ -1,8 +1,6 @@
 package deploy
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,9 +46,9 @@ func (d *deployment) confirm(ctx context.Context) (code int, _ error) {
 		d.next = d.next.afterWait(d.flags.Rollout, v.next, revision, d.effect)
 	}
 	if result.Code == cli.OK && len(v.gone) == 0 && silent == "" {
-		if keys := d.overtakenKeys(ctx); len(keys) > 0 {
+		if err := d.checkNotOvertaken(ctx); err != nil {
 			d.finish(ctx)
-			return cli.Unconfirmed, fmt.Errorf("somebody has changed %s during the wait, so the consumers may never have had the tree; rerun the deploy", show.Keys(keys))
+			return cli.Unconfirmed, err
 		}
 		if result.Awaited == 0 && revision == 0 {
 			d.Reporter.Printf("no reporting consumer reads a key under %s", fanout.SubjectForm(d.Root))
@@ -87,22 +85,32 @@ func (d *deployment) await(ctx context.Context) (_ rollout.Result, v verdict, _ 
 	return result, v, err
 }
 
-// overtakenKeys returns the keys that the deploy has written, and that no longer have its values. A
-// consumer that skips to their later values counts as current. If the store cannot tell, it returns none.
-func (d *deployment) overtakenKeys(ctx context.Context) (keys []string) {
+// checkNotOvertaken fails unless the keys that the deploy has written still have its values, because a
+// consumer that skips to later ones counts as current. It lists them, since a busy store soon forgets
+// what has changed.
+func (d *deployment) checkNotOvertaken(ctx context.Context) error {
 	if d.written.WrittenAt == 0 {
 		return nil
 	}
-	_ = request.WholeLookup(d.client, d.written.Pattern).Since(ctx, d.written.WrittenAt, func(now nats.Change) error {
-		i, written := slices.BinarySearchFunc(d.written.Changes, now.Key, func(c planner.Change, key string) int { return cmp.Compare(c.Key, key) })
-		if written && now.Op != fanout.Expire {
-			if c := d.written.Changes[i]; c.Delete != (now.Op == fanout.Delete) || !bytes.Equal(c.Value, now.Value) {
-				keys = append(keys, now.Key)
-			}
-		}
+	stored := make(map[string]keyValue)
+	_, _, err := request.WholeLookup(d.client, d.written.Pattern).List(ctx, func(c nats.Change) error {
+		stored[c.Key] = keyValue{true, string(c.Value)}
 		return nil
 	})
-	return keys
+	if err != nil {
+		return fmt.Errorf("the tree was written, but could not be read back: %s; rerun the deploy", connect.ErrorText(err))
+	}
+	var keys []string
+	for _, c := range d.written.Changes {
+		now := stored[c.Key]
+		if expired := c.TTL != 0 && !now.exists; !expired && now != (keyValue{!c.Delete, string(c.Value)}) {
+			keys = append(keys, c.Key)
+		}
+	}
+	if len(keys) > 0 {
+		return fmt.Errorf("somebody has changed %s during the wait, so the consumers may never have had the tree; rerun the deploy", show.Keys(keys))
+	}
+	return nil
 }
 
 func changeOf(plan *planner.Plan) rollout.Change {

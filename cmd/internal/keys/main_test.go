@@ -1,13 +1,9 @@
 package keys_test
 
 import (
-	"os"
 	"testing"
 
-	"github.com/watchcast/watchcast/internal/testing/longtest"
+	"github.com/watchcast/watchcast/cmd/internal/keystest"
 )
 
-func TestMain(m *testing.M) {
-	longtest.SetParallel(8)
-	os.Exit(m.Run())
-}
+func TestMain(m *testing.M) { keystest.Main(m) }

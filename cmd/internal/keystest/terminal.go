@@ -27,15 +27,22 @@ import (
 
 	"github.com/watchcast/watchcast/cmd/internal/cli"
 	"github.com/watchcast/watchcast/internal/server/service"
+	"github.com/watchcast/watchcast/internal/testing/longtest"
 	"github.com/watchcast/watchcast/internal/testing/proctest"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node"
 )
 
+// Main is the TestMain of the packages that test these commands.
+//
 // The default --timeout is too short for a busy host. Advisory reads get a quarter of it, and change
 // a command's output if they time out. The variable also reaches the commands that a test starts
 // without a [Terminal].
-func init() { os.Setenv("WATCHCAST_TIMEOUT", (4 * clitest.Timeout).String()) }
+func Main(m *testing.M) {
+	os.Setenv("WATCHCAST_TIMEOUT", (4 * clitest.Timeout).String())
+	longtest.SetParallel(8)
+	os.Exit(m.Run())
+}
 
 // Terminal runs commands against one node.
 type Terminal struct {
