@@ -103,7 +103,7 @@ func (d *deployment) checkNotOvertaken(ctx context.Context) error {
 	var keys []string
 	for _, c := range d.written.Changes {
 		now := stored[c.Key]
-		if expired := c.TTL != 0 && !now.exists; !expired && now != (keyValue{!c.Delete, string(c.Value)}) {
+		if expired := c.TTL != 0 && !now.exists && time.Since(d.sent) >= c.TTL; !expired && now != (keyValue{!c.Delete, string(c.Value)}) {
 			keys = append(keys, c.Key)
 		}
 	}

@@ -43,6 +43,7 @@ type deployment struct {
 	effect    effect
 	next      record // once the plan is written
 	written   *planner.Plan
+	sent      time.Time // not after its write
 }
 
 // run deploys the tree. Unless code is 0, it takes the place of the error's exit code.
@@ -126,7 +127,7 @@ func (d *deployment) write(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.written = plan
+	d.written, d.sent = plan, time.Now()
 	written, err := d.Write(d.flags.WithMessage(ctx), plan, func(ctx context.Context) (*planner.Plan, error) {
 		next, err := d.Replan(ctx)
 		if err != nil {

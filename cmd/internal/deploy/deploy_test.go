@@ -547,6 +547,30 @@ func TestDeployAwaitsADeleteByHandOnlyOfItsOwnKey(t *testing.T) {
 	p.finish(p.start("{web: 3, jobs: {a: 1}}", "--wait=1ms"), cli.Unconfirmed)
 }
 
+func TestDeployAwaitsADeleteByHandWithoutAHistory(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{web: 1, jobs: {a: 1, b: 1}}")
+	if err := p.n.DisableHistory(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	jobs := p.startHost("status.jobs", "app.jobs.>")
+	p.finish(p.start("{web: 1, jobs: {a: 1, b: 1}}"), cli.OK)
+	jobs.stop()
+	p.Run(cli.OK, "delete", "app.jobs.b")
+	p.finish(p.start("{web: 2, jobs: {a: 1}}", "--wait=1ms"), cli.Unconfirmed)
+}
+
+func TestEntryWithATTLThatIsDeletedDuringTheWaitHasNotExpired(t *testing.T) {
+	t.Parallel()
+	p := startPipeline(t, "{k: 1}")
+	thaw := p.freeze(p.startHost("status.web", "app.>"))
+	deploy := p.start("{k: 2, banner: {$value: sale, $ttl: 1h}}")
+	deploy.AwaitStderr(waiting)
+	p.Run(cli.OK, "delete", "app.banner")
+	thaw()
+	p.finish(deploy, cli.Unconfirmed, `somebody has changed app.banner`)
+}
+
 func TestHostThatHadMissedARenewalCausesNoRollback(t *testing.T) {
 	t.Parallel()
 	p := startPipeline(t, "{k: 1}")

@@ -76,8 +76,9 @@ func (d *deployment) readDeletes(ctx context.Context, plan *planner.Plan) (delet
 	return deleted, forgotten, nil
 }
 
-// maxAdoptedDeletes limits the requests of readAdopted, because held keys are deleted all the time.
-const maxAdoptedDeletes = 1024
+// maxCheckedDeletes limits the requests of readAdopted, because held keys are deleted all the time. A
+// delete counts unless the history shows that no deploy had left its key.
+const maxCheckedDeletes = 1024
 
 // readAdopted sets d.adopted. No deploy has waited for the consumers of those keys.
 func (d *deployment) readAdopted(ctx context.Context, plan *planner.Plan, deleted map[string]uint64) error {
@@ -93,19 +94,24 @@ func (d *deployment) readAdopted(ctx context.Context, plan *planner.Plan, delete
 	}
 	var deployed []uint64
 	for key, revision := range deleted {
-		if since, ok := isForeign(key, form.Form{}, revision); ok && len(gone) < maxAdoptedDeletes {
+		if since, ok := isForeign(key, form.Form{}, revision); ok && len(gone) < maxCheckedDeletes {
 			gone, deployed = append(gone, formedKey{key: key}), append(deployed, since)
+		} else if ok {
+			adopted = append(adopted, formedKey{key: key})
 		}
 	}
 	var mu sync.Mutex
 	err := request.InParallel(len(gone), func(i int) error {
 		_, err := d.client.GetAt(ctx, gone[i].key, deployed[i])
-		if isUnknowable(err) { // no deploy is known to have left it
+		if errors.Is(err, nats.ErrNotFound) {
 			return nil
 		}
 		mu.Lock()
 		defer mu.Unlock()
 		adopted = append(adopted, gone[i])
+		if isUnknowable(err) {
+			return nil
+		}
 		return err
 	})
 	d.adopted = adopted.sorted()

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/base64"
 	"maps"
@@ -169,7 +170,9 @@ func (r record) afterRollback(deployed record, steps []nats.Reversion, reports [
 	next.Restored = make(map[string]uint64)
 	maps.Copy(next.Restored, r.Restored)
 	for _, step := range steps {
-		delete(next.Restored, fanout.SubjectForm(step.Key))
+		if onlyForm := step.Current.Revision != 0 && step.Target.Revision != 0 && bytes.Equal(step.Current.Value, step.Target.Value); !onlyForm {
+			delete(next.Restored, fanout.SubjectForm(step.Key)) // conflicts has it if it still holds
+		}
 	}
 	for _, c := range conflicts {
 		next.Restored[fanout.SubjectForm(c.key)] = c.Revision
