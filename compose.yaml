@@ -1,6 +1,6 @@
 # Three nodes, a writer and two subscribers on one host. `docker compose up` builds
 # the image and starts them; `docker compose down --volumes` removes them and their
-# data. "Run the demo cluster" in docs/install.md suggests things to try.
+# data. "Run the demo cluster" in docs/guide/install.md suggests things to try.
 #
 # Clients need no credentials and Raft is not encrypted here (WATCHCAST_INSECURE),
 # so ports are published only on the loopback interface. If a port is in use, set

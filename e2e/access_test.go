@@ -12,9 +12,9 @@ import (
 	"testing"
 )
 
-// TestUsers runs the session in docs/security.md in which a client authenticates with a password.
+// TestUsers runs the session in docs/guide/security.md in which a client authenticates with a password.
 func TestUsers(t *testing.T) {
-	page := readPage(t, "docs/security.md")
+	page := readPage(t, "docs/guide/security.md")
 	host := furnish(t, loopback(103), "n1") + "1"
 	here := strings.NewReplacer("0.0.0.0", host, "n1.example.com", host, "/etc/watchcast/nats", "n1")
 	save(t, "clients.conf", here.Replace(configuration(t, page, "clients.conf")))
@@ -23,10 +23,10 @@ func TestUsers(t *testing.T) {
 	ran[len(ran)-1].waitFor(`Watch-Rev: \d+`)
 }
 
-// TestTokens runs the session in docs/security.md in which remote HTTP clients authenticate with a
+// TestTokens runs the session in docs/guide/security.md in which remote HTTP clients authenticate with a
 // token.
 func TestTokens(t *testing.T) {
-	page := readPage(t, "docs/security.md")
+	page := readPage(t, "docs/guide/security.md")
 	host := furnish(t, loopback(104), "n1") + "1"
 	here := strings.NewReplacer("0.0.0.0", host, "n1.example.com", host)
 	t.Setenv("WATCHCAST_NATS", host+":4222")
@@ -35,10 +35,10 @@ func TestTokens(t *testing.T) {
 	ran[len(ran)-1].waitFor(`(?m)^watchcast_`)
 }
 
-// TestExternalNATSSessions runs the sessions in docs/external-nats.md, against three servers with
+// TestExternalNATSSessions runs the sessions in docs/guide/external-nats.md, against three servers with
 // that page's configuration.
 func TestExternalNATSSessions(t *testing.T) {
-	page := readPage(t, "docs/external-nats.md")
+	page := readPage(t, "docs/guide/external-nats.md")
 	names := []string{"b1", "b2", "b3"}
 	network := furnish(t, loopback(105), names...)
 	here := strings.NewReplacer("@b1", "@"+network+"1", "@b2", "@"+network+"2", "@b3", "@"+network+"3")

@@ -17,10 +17,10 @@ import (
 // padding.
 var measured = regexp.MustCompile(`( on \S+| [\d.]+ (?:[KM]i)?B\b| )+`)
 
-// TestClientsAndTopSessions starts the clients that docs/monitoring.md shows, and types its
+// TestClientsAndTopSessions starts the clients that docs/guide/monitoring.md shows, and types its
 // sessions about them.
 func TestClientsAndTopSessions(t *testing.T) {
-	page := readPage(t, "docs/monitoring.md")
+	page := readPage(t, "docs/guide/monitoring.md")
 	n := startNode(t, t.TempDir())
 	furnish(t, "")
 	t.Setenv("NATS_URL", n.url)

@@ -4,10 +4,10 @@ package e2e
 
 import "testing"
 
-// TestCopyRecipes runs "Promote from staging" and "Move a prefix" in docs/recipes.md.
+// TestCopyRecipes runs "Promote from staging" and "Move a prefix" in docs/guide/recipes.md.
 func TestCopyRecipes(t *testing.T) {
 	const block = ".*?```sh\n(.*?)```"
-	recipes := mustMatch(t, "the recipes", readPage(t, "docs/recipes.md"), "(?s)## Promote from staging\n"+block+".*?## Move a prefix\n"+block+block)
+	recipes := mustMatch(t, "the recipes", readPage(t, "docs/guide/recipes.md"), "(?s)## Promote from staging\n"+block+".*?## Move a prefix\n"+block+block)
 	promote, copyKeys, deleteKeys := recipes[1], recipes[2], recipes[3]
 	staging, production := startNode(t, t.TempDir()), startNode(t, t.TempDir())
 	furnish(t, "")

@@ -25,7 +25,7 @@ var (
 // commands.
 func TestDemoSessions(t *testing.T) {
 	var text string
-	for _, page := range []string{"docs/cluster.md", "README.md", "docs/install.md"} { // the last one removes the demo
+	for _, page := range []string{"docs/guide/cluster.md", "README.md", "docs/guide/install.md"} { // the last one removes the demo
 		text += readPage(t, page)
 	}
 	c := startCluster(t)
@@ -155,7 +155,7 @@ func TestDockerRun(t *testing.T) {
 	const name = project + "-single"
 	c := &cluster{t: t, env: os.Environ()}
 	natsAddress, httpAddress := "127.0.0.1:"+freePort(t), "127.0.0.1:"+freePort(t)
-	command := mustMatch(t, "install.md", readPage(t, "docs/install.md"), "(?s)```sh\n(docker run .*?)```")[1]
+	command := mustMatch(t, "install.md", readPage(t, "docs/guide/install.md"), "(?s)```sh\n(docker run .*?)```")[1]
 	for old, own := range map[string]string{
 		"docker run": "docker run --detach --pull never --name " + name, "watchcast:/data": name + ":/data",
 		"127.0.0.1:4222:": natsAddress + ":", "127.0.0.1:8080:": httpAddress + ":",

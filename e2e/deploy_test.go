@@ -13,10 +13,10 @@ import (
 // asShop is the start of a command that runs as the user of the shop's hosts.
 const asShop = "env WATCHCAST_USER=shop "
 
-// startPipeline starts a node with the users of docs/production.md, and logs in as shop-ci.
+// startPipeline starts a node with the users of docs/guide/production.md, and logs in as shop-ci.
 func startPipeline(t *testing.T) {
 	t.Helper()
-	users := mustMatch(t, "the users", readPage(t, "docs/production.md"), "(?ms)^authorization {\n.*?^}\n")[0]
+	users := mustMatch(t, "the users", readPage(t, "docs/guide/production.md"), "(?ms)^authorization {\n.*?^}\n")[0]
 	config := filepath.Join(t.TempDir(), "users.conf")
 	save(t, config, regexp.MustCompile(`\$\(cat \S+\)`).ReplaceAllString(users, "example"))
 	startDeploying(t, "--nats-config", config)
@@ -27,7 +27,7 @@ func startPipeline(t *testing.T) {
 // TestDeployFromCI runs the manual's commands with a first deploy to waiting hosts, a change that only
 // the second host rejects, one that also seals a key, and a file that cannot be read.
 func TestDeployFromCI(t *testing.T) {
-	blocks := mustMatch(t, "the commands", readPage(t, "docs/deploys.md"), "(?s)## Deploy from CI\n.*?```sh\n(.*?)\n```.*?```sh\n(.*?)\n```")
+	blocks := mustMatch(t, "the commands", readPage(t, "docs/guide/deploys.md"), "(?s)## Deploy from CI\n.*?```sh\n(.*?)\n```.*?```sh\n(.*?)\n```")
 	deploy, sync := blocks[1], blocks[2]
 	if !strings.Contains(readPage(t, "README.md"), deploy) {
 		t.Errorf("the README lacks %s", deploy)

@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestHealthWithoutNode runs the session in docs/troubleshooting.md.
+// TestHealthWithoutNode runs the session in docs/guide/troubleshooting.md.
 func TestHealthWithoutNode(t *testing.T) {
-	page := readPage(t, "docs/troubleshooting.md")
+	page := readPage(t, "docs/guide/troubleshooting.md")
 	host := furnish(t, loopback(106)) + "1"
 	t.Setenv("WATCHCAST_HTTP", host+":8080")
 	command, printed := cutCommand(prompt.Split(sessionWith(t, page, "watchcast health"), -1)[1])
@@ -21,9 +21,9 @@ func TestHealthWithoutNode(t *testing.T) {
 	p.waitFor(wanted(printed))
 }
 
-// TestBackupWithoutQuorum runs the session in docs/backup.md on the last surviving node of three.
+// TestBackupWithoutQuorum runs the session in docs/guide/backup.md on the last surviving node of three.
 func TestBackupWithoutQuorum(t *testing.T) {
-	page := readPage(t, "docs/backup.md")
+	page := readPage(t, "docs/guide/backup.md")
 	network := furnish(t, loopback(107))
 	found := "watchcast node --id n1 --peers n1=" + network + "1,n2=" + network + "2,n3=" + network + "3"
 	nodes := startMachines(t, "export WATCHCAST_CLUSTER_SECRET=a-secret-of-the-test\n", found, network)
@@ -35,9 +35,9 @@ func TestBackupWithoutQuorum(t *testing.T) {
 	typeCommands(t, sessionWith(t, page, "backup --stale"))
 }
 
-// TestDeletedPrefix runs the session in docs/backup.md that restores keys from a scheduled backup.
+// TestDeletedPrefix runs the session in docs/guide/backup.md that restores keys from a scheduled backup.
 func TestDeletedPrefix(t *testing.T) {
-	page := readPage(t, "docs/backup.md")
+	page := readPage(t, "docs/guide/backup.md")
 	t.Chdir(t.TempDir())
 	if err := os.Mkdir("backups", 0o700); err != nil {
 		t.Fatal(err)

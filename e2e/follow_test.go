@@ -112,7 +112,7 @@ func TestFollowLoopsAsATeamUser(t *testing.T) {
 	if start(t, watchcast, "certs", certs, "--peers", "n1=127.0.0.1").exit() != 0 {
 		t.Fatal("cannot generate the certificates")
 	}
-	shop := mustMatch(t, "the guide", readPage(t, "docs/production.md"), `\{user: shop, password: "[^"]*", (keys: .*)`)[1]
+	shop := mustMatch(t, "the guide", readPage(t, "docs/guide/production.md"), `\{user: shop, password: "[^"]*", (keys: .*)`)[1]
 	config := fmt.Sprintf("authorization {users = [\n{user: admin, password: secret}\n{user: shop, password: secret, %s\n]}\ntls {cert_file: %q, key_file: %q}\n",
 		shop, filepath.Join(certs, "n1", "node.pem"), filepath.Join(certs, "n1", "node.key"))
 	if err := os.WriteFile(users, []byte(config), 0o600); err != nil {

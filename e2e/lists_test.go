@@ -4,7 +4,7 @@ package e2e
 
 import "testing"
 
-// TestNatsCommandLists runs the session in docs/protocol.md, "Lists".
+// TestNatsCommandLists runs the session in docs/reference/protocol.md, "Lists".
 func TestNatsCommandLists(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	first := mustMatch(t, "put", n.nats("req", "kv.put.app.color", "blue"), `Watch-Rev: (\d+)`)[1]

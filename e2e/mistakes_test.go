@@ -69,7 +69,7 @@ func sendRequests(t *testing.T, url string) (served func(body string) bool, stop
 // while all backends are restarted, a broken configuration is pushed, found and reverted, and
 // backends are restarted in between.
 func TestNoRequestFails(t *testing.T) {
-	recipe := mustMatch(t, "the recipe", readPage(t, "docs/recipes.md"), `echo '(.*)' > shop.tmpl\nwatchcast sync '(.*?)'`)
+	recipe := mustMatch(t, "the recipe", readPage(t, "docs/guide/recipes.md"), `echo '(.*)' > shop.tmpl\nwatchcast sync '(.*?)'`)
 	t.Setenv("NATS_URL", startNode(t, t.TempDir()).url)
 	proxy, site, listing := startNginx(t), freeport.Address(t), freeport.Address(t)
 	if err := os.Mkdir("conf.d", 0o755); err != nil {
@@ -142,7 +142,7 @@ func TestNoRequestFails(t *testing.T) {
 // TestOncePerNight runs the recipe's crontab line on three hosts at the same time, and then on a
 // host that is late.
 func TestOncePerNight(t *testing.T) {
-	page := readPage(t, "docs/recipes.md")
+	page := readPage(t, "docs/guide/recipes.md")
 	line := mustMatch(t, "the crontab line", page, `(?m)^0 3 \* \* \* (.*)$`)[1]
 	script := mustMatch(t, "the script", page, "(?s)```sh\n(#!/bin/sh\ntoday=.*?)```")[1]
 	t.Setenv("NATS_URL", startNode(t, t.TempDir()).url)

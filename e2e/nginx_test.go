@@ -59,7 +59,7 @@ func startNginx(t *testing.T) *process {
 
 // TestNginx runs the sessions in the nginx recipe.
 func TestNginx(t *testing.T) {
-	_, recipe, _ := strings.Cut(readPage(t, "docs/recipes.md"), "## Reload nginx\n")
+	_, recipe, _ := strings.Cut(readPage(t, "docs/guide/recipes.md"), "## Reload nginx\n")
 	recipe, _, _ = strings.Cut(recipe, "\n## ")
 	site := freeport.Address(t)
 	startNginx(t)

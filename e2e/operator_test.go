@@ -12,10 +12,10 @@ import (
 	"github.com/nats-io/jwt/v2"
 )
 
-// TestOperatorMode runs the recipe in docs/external-nats.md with the real nats command. The
+// TestOperatorMode runs the recipe in docs/guide/external-nats.md with the real nats command. The
 // application's user can write and list its own keys, and no others.
 func TestOperatorMode(t *testing.T) {
-	page := readPage(t, "docs/external-nats.md")
+	page := readPage(t, "docs/guide/external-nats.md")
 	host := furnish(t, loopback(145)) + "1"
 	data := t.TempDir()
 	t.Setenv("XDG_DATA_HOME", data) // the nats command keeps its keys there

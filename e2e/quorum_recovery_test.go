@@ -19,10 +19,10 @@ import (
 )
 
 // TestKubernetesQuorumRecovery runs the commands under "Recover from quorum loss" in
-// docs/kubernetes.md, while a client that nobody has stopped keeps trying to write. No acknowledged
+// docs/guide/kubernetes.md, while a client that nobody has stopped keeps trying to write. No acknowledged
 // write is lost, and no fencing token goes backwards.
 func TestKubernetesQuorumRecovery(t *testing.T) {
-	steps := mustMatch(t, "kubernetes.md", readPage(t, "docs/kubernetes.md"), `(?s)\n## Recover from quorum loss\n(.*?)(?:\n## |$)`)[1]
+	steps := mustMatch(t, "kubernetes.md", readPage(t, "docs/guide/kubernetes.md"), `(?s)\n## Recover from quorum loss\n(.*?)(?:\n## |$)`)[1]
 	s := &localPods{t: t, network: furnish(t, loopback(146))}
 	s.shell("mkdir secrets mounted")
 	save(t, "secrets/cluster-secret", "a-secret-of-the-test")

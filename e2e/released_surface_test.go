@@ -21,6 +21,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/watchcast/watchcast/internal/testing/snippets"
+
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
@@ -160,11 +162,11 @@ func (s surface) addCommands(t *testing.T, programs, source string) {
 // come from the reference, which TestReferenceIsCurrent compares with the parser.
 func variables(t *testing.T, source, command string, flags []string) (all []string) {
 	sections := make(map[string]string) // by the target of a link
-	for section := range strings.SplitSeq(readFile(t, filepath.Join(source, "docs/cli.md")), "\n## ") {
+	for section := range strings.SplitSeq(readFile(t, findFile(t, filepath.Join(source, "docs"), "cli.md")), "\n## ") {
 		heading, text, _ := strings.Cut(section, "\n")
 		sections["#"+strings.ToLower(strings.ReplaceAll(heading, " ", "-"))] = text
 	}
-	sections["configuration.md#options"] = readFile(t, filepath.Join(source, "docs/configuration.md"))
+	sections["configuration.md#options"] = readFile(t, findFile(t, filepath.Join(source, "docs"), "configuration.md"))
 
 	name := command[strings.LastIndex(command, " ")+1:] // node backup is the same as watchcast backup
 	text := sections["#watchcast-"+name] + sections["#"+name]
@@ -345,7 +347,11 @@ func jsonFields(text []byte) (all []string) {
 func (s surface) addMetrics(t *testing.T, n node, source string) {
 	// A single node lacks some of the manual's metrics. TestMetricsAreDocumented compares these
 	// with a cluster's.
-	s.add("documented metrics", groups("`(watchcast_\\w+)`", readFile(t, filepath.Join(source, "docs/monitoring.md")))...)
+	for _, page := range snippets.Pages(t, source) {
+		if text := readFile(t, page); strings.Contains(text, "\n| `watchcast_") {
+			s.add("documented metrics", groups("`(watchcast_\\w+)`", text)...)
+		}
+	}
 	_, text := n.request("GET", "/metrics", "")
 	for _, family := range strings.Split(text, "# TYPE ")[1:] {
 		head := mustMatch(t, "a metric", family, `^(\S+) (\S+)`)

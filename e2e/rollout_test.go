@@ -72,7 +72,7 @@ func wantExit(t *testing.T, command string, code int, printed string) {
 // TestRolloutWithNginx runs the sessions about rollouts on two hosts, one of which is frozen during
 // the push.
 func TestRolloutWithNginx(t *testing.T) {
-	const page = "docs/sync.md"
+	const page = "docs/guide/sync.md"
 	text := strings.ReplaceAll(readPage(t, page), "--expect 40", "--expect 2")
 	steps := prompt.Split(mustMatch(t, page, text, "(?s)```console\n([^`]*watchcast rollout .*?)```")[1], -1)[1:]
 	startDeploying(t)
@@ -104,7 +104,7 @@ func TestRolloutWithNginx(t *testing.T) {
 // TestCanaryRecipe runs the two deploys with a good change, one that the canary rejects, one that
 // only the other host rejects, and a renamed file.
 func TestCanaryRecipe(t *testing.T) {
-	recipe := mustMatch(t, "the recipe", readPage(t, "docs/deploys.md"), "(?s)## Deploy to a canary first\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```.*?```sh\n(.*?) \\d+\n")
+	recipe := mustMatch(t, "the recipe", readPage(t, "docs/guide/deploys.md"), "(?s)## Deploy to a canary first\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```.*?```sh\n(.*?) \\d+\n")
 	syncs := strings.Split(asShop+strings.NewReplacer("/etc/nginx/", "", "\n", "\n"+asShop).Replace(recipe[1]), "\n")
 	deploy, revert := recipe[2], recipe[3]
 	startPipeline(t)

@@ -19,29 +19,29 @@ var (
 
 	// clustered are the commands that TestClusterSessions runs, on clusterPages.
 	clustered    = regexp.MustCompile(`^watchcast (certs|node) .*10\.0\.0\.|^openssl rand -hex 24$|^export WATCHCAST_CLUSTER_SECRET=`)
-	clusterPages = []string{"docs/cluster.md", "docs/security.md"}
+	clusterPages = []string{"docs/guide/cluster.md", "docs/guide/security.md"}
 
 	// elsewhere lists the other tests with what they run: a page and the start of a command. Some
 	// need containers, and so have other build tags.
 	elsewhere = map[string]string{
-		"TestTutorial":              `docs/tutorial.md: `,
-		"TestDeployTour":            `docs/deploys.md: (echo .* > config/|watchcast (deploy|put shop.web))`,
+		"TestTutorial":              `docs/guide/tutorial.md: `,
+		"TestDeployTour":            `docs/guide/deploys.md: (echo .* > config/|watchcast (deploy|put shop.web))`,
 		"TestReadme":                `README.md: (go run ./cmd/)?watchcast `,
-		"TestProduction":            `docs/production.md: `,
-		"TestNginx":                 `docs/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
-		"TestRolloutWithNginx":      `docs/sync.md: watchcast (sync .* --report|import site/|rollout|revert shop)`,
-		"TestUsers":                 `docs/security.md: (watchcast node --nats-config|nats -s tls:)`,
-		"TestTokens":                `docs/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
-		"TestExternalNATSSessions":  `docs/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
-		"TestOperatorMode":          `docs/external-nats.md: (nats auth |watchcast node .* --nats-creds|watchcast put .* --creds)`,
-		"TestHealthWithoutNode":     `docs/troubleshooting.md: watchcast health$`,
-		"TestClientsAndTopSessions": `docs/monitoring.md: watchcast (clients|top)\b`,
-		"TestBackupWithoutQuorum":   `docs/backup.md: watchcast backup --stale`,
-		"TestDeletedPrefix":         `docs/backup.md: (watchcast list .* --backup|watchcast restore --only)`,
-		"TestHistorySessions":       `docs/deploys.md: watchcast (history|get|revert|retention|delete --purge)\b`,
-		"TestClusterOnOneMachine":   `docs/cluster.md: for i in 1 2 3; do `,
-		"TestDemoSessions":          `(README.md: docker compose|docs/cluster.md: watchcast members|docs/install.md: (docker compose|nats -s nats://127|curl -s 127))`,
-		"TestPackage":               `docs/(install.md: (apt install|systemctl enable|watchcast health$)|upgrading.md: watchcast restart -- )`,
+		"TestProduction":            `docs/guide/production.md: `,
+		"TestNginx":                 `docs/guide/recipes.md: (watchcast node$|watchcast sync 'nginx|watchcast (put|history|revert) nginx|curl localhost:8081$)`,
+		"TestRolloutWithNginx":      `docs/guide/sync.md: watchcast (sync .* --report|import site/|rollout|revert shop)`,
+		"TestUsers":                 `docs/guide/security.md: (watchcast node --nats-config|nats -s tls:)`,
+		"TestTokens":                `docs/guide/security.md: (sh -c .*openssl rand .* > http.token|watchcast node --http |curl --cacert)`,
+		"TestExternalNATSSessions":  `docs/guide/external-nats.md: (export WATCHCAST_NATS_|watchcast node --nats-tlsca|nats --user history .* stream add)`,
+		"TestOperatorMode":          `docs/guide/external-nats.md: (nats auth |watchcast node .* --nats-creds|watchcast put .* --creds)`,
+		"TestHealthWithoutNode":     `docs/guide/troubleshooting.md: watchcast health$`,
+		"TestClientsAndTopSessions": `docs/guide/monitoring.md: watchcast (clients|top)\b`,
+		"TestBackupWithoutQuorum":   `docs/guide/backup.md: watchcast backup --stale`,
+		"TestDeletedPrefix":         `docs/guide/backup.md: (watchcast list .* --backup|watchcast restore --only)`,
+		"TestHistorySessions":       `docs/guide/deploys.md: watchcast (history|get|revert|retention|delete --purge)\b`,
+		"TestClusterOnOneMachine":   `docs/guide/cluster.md: for i in 1 2 3; do `,
+		"TestDemoSessions":          `(README.md: docker compose|docs/guide/cluster.md: watchcast members|docs/guide/install.md: (docker compose|nats -s nats://127|curl -s 127))`,
+		"TestPackage":               `docs/guide/(install.md: (apt install|systemctl enable|watchcast health$)|upgrading.md: watchcast restart -- )`,
 	}
 
 	// endless are commands that keep printing until they are interrupted.
@@ -219,7 +219,7 @@ func TestClusterSessions(t *testing.T) {
 // TestClusterOnOneMachine runs the loop in the docs that starts three nodes on one host. Each node
 // accepts writes.
 func TestClusterOnOneMachine(t *testing.T) {
-	loop := regexp.MustCompile(`(?s)\$ for i in 1 2 3; do (watchcast node .*?) & done`).FindStringSubmatch(readPage(t, "docs/cluster.md"))
+	loop := regexp.MustCompile(`(?s)\$ for i in 1 2 3; do (watchcast node .*?) & done`).FindStringSubmatch(readPage(t, "docs/guide/cluster.md"))
 	if loop == nil {
 		t.Fatal("the page has no such loop")
 	}
@@ -264,7 +264,7 @@ func startMachines(t *testing.T, exports, command, network string) []*process {
 // pages returns README and the pages of the documentation.
 func pages(t *testing.T) []string {
 	t.Helper()
-	found, err := filepath.Glob("../docs/*.md")
+	found, err := filepath.Glob("../docs/*/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}

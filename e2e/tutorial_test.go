@@ -10,7 +10,7 @@ import (
 )
 
 func TestTutorial(t *testing.T) {
-	if rejected := typeTour(t, strings.ReplaceAll(readPage(t, "docs/tutorial.md"), "bob@laptop", "…")); !rejected {
+	if rejected := typeTour(t, strings.ReplaceAll(readPage(t, "docs/guide/tutorial.md"), "bob@laptop", "…")); !rejected {
 		t.Error("no rollout failed; want one in the page's console blocks")
 	}
 }
@@ -20,7 +20,7 @@ func TestDeployTour(t *testing.T) {
 	const setup = "```console\n$ watchcast node\nis ready\n$ mkdir config\n$ echo 'port: 80' > config/web.yaml\n$ watchcast deploy config/ --prefix shop\n" +
 		"$ watchcast sync 'shop.web.>' web.env --check 'grep -Eqx \"PORT=[0-9]+\" {}' --report status.shop --report-name web-1\nwritten\n" +
 		"$ watchcast rollout status.shop --wait 1m --expect 1\n```\n"
-	tour, _, _ := strings.Cut(readPage(t, "docs/deploys.md"), "### After each exit code")
+	tour, _, _ := strings.Cut(readPage(t, "docs/guide/deploys.md"), "### After each exit code")
 	if rejected := typeTour(t, setup+strings.ReplaceAll(tour, "bob@laptop", "…")); !rejected {
 		t.Error("no deploy was rolled back; want one in the page's console blocks")
 	}

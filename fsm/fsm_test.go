@@ -736,11 +736,11 @@ func TestUnderRaft(t *testing.T) {
 }
 
 func TestDocumentedNumbers(t *testing.T) {
-	protocol := documented.Open(t, "../docs/protocol.md")
+	protocol := documented.Open(t, "../docs/reference/protocol.md")
 	protocol.Says("Up to 128 keys that expire together", MaxBatch, 128)
 	protocol.Says("five minutes", RequestLifetime, 5*time.Minute)
 	protocol.Says("until 131,072 newer IDs", keptRequests, 131_072)
-	limits := documented.Open(t, "../docs/limits.md")
+	limits := documented.Open(t, "../docs/reference/limits.md")
 	limits.Says("remembers | The last 65,536", keptTombstones, 65_536)
 	limits.Says("87600h", MaxTTL, 87_600*time.Hour)
 }

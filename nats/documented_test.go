@@ -8,7 +8,7 @@ import (
 )
 
 func TestDocumentedNumbers(t *testing.T) {
-	limits := documented.Open(t, "../docs/limits.md")
+	limits := documented.Open(t, "../docs/reference/limits.md")
 	limits.Says("was not lost | About 3 s", verifyDelay, 3*time.Second)
 	limits.Says("or 30 s without beacons", defaultVerify, 30*time.Second)
 }

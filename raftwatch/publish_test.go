@@ -260,7 +260,7 @@ func TestOperatorRestores(t *testing.T) {
 	m.equals(leader)
 }
 
-// TestSeparateUsers: a node works with the two users whose permissions docs/protocol.md lists, and
+// TestSeparateUsers: a node works with the two users whose permissions docs/reference/protocol.md lists, and
 // no client can make the user that serves requests publish an event.
 func TestSeparateUsers(t *testing.T) {
 	t.Parallel()

@@ -43,7 +43,7 @@ func checkExample(t *testing.T, l language, dir, file string, interpreter ...str
 	n := nodetest.Start(t)
 	put(t, n, "app.workers", "4")
 	file = filepath.Join(dir, file)
-	if err := os.WriteFile(file, []byte(examples(t, l, "docs/python-javascript.md", n.HTTPURL())[0]), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(examples(t, l, "docs/guide/python-javascript.md", n.HTTPURL())[0]), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	p := start(t, []string{"PYTHONPATH=", "PYTHONUNBUFFERED=1"}, interpreter, file)

@@ -42,7 +42,7 @@ func TestManualExamples(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		blocks := examples(t, l, "docs/python-javascript.md", n.HTTPURL())
+		blocks := examples(t, l, "docs/guide/python-javascript.md", n.HTTPURL())
 		command, prelude := []string{"node", "--input-type=module", "--eval"}, `
 			globalThis.Client = (await import("watchcast")).Client;
 			Object.assign(globalThis, { client: new globalThis.Client(URL), url: URL + "/healthz", password: "" });

@@ -25,7 +25,7 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 
-// proxyKind describes how to run a proxy from Debian with its configuration in docs/proxies.md. The
+// proxyKind describes how to run a proxy from Debian with its configuration in docs/guide/proxies.md. The
 // proxy uses only loopback ports and the files in DIR, so it is independent of the service that its
 // package starts.
 type proxyKind struct {
@@ -69,7 +69,7 @@ type proxy struct {
 // config returns the proxy's configuration from the manual, for a cluster and with the placeholders
 // of proxyKind.
 func (k proxyKind) config(t *testing.T, c cluster) string {
-	page, err := os.ReadFile("../../docs/proxies.md")
+	page, err := os.ReadFile("../../docs/guide/proxies.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -102,7 +102,7 @@ func startShop(t *testing.T, l language, c cluster) *shop {
 // invalidationRecipe returns the recipe's code, with NODES in place of the HTTP URL.
 func invalidationRecipe(t *testing.T, l language) string {
 	if l == python {
-		return examples(t, l, "docs/recipes.md", "NODES")[0]
+		return examples(t, l, "docs/guide/recipes.md", "NODES")[0]
 	}
 	name := map[language]string{golang: "main.go", javascript: "cache.mjs"}[l]
 	code, err := os.ReadFile(filepath.Join("../../examples/invalidation", name))
@@ -344,7 +344,7 @@ var invalidationScenarios = map[string]func(*testing.T, *shop){
 	"concurrent writers": func(_ *testing.T, s *shop) { s.writeConcurrently(func() {}) },
 }
 
-// TestCacheInvalidationRecipe runs the code in docs/recipes.md and examples/invalidation.
+// TestCacheInvalidationRecipe runs the code in docs/guide/recipes.md and examples/invalidation.
 func TestCacheInvalidationRecipe(t *testing.T) {
 	eachOf(t, func(t *testing.T, l language) {
 		s := startShop(t, l, startCluster(t, 1))
@@ -374,11 +374,11 @@ func TestCacheInvalidationRecipe(t *testing.T) {
 	}, golang, python, javascript)
 }
 
-// TestFeatureFlagRecipe starts a node as docs/recipes.md does, and loads the recipe's page during
+// TestFeatureFlagRecipe starts a node as docs/guide/recipes.md does, and loads the recipe's page during
 // an outage. The login that the page gives away can read the flags, and do nothing else.
 func TestFeatureFlagRecipe(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../../docs/recipes.md")
+	text, err := os.ReadFile("../../docs/guide/recipes.md")
 	if err != nil {
 		t.Fatal(err)
 	}

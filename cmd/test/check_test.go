@@ -106,11 +106,11 @@ func TestCheck(t *testing.T) {
 }
 
 // TestDocumentedSettings checks the config files in the docs, with loopback addresses in place of
-// the hosts'. The one in docs/production.md needs certificates and users, so it is marked yml, and
+// the hosts'. The one in docs/guide/production.md needs certificates and users, so it is marked yml, and
 // TestProduction in e2e runs it.
 func TestDocumentedSettings(t *testing.T) {
 	t.Parallel()
-	pages, err := filepath.Glob("../../docs/*.md")
+	pages, err := filepath.Glob("../../docs/*/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}

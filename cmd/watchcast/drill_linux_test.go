@@ -57,7 +57,7 @@ func (n drilled) before(t *testing.T, moment time.Time) (file string) {
 	return file
 }
 
-// TestRecoverDeletedPrefix follows the scenario in docs/backup.md: nodes take scheduled backups,
+// TestRecoverDeletedPrefix follows the scenario in docs/guide/backup.md: nodes take scheduled backups,
 // the leader crashes, someone deletes app.>, and another node's backup restores it while other
 // clients write and watch.
 func TestRecoverDeletedPrefix(t *testing.T) {

@@ -72,7 +72,7 @@ func (p *page) options(options []option) {
 
 var exitCode = regexp.MustCompile(`^(\d+) (.*)`)
 
-// usualExitCodes are stated once, at the top of docs/cli.md.
+// usualExitCodes are stated once, at the top of docs/reference/cli.md.
 var usualExitCodes = []string{"0 done", "0 written", "0 restored", "1 failed", "1 no response", "1 rejected or no response", "2 usage error"}
 
 func (p *page) exitCodes(list string) {

@@ -28,8 +28,8 @@ const (
 func TestReferenceIsCurrent(t *testing.T) {
 	node := describe(t, "node")
 	for _, file := range []struct{ path, generated string }{
-		{"docs/cli.md", commandReference(t)},
-		{"docs/configuration.md", optionReference(node)},
+		{"docs/reference/cli.md", commandReference(t)},
+		{"docs/reference/configuration.md", optionReference(node)},
 		{"deploy/watchcast.yaml", packagedConfig(node)},
 	} {
 		data, err := os.ReadFile("../../" + file.path)
@@ -122,33 +122,33 @@ func optionsOf(app *kong.Application) (all []option) {
 // guides maps a command to the page that explains it. The reference links there instead of
 // repeating the rest of its help.
 var guides = map[string]string{
-	"watchcast node":    "[Configuration](configuration.md#options) for its flags, and [Running a cluster](cluster.md)",
-	"watchcast history": "[History and undo](deploys.md#history-and-undo)",
-	"watchcast revert":  "[History and undo](deploys.md#revert-one-key)",
-	"watchcast watch": "[Watch from the command line](nats.md#watch-from-the-command-line) and " +
-		"[Run a command on each change](sync.md#run-a-command-on-each-change)",
-	"watchcast sync":      "[Sync and run](sync.md#sync-keys-to-files)",
-	"watchcast run":       "[Sync and run](sync.md#run-a-program-with-keys-in-its-environment)",
-	"watchcast rollout":   "[Rollouts](sync.md#rollouts)",
-	"watchcast hold":      "[Register a service](locks.md#register-a-service)",
-	"watchcast lock":      "[Locks and held keys](locks.md)",
-	"watchcast import":    "[Import and export](deploys.md#import-and-export)",
-	"watchcast deploy":    "[Deploy from CI](deploys.md#deploy-from-ci)",
-	"watchcast export":    "[Import and export](deploys.md#import-and-export)",
-	"watchcast restart":   "[Rolling upgrade](upgrading.md#rolling-upgrade)",
-	"watchcast backup":    "[Backup and restore](backup.md)",
-	"watchcast restore":   "[Restore the whole store](backup.md#restore-the-whole-store) and [deleted keys](backup.md#restore-deleted-keys)",
-	"watchcast clients":   "[Find watchers and load](monitoring.md#find-watchers-and-load)",
-	"watchcast retention": "[What is kept](deploys.md#what-is-kept)",
-	"watchcast certs":     "[Node certificates](security.md#node-certificates)",
+	"watchcast node":    "[Configuration](configuration.md#options) for its flags, and [Running a cluster](../guide/cluster.md)",
+	"watchcast history": "[History and undo](../guide/deploys.md#history-and-undo)",
+	"watchcast revert":  "[History and undo](../guide/deploys.md#revert-one-key)",
+	"watchcast watch": "[Watch from the command line](../guide/watching.md#watch-from-the-command-line) and " +
+		"[Run a command on each change](../guide/sync.md#run-a-command-on-each-change)",
+	"watchcast sync":      "[Sync and run](../guide/sync.md#sync-keys-to-files)",
+	"watchcast run":       "[Sync and run](../guide/sync.md#run-a-program-with-keys-in-its-environment)",
+	"watchcast rollout":   "[Rollouts](../guide/sync.md#rollouts)",
+	"watchcast hold":      "[Register a service](../guide/locks.md#register-a-service)",
+	"watchcast lock":      "[Locks and held keys](../guide/locks.md)",
+	"watchcast import":    "[Import and export](../guide/deploys.md#import-and-export)",
+	"watchcast deploy":    "[Deploy from CI](../guide/deploys.md#deploy-from-ci)",
+	"watchcast export":    "[Import and export](../guide/deploys.md#import-and-export)",
+	"watchcast restart":   "[Rolling upgrade](../guide/upgrading.md#rolling-upgrade)",
+	"watchcast backup":    "[Backup and restore](../guide/backup.md)",
+	"watchcast restore":   "[Restore the whole store](../guide/backup.md#restore-the-whole-store) and [deleted keys](../guide/backup.md#restore-deleted-keys)",
+	"watchcast clients":   "[Find watchers and load](../guide/monitoring.md#find-watchers-and-load)",
+	"watchcast retention": "[What is kept](../guide/deploys.md#what-is-kept)",
+	"watchcast certs":     "[Node certificates](../guide/security.md#node-certificates)",
 }
 
-// statedAtTop matches the sentences that each command's help needs, but that the top of docs/cli.md
+// statedAtTop matches the sentences that each command's help needs, but that the top of docs/reference/cli.md
 // states for all.
 var statedAtTop = regexp.MustCompile(`(The node's address comes from|The node need not be the leader,|--http can also be set with|Every flag can also be set) [^.]*\. ?`)
 
 // obviousArgument matches the help of an argument that adds nothing to its name, its command's text
-// and the top of docs/cli.md.
+// and the top of docs/reference/cli.md.
 var obviousArgument = regexp.MustCompile(`^(Key, in NATS subject form|Key or pattern|Value|Node ID|Backup file|Where to write the backup|Turn history on or off|ID of the new leader|.* are NATS wildcards)\.$`)
 
 // flagGroup is a set of flags that several commands share, and that the reference lists once.
@@ -202,7 +202,7 @@ func flagNames(options []option) string {
 	return strings.Join(names, ", ")
 }
 
-// commandReference returns the generated part of docs/cli.md.
+// commandReference returns the generated part of docs/reference/cli.md.
 func commandReference(t *testing.T) string {
 	shared := flagGroups(t)
 	var index, p page
@@ -297,7 +297,7 @@ func nodeGroups(node *kong.Application) (titles []string, groups map[string][]*k
 	return titles, groups
 }
 
-// optionReference returns the generated part of docs/configuration.md.
+// optionReference returns the generated part of docs/reference/configuration.md.
 func optionReference(node *kong.Application) string {
 	var p page
 	p.heading(2, "Options")

@@ -1,4 +1,4 @@
-# A three-node cluster. Create the files in secrets/ first: see docs/kubernetes.md.
+# A three-node cluster. Create the files in secrets/ first: see docs/guide/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 

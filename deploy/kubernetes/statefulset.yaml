@@ -10,7 +10,7 @@ spec:
   # Bootstrapping needs all initial members. By default, Kubernetes would wait for the first pod to become ready.
   podManagementPolicy: Parallel
   # With Parallel, a rolling update can delete a pod while another is unready, and it ignores the disruption budget.
-  # To upgrade, evict the pods instead: see docs/kubernetes.md.
+  # To upgrade, evict the pods instead: see docs/guide/kubernetes.md.
   updateStrategy:
     type: OnDelete
   selector:

@@ -46,7 +46,7 @@ func TestPageOfRestrictedUser(t *testing.T) {
 	await(t, ctx, "the page names the permission for the state", `document.body.innerText.includes("kv.node.status")`)
 }
 
-// TestPageOfTeamUser: for a user of docs/production.md, every tab opens on something that the user
+// TestPageOfTeamUser: for a user of docs/guide/production.md, every tab opens on something that the user
 // may see.
 func TestPageOfTeamUser(t *testing.T) {
 	t.Parallel()

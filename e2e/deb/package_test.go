@@ -18,15 +18,15 @@ const listening = `awk 'FNR > 1 && $4 == "0A" {print $2}' /proc/net/tcp /proc/ne
 // loopback has the addresses on which the node listens by default: 127.0.0.1, ports 4222 and 8080.
 const loopback = "0100007F:107E 0100007F:1F90"
 
-// session matches the session of docs/install.md, with the package, its commands, and what the last
+// session matches the session of docs/guide/install.md, with the package, its commands, and what the last
 // one prints.
 var session = regexp.MustCompile("(?s)```console\n\\$ (apt install (\\S+))\n\\$ (systemctl .*?)\n\\$ (watchcast .*?)\n(.*?)\n```")
 
-// restart matches the session of docs/upgrading.md that restarts a node in its turn.
+// restart matches the session of docs/guide/upgrading.md that restarts a node in its turn.
 var restart = regexp.MustCompile("\\$ (watchcast restart .*)\n(.*)\n")
 
 // TestPackage installs, starts, upgrades and removes the package. The steps build on each other.
-// The first ones are those of docs/install.md.
+// The first ones are those of docs/guide/install.md.
 func TestPackage(t *testing.T) {
 	t.Parallel()
 	typed := session.FindStringSubmatch(readPage(t, "install.md"))
@@ -170,7 +170,7 @@ RuntimeDirectory=watchcast
 
 func readPage(t *testing.T, name string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/" + name)
+	page, err := os.ReadFile("../../docs/guide/" + name)
 	if err != nil {
 		t.Fatal(err)
 	}

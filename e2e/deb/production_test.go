@@ -25,7 +25,7 @@ func blocks(t *testing.T, page, heading string, want int) (all []string) {
 	return all
 }
 
-// cluster is the cluster of docs/production.md on one machine. n1 is the package's service. n2 and
+// cluster is the cluster of docs/guide/production.md on one machine. n1 is the package's service. n2 and
 // n3 are copies of it, with their own directories, and are not enabled, so they are lost in a
 // reboot.
 type cluster struct{ machine }
@@ -46,7 +46,7 @@ func (c cluster) on(host int, script string) {
 	c.must("set -e; cd /root\n" + script)
 }
 
-// install follows step 4 of docs/production.md, with or without its last line, which starts the
+// install follows step 4 of docs/guide/production.md, with or without its last line, which starts the
 // node.
 func (c cluster) install(host int, start bool) {
 	c.t.Helper()
@@ -169,7 +169,7 @@ func (c cluster) rebootDuringOutage() {
 	c.says("systemctl is-active watchcast lock standby", "active\nactive\nactive")
 }
 
-// recoverQuorum follows docs/backup.md, with new hosts for n2 and n3. Every node must start at the
+// recoverQuorum follows docs/guide/backup.md, with new hosts for n2 and n3. Every node must start at the
 // first try.
 func (c cluster) recoverQuorum() {
 	steps := blocks(c.t, "backup.md", "Recover with the Debian package", 4)

@@ -21,7 +21,7 @@ import (
 
 const token = "the-token-of-this-test"
 
-// secretFiles are the files that docs/kubernetes.md has the user create.
+// secretFiles are the files that docs/guide/kubernetes.md has the user create.
 var secretFiles = map[string]string{
 	"cluster-secret": "the-cluster-secret-of-this-test\n",
 	"http-token":     token + "\n",
@@ -88,16 +88,16 @@ func TestLifecycle(t *testing.T) {
 	s.delete(0, 1, 2)
 	s.create(1, 2, 0)
 	intact("hello", 0, 1, 2)
-	s.eventually(func() error { // as in docs/kubernetes.md
+	s.eventually(func() error { // as in docs/guide/kubernetes.md
 		return dockerCommand(t, "exec", s.container(0), "/watchcast", "put", "app.greeting", "bonjour", "--user", "app", "--password", secretFiles["password"]).Run()
 	})
 	s.eventually(func() error { return s.checkGreeting(app, sidecar, "bonjour") })
 
 	step("a backup is taken on the read-only root")
-	page, err := os.ReadFile("../../docs/kubernetes.md")
+	page, err := os.ReadFile("../../docs/guide/kubernetes.md")
 	documented := regexp.MustCompile(`(?m)^kubectl exec watchcast-0 -- (/watchcast backup .*)$`).FindSubmatch(page)
 	if documented == nil {
-		t.Fatalf("docs/kubernetes.md has no backup command: %v", err)
+		t.Fatalf("docs/guide/kubernetes.md has no backup command: %v", err)
 	}
 	s.eventually(func() error {
 		if out, err := dockerCommand(t, append([]string{"exec", s.container(0)}, strings.Fields(string(documented[1]))...)...).CombinedOutput(); err != nil {

@@ -1,5 +1,5 @@
 /* Prints the keys that match a pattern, and then every change to them, once and in order.
- * It uses only libnats; see "Follow keys" in docs/nats.md.
+ * It uses only libnats; see "Follow keys" in docs/guide/watching.md.
  *
  *     cc -o follow follow.c -lnats        Debian: apt install libnats-dev
  *     ./follow 'app.>' nats://127.0.0.1:4222

@@ -1,5 +1,5 @@
 // Command follow prints the keys that match a pattern, by default app.>, and then every change to
-// them, once and in order. It uses only nats.go; see "Follow keys" in docs/nats.md.
+// them, once and in order. It uses only nats.go; see "Follow keys" in docs/guide/watching.md.
 //
 //	NATS_URL=nats://127.0.0.1:4222 go run -C examples ./follow 'app.>'
 //

@@ -1,5 +1,5 @@
 // Caches database rows in memory, and drops a row when any process invalidates it. The application supplies `database`.
-// "Cache invalidation" in docs/recipes.md explains the design and its limits.
+// "Cache invalidation" in docs/guide/recipes.md explains the design and its limits.
 
 import { Client } from "watchcast";
 

@@ -1,5 +1,5 @@
 // Command invalidation caches database rows in memory, and drops a row when any process invalidates
-// it. "Cache invalidation" in docs/recipes.md explains the design and its limits.
+// it. "Cache invalidation" in docs/guide/recipes.md explains the design and its limits.
 //
 //	watchcast node                       # in one terminal
 //	go run -C examples ./invalidation    # in another

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Prints the keys that match a pattern, and then every change to them, once and in order.
-# It uses only the nats CLI; see "Follow keys" in docs/nats.md.
+# It uses only the nats CLI; see "Follow keys" in docs/guide/watching.md.
 #
 #     NATS_URL=nats://127.0.0.1:4222 ./follow.sh 'app.>'
 #

@@ -122,7 +122,7 @@ func evaluate[T any](p *Provider, flag string, fallback T, want string, parse fu
 	return d
 }
 
-// holdsSealed reports whether a value is sealed, or contains one that is; see docs/protocol.md. The
+// holdsSealed reports whether a value is sealed, or contains one that is; see docs/reference/protocol.md. The
 // provider opens none, because the SDK passes each value to hooks, which often log it.
 func holdsSealed(raw []byte) bool {
 	const prefix = "watchcast-sealed:"

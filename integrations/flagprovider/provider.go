@@ -1,5 +1,5 @@
 // Package flagprovider is an OpenFeature provider that evaluates flags from an in-memory copy of
-// the Watchcast keys under a prefix. See docs/integrations.md for a complete program.
+// the Watchcast keys under a prefix. See docs/guide/integrations.md for a complete program.
 //
 //	err := openfeature.SetProviderAndWait(flagprovider.New(client, "flags", nats.MirrorOptions{Cache: "flags.keys"}))
 //

@@ -1,5 +1,5 @@
 // Package koanfprovider loads the Watchcast keys under a prefix into koanf, or into any library
-// that accepts a nested map. It does not import koanf. See docs/integrations.md for a complete
+// that accepts a nested map. It does not import koanf. See docs/guide/integrations.md for a complete
 // program.
 //
 // With the prefix "app", the key app.db.port is db.port. Values and names read as in

@@ -1,3 +1,3 @@
 // Package test checks flagprovider and koanfprovider against real clusters, and runs the programs
-// of docs/integrations.md.
+// of docs/guide/integrations.md.
 package test

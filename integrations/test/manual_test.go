@@ -7,7 +7,9 @@ package test
 
 import (
 	"os"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"testing"
 
 	"github.com/watchcast/watchcast/internal/testing/snippets"
@@ -23,7 +25,8 @@ var putCommand = regexp.MustCompile(`(?m)^\$ watchcast put (\S+) (\S+)$`)
 // TestProgramsOfTheManual stores the keys that the page's sessions put, and then starts its
 // programs in order, so that the gRPC client finds the backend.
 func TestProgramsOfTheManual(t *testing.T) {
-	page := snippets.Docs("../..") + "/docs/integrations.md"
+	pages := snippets.Pages(t, snippets.Docs("../.."))
+	page := pages[slices.IndexFunc(pages, func(p string) bool { return filepath.Base(p) == "integrations.md" })]
 	programs := snippets.Find(t, page)
 	if len(programs) != 5 {
 		t.Fatalf("found %d programs, want two for gRPC and one each for OpenFeature, koanf and viper", len(programs))

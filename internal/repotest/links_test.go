@@ -5,8 +5,11 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/watchcast/watchcast/internal/testing/snippets"
 )
 
 var (
@@ -18,14 +21,14 @@ var (
 
 // pages returns the files of the documentation.
 func pages(t *testing.T) (all []string) {
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/adr/*.md", "examples/*.md"} {
+	for _, pattern := range []string{"*.md", "examples/*.md"} {
 		some, err := filepath.Glob(pattern)
 		if err != nil || len(some) == 0 {
 			t.Fatalf("no page is %s: %v", pattern, err)
 		}
 		all = append(all, some...)
 	}
-	return all
+	return append(all, snippets.Pages(t, ".")...)
 }
 
 func readFile(t *testing.T, path string) string {
@@ -37,14 +40,19 @@ func readFile(t *testing.T, path string) string {
 	return string(text)
 }
 
-// TestIndexes checks that the index of the manual, and that of the ADRs, links to every page in its
-// directory.
+// TestIndexes checks that the nearest README.md above a page links to it.
 func TestIndexes(t *testing.T) {
 	t.Chdir(root)
-	for _, page := range pages(t) {
-		dir, name := filepath.Split(page)
-		if dir != "" && name != "README.md" && !strings.Contains(readFile(t, dir+"README.md"), "]("+name+")") {
-			t.Errorf("%sREADME.md does not link to %s", dir, name)
+	for _, page := range snippets.Pages(t, ".") {
+		if filepath.Base(page) == "README.md" {
+			continue
+		}
+		dir := filepath.Dir(page)
+		for !slices.Contains(pages(t), filepath.Join(dir, "README.md")) {
+			dir = filepath.Dir(dir)
+		}
+		if name := strings.TrimPrefix(page, dir+"/"); !strings.Contains(readFile(t, dir+"/README.md"), "]("+name+")") {
+			t.Errorf("%s/README.md does not link to %s", dir, name)
 		}
 	}
 }

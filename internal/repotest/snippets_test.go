@@ -85,7 +85,7 @@ func publicExamples(t *testing.T) (examples []*snippets.Program) {
 	return examples
 }
 
-// checkService makes the changes that "Typed settings" in docs/go-client.md shows, and then restarts
+// checkService makes the changes that "Typed settings" in docs/guide/go-client.md shows, and then restarts
 // the service while the bad value is stored.
 func checkService(t *testing.T, p *snippets.Program) {
 	dir, n := t.TempDir(), nodetest.Start(t)

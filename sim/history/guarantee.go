@@ -5,7 +5,7 @@ package history
 
 import "fmt"
 
-// Guarantee is a promise of the manual. The numbers are those of docs/guarantees.md.
+// Guarantee is a promise of the manual. The numbers are those of docs/guide/guarantees.md.
 type Guarantee string
 
 const (

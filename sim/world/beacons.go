@@ -12,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/sim/history"
 )
 
-// slowPeriod is the beacon period in "Lengthen the beacon period" in docs/sizing.md.
+// slowPeriod is the beacon period in "Lengthen the beacon period" in docs/guide/sizing.md.
 const slowPeriod = 10 * time.Second
 
 // silences are faults that cut a client off from the leader, with that page's limits for noticing

@@ -22,7 +22,7 @@ var resources = []resource{
 	{name: "goroutines", slack: 100, measure: func(s *service) int { return s.process.Goroutines() }}, // a leader needs more
 	{name: "sockets", slack: 40, measure: func(s *service) int { return s.process.Sockets() }},
 	{name: "open files", slack: 8, measure: func(s *service) int { return len(kernel.OpenFiles(s.name)) }},
-	// The log holds up to one and a half times --max-log-bytes; see "Disk" in docs/sizing.md.
+	// The log holds up to one and a half times --max-log-bytes; see "Disk" in docs/guide/sizing.md.
 	{name: "MiB on disk", slack: 192, measure: func(s *service) int { return kernel.DiskUsage(s.name) >> 20 }},
 	{name: "log lines", perMinute: 60, measure: func(s *service) int { return s.logLines }},
 	{name: "thousand wake-ups", perMinute: 120, measure: func(s *service) int { return s.process.Wakeups() / 1000 }},

@@ -48,7 +48,7 @@ func fetch(request *http.Request) response {
 	return response{r.StatusCode, r.Header, string(body)}
 }
 
-// httpWatch follows "Resume a watch" in docs/http.md.
+// httpWatch follows "Resume a watch" in docs/reference/http.md.
 type httpWatch struct {
 	name     string
 	stream   *history.Stream

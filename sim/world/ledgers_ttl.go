@@ -16,7 +16,7 @@ import (
 )
 
 // These activities check locks and TTLs without the nodes' log, by "What clients see" in
-// docs/backup.md.
+// docs/guide/backup.md.
 
 // lockAcrossRestores checks that no restore starts a second holder, or sets a fencing token back.
 func (a *app) lockAcrossRestores() {

@@ -16,7 +16,7 @@ type limit struct {
 
 // These limits apply whatever the faults.
 var (
-	// "Half-broken nodes" in docs/limits.md. A Go client notices silence itself.
+	// "Half-broken nodes" in docs/reference/limits.md. A Go client notices silence itself.
 	watchLimit  = limit{"lag of a Go watch", history.Complete, 5 * time.Second}
 	mirrorLimit = limit{"lag of a mirror", history.Mirrored, 5 * time.Second}
 	// At worst, a follow loop notices silence by the timeout of its request.
@@ -49,7 +49,7 @@ type promises struct {
 
 var promised promises
 
-// promisesUnder returns the figures of "Half-broken nodes" in docs/limits.md, for one fault or
+// promisesUnder returns the figures of "Half-broken nodes" in docs/reference/limits.md, for one fault or
 // two.
 func promisesUnder(faults ...fault) promises {
 	under, recovery, plain := " under one fault", 5*time.Second, 5*time.Second
@@ -62,7 +62,7 @@ func promisesUnder(faults ...fault) promises {
 		http:       limit{"lag of an HTTP watch" + under, history.Complete, recovery},
 		follow:     limit{"lag of a follow loop" + under, history.Complete, recovery},
 		plain:      limit{"lag of a plain subscriber" + under, history.Complete, plain},
-		stale:      limit{"staleness of a Go watch" + under, history.Recovers, 30*time.Second + recovery}, // "Failover" in docs/go-client.md
+		stale:      limit{"staleness of a Go watch" + under, history.Recovers, 30*time.Second + recovery}, // "Failover" in docs/guide/go-client.md
 		everyEvent: len(faults) == 1 && faults[0].is(lossless),
 		keepsLocks: len(faults) == 1,
 		replays:    len(faults) == 1 && !setup.small,
@@ -82,7 +82,7 @@ func promisesUnder(faults ...fault) promises {
 }
 
 // quorumLimit is how long a write may take once a quorum is back, while the other nodes are still
-// unusable. See "After an outage" in docs/limits.md.
+// unusable. See "After an outage" in docs/reference/limits.md.
 func quorumLimit(unusable int) limit {
 	return limit{"wait for a write after an outage", history.Recovers, 15*time.Second + time.Duration(unusable)*30*time.Second}
 }

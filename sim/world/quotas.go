@@ -54,7 +54,7 @@ func compareSizes(who string, n *node.Node, metrics prometheus.Gatherer) error {
 				return errors.New("the keys keep changing")
 			}
 			for e := range list.Entries() {
-				stored += int64(len(e.Key) + len(e.Value) + 200) // "Memory" in docs/sizing.md
+				stored += int64(len(e.Key) + len(e.Value) + 200) // "Memory" in docs/guide/sizing.md
 			}
 		}
 		if reported[prefix] != stored || stored > quota+quota/10 { // small keys with a short TTL have that margin

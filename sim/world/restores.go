@@ -141,7 +141,7 @@ func restore(b backup) error {
 	return err
 }
 
-// settleRestores follows "A restore is slow or fails with 504" in docs/troubleshooting.md.
+// settleRestores follows "A restore is slow or fails with 504" in docs/guide/troubleshooting.md.
 func settleRestores() {
 	if busy.Unsettled() {
 		time.Sleep(rand.N(20 * time.Second))

@@ -20,7 +20,7 @@ import (
 const followWait, followTimeout = 5 * time.Second, 10 * time.Second
 
 // followLoop keeps a copy of the keys with nats.go alone, by repeating the follow request of
-// docs/nats.md.
+// docs/guide/watching.md.
 type followLoop struct {
 	name, pattern string
 	withPrev      bool

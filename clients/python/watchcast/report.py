@@ -1,4 +1,4 @@
-"""Reports which state a mirror has applied, for watchcast rollout. docs/protocol.md defines the format."""
+"""Reports which state a mirror has applied, for watchcast rollout. docs/reference/protocol.md defines the format."""
 
 from __future__ import annotations
 

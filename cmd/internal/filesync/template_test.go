@@ -40,16 +40,16 @@ func TestTemplate(t *testing.T) {
 	}
 }
 
-// TestManualTemplateListsDottedNames: the example in docs/sync.md also lists a server whose key
+// TestManualTemplateListsDottedNames: the example in docs/guide/sync.md also lists a server whose key
 // contains a host name.
 func TestManualTemplateListsDottedNames(t *testing.T) {
 	t.Parallel()
 	n, dir := clitest.StartNode(t), t.TempDir()
 	clitest.Put(t, n, "app.servers.a", "192.0.2.1")
 	clitest.Put(t, n, "app.servers.web2.example.com", "192.0.2.2")
-	_, section, found := strings.Cut(clitest.ReadFile("../../../docs/sync.md"), "### Templates\n")
+	_, section, found := strings.Cut(clitest.ReadFile("../../../docs/guide/sync.md"), "### Templates\n")
 	if !found {
-		t.Fatal("docs/sync.md has no section on templates")
+		t.Fatal("docs/guide/sync.md has no section on templates")
 	}
 	clitest.WriteFile(t, dir+"/tmpl", strings.Split(section, "```\n")[1])
 	mustSync(t, n, "app.>", dir+"/out", "--template", dir+"/tmpl")

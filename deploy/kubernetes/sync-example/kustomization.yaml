@@ -1,4 +1,4 @@
-# An application that reads its configuration from files. See docs/kubernetes.md.
+# An application that reads its configuration from files. See docs/guide/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 

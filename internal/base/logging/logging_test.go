@@ -87,5 +87,5 @@ func TestKinds(t *testing.T) {
 }
 
 func TestDocumentedNumbers(t *testing.T) {
-	documented.Open(t, "../../../docs/monitoring.md").Says("at most once every ten seconds", Period, 10*time.Second)
+	documented.Open(t, "../../../docs/guide/monitoring.md").Says("at most once every ten seconds", Period, 10*time.Second)
 }

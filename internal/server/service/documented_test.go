@@ -9,7 +9,7 @@ import (
 )
 
 func TestDocumentedNumbers(t *testing.T) {
-	page := documented.Open(t, "../../../docs/protocol.md")
+	page := documented.Open(t, "../../../docs/reference/protocol.md")
 	page.Says("503 after 2 s", AwaitTime, 2*time.Second)
 	page.Says("reply subject exceeds 3,072 bytes", MaxReplyBytes, 3072)
 	page.Says("one ASCII line of at most 512 characters", maxDescription, 512)

@@ -157,7 +157,7 @@ func TestOversizedInputGetsAReply(t *testing.T) {
 // If it makes a line of the reply too long, the broker closes the service's connection for
 // good.
 func TestLongReplySubject(t *testing.T) {
-	const maxReplyBytes = 3072 // documented in docs/protocol.md
+	const maxReplyBytes = 3072 // documented in docs/reference/protocol.md
 	t.Parallel()
 	backend, state := kvtest.NewBackend(), kvtest.NewReplicaBackend()
 	k := kvtest.Start(t, backend)

@@ -37,6 +37,21 @@ type Program struct {
 // the source of the previous release.
 func Docs(root string) string { return cmp.Or(os.Getenv("WATCHCAST_TEST_DOCS"), root) }
 
+// Pages returns the paths of the manual's pages, in all folders under root/docs.
+func Pages(t *testing.T, root string) (pages []string) {
+	t.Helper()
+	err := filepath.WalkDir(filepath.Join(root, "docs"), func(path string, _ os.DirEntry, err error) error {
+		if filepath.Ext(path) == ".md" {
+			pages = append(pages, path)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return pages
+}
+
 // blocks returns the matches of goBlock on a page.
 func blocks(t *testing.T, page string) [][]string {
 	t.Helper()

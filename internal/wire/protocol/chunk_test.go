@@ -70,7 +70,7 @@ func TestChangesRoundTrip(t *testing.T) {
 	})
 }
 
-// TestChangeOnTheWire checks the format that docs/protocol.md documents.
+// TestChangeOnTheWire checks the format that docs/reference/protocol.md documents.
 func TestChangeOnTheWire(t *testing.T) {
 	at := time.Date(2026, 2, 3, 4, 5, 6, 700, time.UTC)
 	for _, c := range []struct {

@@ -1,5 +1,5 @@
 // Package protocol defines the messages that nodes and clients exchange over core NATS: their
-// [Subjects], headers and payloads. docs/protocol.md describes the same protocol for clients in
+// [Subjects], headers and payloads. docs/reference/protocol.md describes the same protocol for clients in
 // other languages.
 //
 // Packages publisher and service encode these messages, and package nats, the client, decodes them.

@@ -18,7 +18,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestDocumentedNumbers(t *testing.T) {
-	page := documented.Open(t, "../../../docs/protocol.md")
+	page := documented.Open(t, "../../../docs/reference/protocol.md")
 	page.Says("1 to 4,096 operations", MaxLargeOperations, 4096)
 	page.Says("about 64 KiB", ChunkBytes, 64<<10)
 	page.Says("1 MiB unless it is a single chunk", MaxOpenBytes, 1<<20)

@@ -106,14 +106,14 @@ func SampleConfig(t *testing.T, name string, replace ...string) string {
 	if name == "clients.conf" {
 		page = "security.md"
 	}
-	docs, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", page))
+	docs, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "guide", page))
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, text, ok := strings.Cut(string(docs), "```conf\n# "+name+"\n")
 	text, _, end := strings.Cut(text, "```\n")
 	if !ok || !end {
-		t.Fatalf("docs/%s does not contain %s", page, name)
+		t.Fatalf("docs/guide/%s does not contain %s", page, name)
 	}
 	for i := 0; i < len(replace); i += 2 {
 		if !strings.Contains(text, replace[i]) {

@@ -88,7 +88,7 @@ func local(t *testing.T, n *node.Node) string {
 	return u.Scheme + "://" + net.JoinHostPort("127.0.0.1", u.Port())
 }
 
-// TestSampleUsers runs the configuration in docs/security.md: a user for one prefix can use only
+// TestSampleUsers runs the configuration in docs/guide/security.md: a user for one prefix can use only
 // that, and clients need TLS.
 func TestSampleUsers(t *testing.T) {
 	t.Parallel()

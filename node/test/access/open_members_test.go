@@ -177,7 +177,7 @@ func TestWaitingOpenNodeServesNobody(t *testing.T) {
 	}
 }
 
-// The second half follows "Remove all users" in docs/cluster.md.
+// The second half follows "Remove all users" in docs/guide/cluster.md.
 func TestClusterGainsAndLosesUsers(t *testing.T) {
 	t.Parallel()
 	nodes, addUsers := clustertest.StartCluster(t, 3), withAppUser(t)

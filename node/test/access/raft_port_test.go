@@ -97,7 +97,7 @@ func TestNoPageReachesTheRaftPort(t *testing.T) {
 	}
 }
 
-// The steps under "Add a secret to a running cluster" in docs/cluster.md lead from a cluster that
+// The steps under "Add a secret to a running cluster" in docs/guide/cluster.md lead from a cluster that
 // cannot have logins to one that has them.
 func TestFirstSecret(t *testing.T) {
 	t.Parallel()

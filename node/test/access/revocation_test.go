@@ -190,7 +190,7 @@ func TestRevokedNATSCredentialsDisconnect(t *testing.T) {
 	}
 }
 
-// TestPasswordRotation follows the steps in docs/security.md. No client that follows them is
+// TestPasswordRotation follows the steps in docs/guide/security.md. No client that follows them is
 // disconnected or rejected, and the old password ends up useless.
 func TestPasswordRotation(t *testing.T) {
 	t.Parallel()

@@ -23,7 +23,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// threeBrokers runs the configuration in docs/external-nats.md: a cluster of three nats-server
+// threeBrokers runs the configuration in docs/guide/external-nats.md: a cluster of three nats-server
 // processes with users and TLS.
 func threeBrokers(t *testing.T) (brokers []*clustertest.NATSServer, files node.RaftTLS) {
 	t.Helper()

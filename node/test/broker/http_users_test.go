@@ -15,7 +15,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-// TestHTTPUsersWithExternalNATS uses the file in docs/external-nats.md: a user has its keys and
+// TestHTTPUsersWithExternalNATS uses the file in docs/guide/external-nats.md: a user has its keys and
 // nothing else, and loses them without a restart.
 func TestHTTPUsersWithExternalNATS(t *testing.T) {
 	t.Parallel()

@@ -19,7 +19,7 @@ import (
 )
 
 // asInGuide undoes the harness's timings, which skip most of a bootstrap, and follows "Embed a
-// cluster" in docs/in-process.md.
+// cluster" in docs/guide/in-process.md.
 func asInGuide(c *node.Config) {
 	*clustertest.Tuning(c), c.ElectionTimeout, c.Raft = inside.Tuning{}, 0, ""
 	for _, address := range c.Peers {

@@ -52,7 +52,7 @@ func TestList(t *testing.T) {
 	}
 }
 
-// listed is an entry of a list, in the format of docs/protocol.md.
+// listed is an entry of a list, in the format of docs/reference/protocol.md.
 type listed struct {
 	op, time, ttl, key, value string
 	revision                  uint64

@@ -11,11 +11,11 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// TestReadAfterLaggedOnEveryNode: the read that docs/in-process.md shows for Lagged also works on
+// TestReadAfterLaggedOnEveryNode: the read that docs/guide/in-process.md shows for Lagged also works on
 // followers.
 func TestReadAfterLaggedOnEveryNode(t *testing.T) {
 	t.Parallel()
-	documented.Open(t, "../../../docs/in-process.md").Says(`n.List(ctx, "app.>", node.Stale(0))`, 0, 0)
+	documented.Open(t, "../../../docs/guide/in-process.md").Says(`n.List(ctx, "app.>", node.Stale(0))`, 0, 0)
 	nodes, ctx := nodetest.Cluster(t, 3), wait.Bounded(t)
 	for i, n := range nodes {
 		w, err := n.Watch(ctx, "app.>", fanout.WithBuffer(1))

@@ -1,5 +1,5 @@
 // Package proposer takes a leader's writes to Raft, and decides which of them wait or are rejected.
-// It also keeps the cluster's time, and proposes the expiry of keys. docs/architecture.md lists the
+// It also keeps the cluster's time, and proposes the expiry of keys. docs/internals/architecture.md lists the
 // queues before and after this package.
 //
 // # Steps

@@ -5,7 +5,7 @@
 // a field that it needs is missing, except for those that need [Exact].
 //
 // WORKAROUND(nats-io/nats-server): remove each function when the server has a hook for it.
-// docs/architecture.md lists what depends on them.
+// docs/internals/architecture.md lists what depends on them.
 package unexported
 
 import (

@@ -7,7 +7,7 @@ import (
 )
 
 func TestDocumentedNumbers(t *testing.T) {
-	limits := documented.Open(t, "../../../../docs/limits.md")
+	limits := documented.Open(t, "../../../../docs/reference/limits.md")
 	limits.Says("16 MiB for one second, or 32 MiB at any time", slowPending, 16<<20)
 	limits.Says("16 MiB for one second, or 32 MiB at any time", maxPending, 32<<20)
 }
