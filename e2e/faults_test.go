@@ -35,6 +35,28 @@ func TestBackupWithoutQuorum(t *testing.T) {
 	typeCommands(t, sessionWith(t, page, "backup --stale"))
 }
 
+// TestReplaceLostDisk follows "Replace a lost disk" in docs/guide/cluster.md: once the dead member is
+// removed, an empty node takes over its ID and its address.
+func TestReplaceLostDisk(t *testing.T) {
+	steps := mustMatch(t, "cluster.md", readPage(t, "docs/guide/cluster.md"), "(?s)\n## Replace a lost disk\n.*?```sh\n(.*?)```.*?```sh\n(.*?)```")
+	network := furnish(t, loopback(108))
+	const secret = "export WATCHCAST_CLUSTER_SECRET=a-secret-of-the-test\n"
+	nodes := startMachines(t, secret, "watchcast node --id n1 --peers n1="+network+"1,n2="+network+"2,n3="+network+"3", network)
+	nodes[1].Kill()
+	t.Setenv("WATCHCAST_HTTP", network+"1:8080")
+	t.Setenv("NATS_URL", network+"1:4222")
+	typeCommands(t, "$ watchcast put app.color blue\n$ "+strings.TrimSpace(steps[1]))
+	startMachines(t, secret, strings.ReplaceAll(strings.TrimSpace(steps[2]), "10.0.0.", network), network)
+	eventually(t, "n2 is a voter again", func() bool {
+		members := start(t, "watchcast", "members")
+		return members.exit() == 0 && strings.Contains(members.output(), "Voters: 3")
+	})
+
+	nodes[2].Kill() // the quorum now needs the new n2
+	t.Setenv("NATS_URL", network+"2:4222")
+	typeCommands(t, "$ watchcast get app.color\nblue")
+}
+
 // TestDeletedPrefix runs the session in docs/guide/backup.md that restores keys from a scheduled backup.
 func TestDeletedPrefix(t *testing.T) {
 	page := readPage(t, "docs/guide/backup.md")
