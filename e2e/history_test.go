@@ -22,8 +22,8 @@ func TestHistorySessions(t *testing.T) {
 	}
 	padding := regexp.MustCompile(`  +`) // depends on the width of the numbers
 	good := put("deploy@ci", "app.db.host", "db1.example.com")
-	for _, s := range session.FindAllStringSubmatch(readPage(t, "docs/guide/deploys.md"), -1) {
-		if isLocal(s[1]) || strings.Contains(s[1], "watchcast deploy") {
+	for _, s := range session.FindAllStringSubmatch(readPage(t, "docs/guide/history.md"), -1) {
+		if isLocal(s[1]) {
 			continue
 		}
 		put("bob@laptop", "app.db.host", "db2.exmaple.com")

@@ -101,6 +101,38 @@ func TestRolloutWithNginx(t *testing.T) {
 	wantExit(t, push+" && watchcast rollout status.web --wait 1m --expect 2", 6, "watchcast-reload-nginx failed")
 }
 
+// TestNginxFolderRecipe deploys a folder to two waiting hosts, and then a change that passes the
+// check but cannot be loaded.
+func TestNginxFolderRecipe(t *testing.T) {
+	recipe := mustMatch(t, "the recipe", readPage(t, "docs/guide/deploys.md"), "(?s)## Deploy nginx's config folder\n.*?```sh\n(.*?)\n```.*?```sh\n(.*?)\n```")
+	sync, deploy := asShop+strings.Replace(recipe[1], "/etc/nginx/", "", 1), strings.Replace(recipe[2], "--expect 40", "--expect 2", 1)
+	startPipeline(t)
+	t.Setenv("GIT_COMMIT", "4f2a9c1")
+	first, second := startWebHost(t, "first", sync), startWebHost(t, "second", sync)
+	awaitReports(t, 2)
+
+	writeSite(t, "include conf.d/snippets/body.json")
+	writeExecutable(t, "site/snippets/body.json", "return 200 hello;") // only --raw lets this through
+	wantExit(t, deploy, 0, "2 of 2 are current")
+	first.wantServes(t, "hello")
+	second.wantServes(t, "hello")
+
+	writeSite(t, "return 200 hi; listen "+strings.TrimPrefix(os.Getenv("NATS_URL"), "nats://")) // the port is taken
+	wantExit(t, deploy, 6, "watchcast-reload-nginx failed\nwas rolled back")
+	first.wantServes(t, "hello")
+	second.wantServes(t, "hello")
+}
+
+// TestSpringRecipe delivers a file with profiles and one without, both unchanged.
+func TestSpringRecipe(t *testing.T) {
+	recipe := mustMatch(t, "the recipe", readPage(t, "docs/guide/deploys.md"), "(?s)### Spring profiles.*?```sh\n(.*?)```")[1]
+	startDeploying(t)
+	writeExecutable(t, "config/application.yaml", "port: 80\n---\nspring.config.activate.on-profile: test\nport: 81\n")
+	writeExecutable(t, "config/application-prod.yaml", "port: 82 # a comment\n")
+	succeed(t, "sh", "-ec", strings.Replace(recipe, "/etc/shop/", "host/", 1)+"diff -r -x '.watchcast-*' config host")
+	wantExit(t, "watchcast import config/application.yaml --prefix other", 2, "one document per Spring profile")
+}
+
 // TestCanaryRecipe runs the two deploys with a good change, one that the canary rejects, one that
 // only the other host rejects, and a renamed file.
 func TestCanaryRecipe(t *testing.T) {

@@ -123,23 +123,23 @@ func optionsOf(app *kong.Application) (all []option) {
 // repeating the rest of its help.
 var guides = map[string]string{
 	"watchcast node":    "[Configuration](configuration.md#options) for its flags, and [Running a cluster](../guide/cluster.md)",
-	"watchcast history": "[History and undo](../guide/deploys.md#history-and-undo)",
-	"watchcast revert":  "[History and undo](../guide/deploys.md#revert-one-key)",
+	"watchcast history": "[History and undo](../guide/history.md#history-and-undo)",
+	"watchcast revert":  "[History and undo](../guide/history.md#revert-one-key)",
 	"watchcast watch": "[Watch from the command line](../guide/watching.md#watch-from-the-command-line) and " +
 		"[Run a command on each change](../guide/sync.md#run-a-command-on-each-change)",
-	"watchcast sync":      "[Sync and run](../guide/sync.md#sync-keys-to-files)",
-	"watchcast run":       "[Sync and run](../guide/sync.md#run-a-program-with-keys-in-its-environment)",
-	"watchcast rollout":   "[Rollouts](../guide/sync.md#rollouts)",
+	"watchcast sync":      "[Sync and run](../guide/sync.md#sync-keys-to-files) and [its rules](sync-rules.md)",
+	"watchcast run":       "[Sync and run](../guide/sync.md#run-a-program-with-keys-in-its-environment) and [its rules](sync-rules.md#the-program-under-run)",
+	"watchcast rollout":   "[Rollouts](../guide/sync.md#rollouts) and [the statuses](sync-rules.md#rollout-statuses)",
 	"watchcast hold":      "[Register a service](../guide/locks.md#register-a-service)",
 	"watchcast lock":      "[Locks and held keys](../guide/locks.md)",
-	"watchcast import":    "[Import and export](../guide/deploys.md#import-and-export)",
-	"watchcast deploy":    "[Deploy from CI](../guide/deploys.md#deploy-from-ci)",
-	"watchcast export":    "[Import and export](../guide/deploys.md#import-and-export)",
+	"watchcast import":    "[Import and export](../guide/history.md#import-and-export) and [its rules](deploy-rules.md#what-import-writes)",
+	"watchcast deploy":    "[Deploy from CI](../guide/deploys.md#deploy-from-ci) and [its rules](deploy-rules.md)",
+	"watchcast export":    "[Import and export](../guide/history.md#import-and-export)",
 	"watchcast restart":   "[Rolling upgrade](../guide/upgrading.md#rolling-upgrade)",
 	"watchcast backup":    "[Backup and restore](../guide/backup.md)",
 	"watchcast restore":   "[Restore the whole store](../guide/backup.md#restore-the-whole-store) and [deleted keys](../guide/backup.md#restore-deleted-keys)",
 	"watchcast clients":   "[Find watchers and load](../guide/monitoring.md#find-watchers-and-load)",
-	"watchcast retention": "[What is kept](../guide/deploys.md#what-is-kept)",
+	"watchcast retention": "[What is kept](../guide/history.md#what-is-kept)",
 	"watchcast certs":     "[Node certificates](../guide/security.md#node-certificates)",
 }
 

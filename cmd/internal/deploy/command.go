@@ -24,9 +24,9 @@ const deployText = `Makes the keys under a prefix equal a tree of files, in one 
     watchcast deploy config/ --prefix shop -m "$GIT_COMMIT" --rollout status.shop
     watchcast deploy shop.yaml --prefix shop          # a single file holds the keys under shop
 
-A file that is not one map in JSON, YAML, TOML, .env or .properties becomes one key with its whole name. Keys that the tree lacks are deleted, except those that have a TTL, were sealed by hand, or are under a longer prefix with its own deploy. Deploys take turns, under the lock locks.FIRST_TOKEN.deploy.
+A map in JSON, YAML, TOML, .env or .properties becomes one key per entry, and any other file is stored unchanged in one key. Keys under the prefix that the tree lacks are deleted.
 
-It stops before it overwrites what somebody has changed since the last deploy, empties a file, or deletes all keys of a consumer's pattern. For a conflict, or a service that stays missing, it prints a command with --overwrite or --retire. Run that once by hand, without a path, and the unchanged pipeline passes.
+A deploy stops before it overwrites a change by hand, or empties a file. If it prints a command with --overwrite or --retire, run that once, without a path, and then rerun the deploy. The exact rules are in the manual, in docs/reference/deploy-rules.md.
 
 Exit codes: 0 deployed; 1 failed or interrupted; 2 usage error, or the tree is rejected and nothing was written; 4 a conflict, or keys have changed since --if-rev or kept changing; 5 a dry run with --exit-code found changes; 6 a consumer rejected the change, which was rolled back; 7 a consumer was late or crashed, and the change was rolled back; 8 the rollback failed or was not confirmed; 9 deployed but not confirmed, and a rollback would not help.`
 

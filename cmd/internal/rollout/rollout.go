@@ -27,9 +27,9 @@ const rolloutText = `Shows how many consumers have applied the current keys, and
     watchcast rollout status.web                        # the current state, without waiting
     watchcast rollout status.web --wait 1m --expect 40  # until all 40 are current, or one has rejected the change
 
-Consumers report under the prefix if you pass --report to sync, run, watch or hold, or use a reporting mirror. A consumer is current once it has applied every change to its keys that was made before this command started. While run --cache has new keys on probation, it is behind, and --wait is extended by the rest of that probation.
+Consumers report under the prefix if you pass --report to sync, run, watch or hold, or use a reporting mirror. A consumer is current once it has applied every change to its keys that was made before this command started. One that has died is listed as gone after 30 s.
 
-A consumer is a process, which is current once all its reports are. The report of one that has died expires after 30 s, and it is then listed as gone until another one replaces it. With --expect, that number decides instead, unless the consumer was lost during the wait or just before the latest change.
+In scripts, pass --expect, or a consumer that has never reported goes unnoticed. The exact rules are in the manual, in docs/reference/sync-rules.md.
 
 Exit codes: 0 all are current; 1 no node, rejected by the server, interrupted, or --wait lacks the right to read a consumer's keys; 2 usage error; 3 no reports; 6 a consumer is failing; 7 a consumer is behind, gone or missing, or its report is malformed.`
 

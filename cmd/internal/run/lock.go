@@ -21,7 +21,7 @@ const lockText = `Runs the program after -- while holding a lock, so that it run
     watchcast lock jobs.nightly -- ./report.sh
     watchcast lock jobs.nightly --wait 0 -- ./report.sh  # skip it if the lock is held
 
-Waiters get the lock in order of arrival. Their keys are under the lock's name, so choose one outside the patterns that watchcast run and sync follow. Each value identifies a process and its host. For fencing, the program gets the holder's key in WATCHCAST_LOCK_KEY, and its revision, which is higher for each later holder, in WATCHCAST_LOCK_REVISION.
+Waiters get the lock in order of arrival. Each has a key under the lock's name, whose value identifies its process and host. For fencing, the program gets the holder's key in WATCHCAST_LOCK_KEY, and its revision, which is higher for each later holder, in WATCHCAST_LOCK_REVISION.
 
 If no node is reachable for half to three quarters of --ttl, the program and the processes that it has started get SIGTERM, and are killed before the next holder starts. Signals go to the program, which is killed 10 s after SIGTERM. Processes that outlive the program are stopped before the lock is released.
 

@@ -23,7 +23,7 @@ import (
 	"github.com/watchcast/watchcast/nats"
 )
 
-const importText = `Imports keys from a file, from a directory with one file per key, or from standard input. Values keep their types and names their dots, so export and sync write the same document. Unchanged keys are not rewritten. In JSON, YAML and TOML, a value replaces the map that an earlier file had under its name, and the reverse. Stored keys with a TTL, such as held ones, are skipped and named, unless you pass --with-ttl.
+const importText = `Imports keys from a file, from a directory with one file per key, or from standard input. It writes only the keys that differ, and values keep their types.
 
     watchcast import app.yaml --prefix app              # db: {host: x} sets app.db.host
     watchcast import app.yaml --prefix app --dry-run    # shows the plan and its revision
@@ -31,9 +31,7 @@ const importText = `Imports keys from a file, from a directory with one file per
     watchcast import app.yaml --prefix app --missing    # loads defaults, and overwrites nothing
     consul kv export app/ | watchcast import -          # app/db/host sets app.db.host
 
-All changes take effect in one revision, or none do. On standard error, it prints the keys that it has deleted, and the command that undoes it. If an import with --in-parts fails partway, rerun it to write the rest.
-
-It rejects a file that it cannot read, clear text for a sealed key, malformed ciphertext, and a change that is too large for one revision.
+All changes take effect in one revision, or none do, and the command that undoes them is printed on standard error. Stored keys with a TTL are skipped, unless you pass --with-ttl. The exact rules are in the manual, in docs/reference/deploy-rules.md.
 
 Exit codes: 0 done; 1 failed; 2 usage error, or the file is rejected and nothing was written; 4 keys have changed since --if-rev, or during the import; 5 a dry run with --exit-code found changes.`
 
