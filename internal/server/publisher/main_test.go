@@ -18,7 +18,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestDocumentedNumbers(t *testing.T) {
-	page := documented.Open(t, "../../../docs/reference/protocol.md")
+	page := documented.Open(t, "../../../docs/internals/client-protocol.md")
 	page.Says("has responded within 3 s", AckPatience, 3*time.Second)
 	page.Says("wait up to 1.5 s", MeetPatience, 1500*time.Millisecond)
 }

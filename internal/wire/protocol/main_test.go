@@ -25,5 +25,7 @@ func TestDocumentedNumbers(t *testing.T) {
 	page.Says("no acknowledgement for 10 s", AckTime, 10*time.Second)
 	page.Says("open for a minute", ListingTime, time.Minute)
 	page.Says("`_watch.beacon` once per second", BeaconPeriod, time.Second)
-	page.Says("after 4,096 events without a beacon", BeaconEvents, 4096)
+	internals := documented.Open(t, "../../../docs/internals/client-protocol.md")
+	internals.Says("`_watch.beacon` once per second", BeaconPeriod, time.Second)
+	internals.Says("after 4,096 events without a beacon", BeaconEvents, 4096)
 }
