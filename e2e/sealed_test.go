@@ -12,9 +12,9 @@ import (
 // TestSealedValuesWithAge runs the recipes of the manual with the age command, which opens what put
 // has sealed, and the reverse.
 func TestSealedValuesWithAge(t *testing.T) {
-	recipes := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(readPage(t, "docs/guide/sealed.md"), -1)
-	if len(recipes) != 3 {
-		t.Fatalf("the page has %d recipes, want those for sealing, git and a new identity", len(recipes))
+	recipes := regexp.MustCompile("(?s)```(?:sh|yaml)\n(.*?)```").FindAllStringSubmatch(readPage(t, "docs/guide/sealed.md"), -1)
+	if len(recipes) != 5 {
+		t.Fatalf("the page has %d recipes, want those for sealing, git, the file, its deploy and a new identity", len(recipes))
 	}
 	n := startNode(t, t.TempDir())
 	t.Chdir(t.TempDir())
@@ -40,5 +40,9 @@ func TestSealedValuesWithAge(t *testing.T) {
 		expect("watchcast import git.env --prefix "+prefix+"; watchcast get --identity shop.key "+prefix+".db.password", "from-git")
 	}
 
-	expect("age-keygen -o new.key; age-keygen -y new.key >new.pub\n"+recipes[2][1]+decrypt+"new.key", "shop.db.password\nfrom-git")
+	file := regexp.MustCompile(`watchcast-sealed:.*`).ReplaceAllLiteralString(recipes[2][1], "$(\n"+recipes[1][1]+")")
+	expect("password=from-a-deploy\nmkdir config\ncat >config/db.yaml <<EOF\n"+file+"EOF\n"+recipes[3][1]+
+		"watchcast get --identity shop.key shop.db.password", "from-a-deploy")
+
+	expect("age-keygen -o new.key; age-keygen -y new.key >new.pub\n"+recipes[4][1]+decrypt+"new.key", "shop.db.password\nfrom-a-deploy")
 }

@@ -42,11 +42,14 @@ func TestManualExamples(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		blocks := examples(t, l, "docs/guide/python-javascript.md", n.HTTPURL())
+		var blocks []string
+		for _, page := range []string{"python-javascript.md", "cache.md", "sealed.md"} {
+			blocks = append(blocks, examples(t, l, "docs/guide/"+page, n.HTTPURL())...)
+		}
 		command, prelude := []string{"node", "--input-type=module", "--eval"}, `
 			globalThis.Client = (await import("watchcast")).Client;
 			Object.assign(globalThis, { client: new globalThis.Client(URL), url: URL + "/healthz", password: "" });
-			Object.assign(globalThis, { pool: { resize() {}, connect() {} }, runJob: async () => {} });
+			Object.assign(globalThis, { pool: { resize() {} }, runJob: async () => {} });
 			setInterval(writer => writer.put("app.n", ""), 50, globalThis.client);
 			EXAMPLE; console.log("done");`
 		if l == python {
@@ -55,7 +58,7 @@ func TestManualExamples(t *testing.T) {
 				import threading, time, types
 				from watchcast import Client, Put
 				client, password, items = Client(URL), "", ["item"]
-				pool = types.SimpleNamespace(resize=int, connect=str)
+				pool = types.SimpleNamespace(resize=int)
 				serve = run_job = lambda: None
 				def write(writer):
 				    while writer.put("app.n", ""):
@@ -69,7 +72,9 @@ func TestManualExamples(t *testing.T) {
 				code := strings.NewReplacer("URL", fmt.Sprintf("%q", n.HTTPURL()), "EXAMPLE", block).Replace(prelude)
 				code = strings.NewReplacer("/var/cache/shop", cache, "/etc/shop/identity", identity).Replace(code)
 				p := start(t, nil, command, strings.ReplaceAll(code, `"watchcast"`, fmt.Sprintf("%q", source)))
-				p.line()
+				if line := p.line(); strings.Contains(block, "shop.db.password") && line != "correct-horse" {
+					t.Errorf("the example prints %q instead of the password:\n%s", line, block)
+				}
 				if strings.Contains(p.stderr.String(), "rejected") {
 					t.Errorf("the example rejects its state:\n%s", block)
 				}

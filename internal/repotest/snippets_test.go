@@ -57,6 +57,9 @@ func TestSnippets(t *testing.T) {
 			if p.Uses(`"status.shop"`) {
 				checkService(t, p)
 			}
+			if filepath.Base(p.Page) == "cache.md" {
+				checkStartsInOutage(t, p)
+			}
 		})
 	}
 }
@@ -121,6 +124,23 @@ func checkService(t *testing.T, p *snippets.Program) {
 		t.Errorf("the service exits with %d after a signal", code)
 	}
 	proctest.Start(t, p.Command(t.Context(), dir, url)).AwaitStdout(`\A16 workers`)
+}
+
+// checkStartsInOutage follows "Start a Go service during an outage" in docs/guide/cache.md.
+func checkStartsInOutage(t *testing.T, p *snippets.Program) {
+	dir, n := t.TempDir(), nodetest.Start(t)
+	url := n.NATSURL()
+	process := proctest.Start(t, p.Command(t.Context(), dir, url))
+	process.AwaitStdout(`\A4 workers`)
+	if _, err := n.Put(t.Context(), "app.workers", []byte("8")); err != nil {
+		t.Fatal(err)
+	}
+	process.AwaitStdout(`8 workers`)
+	process.Stop()
+	if err := n.Close(); err != nil {
+		t.Fatal(err)
+	}
+	proctest.Start(t, p.Command(t.Context(), dir, url)).AwaitStdout(`\A8 workers`)
 }
 
 // checkResumes restarts a program that saves its position, first with the same cluster and then
