@@ -41,7 +41,7 @@ func TestBacklogCountsEachChangeOfABatch(t *testing.T) {
 	t.Parallel()
 	const size = 100
 	for _, o := range []WatchOptions{{MaxPending: size}, {MaxPendingBytes: size * itemOverhead}} {
-		w := kindOfWatch{o, asMirror}.synced(t, ">")
+		w := kindOfWatch{o, mirrorKind.spec}.synced(t, ">")
 		for i := range uint32(size) {
 			w.arrive(fanout.Event{Key: fmt.Sprint("k", i), Revision: 11, Batch: i, BatchSize: size}, "10")
 		}

@@ -153,7 +153,7 @@ func TestResyncsArePaced(t *testing.T) {
 			return w.resync.Queued()
 		}
 		for i := range 1000 {
-			w := newWatch(t.Context(), c, "k", WatchOptions{}, plainKind.setUp)
+			w := newWatch(t.Context(), c, "k", WatchOptions{}, plainKind.spec)
 			w.resync = catchup.Schedule{}
 			if first, second := pauses(w), pauses(w); first || !second {
 				t.Fatalf("watch %d pauses after its first resync: %v, after its second: %v; want false, true", i, first, second)

@@ -22,15 +22,15 @@ import (
 
 // kindOfWatch is how a test sets up a watch.
 type kindOfWatch struct {
-	o     WatchOptions
-	setUp func(*Watch)
+	o    WatchOptions
+	spec watchSpec
 }
 
 var (
-	plainKind  = kindOfWatch{setUp: func(*Watch) {}}
-	mirrorKind = kindOfWatch{setUp: asMirror}
-	rawKind    = kindOfWatch{o: WatchOptions{Raw: true}, setUp: plainKind.setUp}
-	replayKind = kindOfWatch{setUp: replayFrom(clusterid.Position{Revision: 5})}
+	plainKind  = kindOfWatch{spec: watchSpec{kind: healingWatch}}
+	mirrorKind = kindOfWatch{spec: watchSpec{kind: mirrorWatch, progress: defaultVerify}}
+	rawKind    = kindOfWatch{o: WatchOptions{Raw: true}}
+	replayKind = kindOfWatch{spec: watchSpec{kind: replayWatch, start: &clusterid.Position{Revision: 5}}}
 )
 
 // start returns a watch without a connection or goroutines, which the test drives itself.
@@ -46,7 +46,7 @@ func (k kindOfWatch) start(t testing.TB, pattern string) *Watch {
 	cancel()
 	c.resyncer.Run(ended)           // from now on, it starts no resyncs
 	c.monitor.measuring.Store(true) // which would need a connection
-	w := newWatch(t.Context(), c, pattern, k.o, k.setUp)
+	w := newWatch(t.Context(), c, pattern, k.o, k.spec)
 	w.sub.feed = &feed{subscription: &w.sub}
 	w.resync.Dequeue(nil)
 	w.resync.RequireLeader()
@@ -64,7 +64,7 @@ func (k kindOfWatch) synced(t testing.TB, pattern string) *Watch {
 
 // newTestWatch starts a watch of all keys, with room for a number of updates.
 func newTestWatch(t testing.TB, room int) *Watch {
-	return kindOfWatch{WatchOptions{MaxKeys: 1000, MaxPending: room, MaxPendingBytes: 1 << 20}, plainKind.setUp}.start(t, ">")
+	return kindOfWatch{WatchOptions{MaxKeys: 1000, MaxPending: room, MaxPendingBytes: 1 << 20}, plainKind.spec}.start(t, ">")
 }
 
 // useConn gives the client of a test's watch a connection.

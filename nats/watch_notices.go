@@ -43,7 +43,7 @@ type progress struct {
 // pushRevision queues the changes of a revision, and does not keep the slice. A mirror applies them
 // together anyway, so it gets a large batch as one update.
 func (w *Watch) pushRevision(events []*fanout.Event, asked bool) {
-	if last := len(events) - 1; w.wholeBatches && last >= blockSize {
+	if last := len(events) - 1; w.kind == mirrorWatch && last >= blockSize {
 		w.push(Update{Kind: Changed, Event: events[last], Asked: asked}, slices.Clone(events[:last])...)
 		return
 	}
@@ -55,7 +55,7 @@ func (w *Watch) pushRevision(events []*fanout.Event, asked bool) {
 // push queues an update for the consumer, with the changes that precede its event, if any.
 func (w *Watch) push(u Update, earlier ...*fanout.Event) {
 	w.backlog.push(u, earlier...)
-	if w.synced && u.Kind == Changed {
+	if w.phase == synced && u.Kind == Changed {
 		w.backlog.newest().lateAt = w.consumer.clock + maxWait
 	}
 	timing.Wake(w.ready)
@@ -81,16 +81,18 @@ func (w *Watch) take() (u queuedUpdate, ok bool, err error) {
 	c := &w.consumer
 	for w.backlog.len() > 0 {
 		if c.stale == "" && w.consumerIsLate() {
-			c.stale, w.stale = catchup.BacklogFull.String(), true // Fresh then joins the end of the backlog
+			c.stale = catchup.BacklogFull.String()
+			w.queuedStale = cmp.Or(w.queuedStale, c.stale) // Fresh then joins the end of the backlog
 			return queuedUpdate{Update: Update{Kind: Stale, Cause: c.stale}}, true, nil
 		}
 		if u, _ = w.backlog.pop(); u.Kind == Fresh && w.consumerIsLate() {
-			u.Update, w.stale = Update{Kind: Stale, Cause: cmp.Or(c.stale, catchup.BacklogFull.String())}, true
+			u.Update = Update{Kind: Stale, Cause: cmp.Or(c.stale, catchup.BacklogFull.String())}
+			w.queuedStale = cmp.Or(w.queuedStale, u.Cause)
 		}
 		if w.backlog.halfEmpty() {
 			w.roomFreed()
 		}
-		if w.overflowed && w.backlog.len() == 0 {
+		if w.flow() == dropping && w.backlog.len() == 0 {
 			w.queueResync()
 		}
 		if c.note(&u) {
@@ -132,25 +134,32 @@ func (w *Watch) roomFreed() {
 		close(w.room)
 		w.room = nil
 	}
-	if w.raw != nil {
-		w.raw.roomFreed()
+	if w.kind == rawWatch {
+		w.losses.roomFreed()
 	}
 	w.notifyState()
 }
 
 // notifySynced queues Synced, unless it has done that before.
 func (w *Watch) notifySynced(revision uint64) {
-	if !w.synced {
-		w.synced = true
+	if w.phase != synced {
+		w.phase = synced
 		w.push(Update{Kind: Synced, Revision: revision})
 	}
 }
 
-// notifyStale queues Stale, unless the watch is stale already. If the backlog is full, a later
-// check tries again.
+// notifyStale queues Stale, unless the watch is stale already.
 func (w *Watch) notifyStale(cause string) {
-	if !w.stale && !w.backlog.full() {
-		w.stale, w.cause = true, cause
+	if w.queuedStale == "" {
+		w.notifyCause(cause)
+	}
+}
+
+// notifyCause queues Stale, even to replace an earlier cause. If the backlog is full, a later check
+// tries again.
+func (w *Watch) notifyCause(cause string) {
+	if cause != w.queuedStale && !w.backlog.full() {
+		w.queuedStale = cause
 		w.push(Update{Kind: Stale, Cause: cause})
 	}
 }
@@ -161,19 +170,19 @@ func (w *Watch) notifyState() {
 	case w.err != nil:
 	case cause != "":
 		w.notifyStale(cause)
-	case w.stale && w.settled() && !w.resync.Urgent() && !w.backlog.full():
+	case w.queuedStale != "" && w.flow() == delivering && !w.resync.Urgent() && !w.backlog.full():
 		u := Update{Kind: Fresh}
-		if w.raw == nil {
+		if w.kind != rawWatch {
 			u.Revision = w.through
 		}
-		w.stale = false
+		w.queuedStale = ""
 		w.push(u)
 	}
 }
 
 // notifyProgress reports the position if that is due.
 func (w *Watch) notifyProgress(now time.Time) {
-	if p := &w.progress; p.period > 0 && p.unreported && !now.Before(p.next) && w.settled() && !w.backlog.full() {
+	if p := &w.progress; p.period > 0 && p.unreported && !now.Before(p.next) && w.flow() == delivering && !w.backlog.full() {
 		p.next = now.Add(p.period)
 		w.pushProgress()
 	}
@@ -193,17 +202,13 @@ func (w *Watch) pushProgress() {
 // unless a value is too large: that outlasts an outage, and somebody has to learn the key.
 func (w *Watch) reportOverdue() {
 	failure := w.resync.Failure()
-	if w.stale && !errors.Is(failure, ErrTooLarge) {
+	if w.queuedStale != "" && !errors.Is(failure, ErrTooLarge) {
 		return
 	}
 	if failure == nil {
 		failure = fmt.Errorf("no reply to requests under %q, or only a part, for %v", w.client.o.Subjects.KV, maxSilence)
 	}
-	cause := "cannot resync: " + failure.Error()
-	if cause != w.cause && !w.backlog.full() {
-		w.stale = false
-	}
-	w.notifyStale(cause)
+	w.notifyCause("cannot resync: " + failure.Error())
 }
 
 // checkDropped reacts to messages that nats.go has dropped, and reports whether there were any.
@@ -212,8 +217,8 @@ func (w *Watch) checkDropped() bool {
 		return false
 	}
 	w.stats.Losses++
-	if w.raw != nil {
-		w.raw.reportLoss(Range{}, catchup.MessageDropped)
+	if w.kind == rawWatch {
+		w.losses.reportLoss(Range{}, catchup.MessageDropped)
 	} else {
 		w.scheduleResync(catchup.MessageDropped)
 	}

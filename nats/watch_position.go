@@ -63,7 +63,7 @@ type revision struct {
 
 // offer delivers a revision, or holds it until the watch has caught up. It does not keep r.events.
 func (w *Watch) offer(r revision) {
-	if w.overflowed || w.settled() && w.held.empty() && w.admit(r) {
+	if f := w.flow(); f == dropping || f == delivering && w.held.empty() && w.admit(r) {
 		return
 	}
 	r.events = slices.Clone(r.events)
@@ -72,15 +72,10 @@ func (w *Watch) offer(r revision) {
 
 // admitHeld delivers the held revisions, up to the first gap.
 func (w *Watch) admitHeld() {
-	for w.settled() && !w.held.empty() && w.admit(w.held.revisions[0]) {
+	for w.flow() == delivering && !w.held.empty() && w.admit(w.held.revisions[0]) {
 		w.held.pop()
 	}
 }
-
-// settled reports whether the consumer has the state at the position, and nothing casts doubt on it.
-// Otherwise events are held, so that a reply alone leads to the state at its revision, even if
-// events keep getting lost.
-func (w *Watch) settled() bool { return !w.resync.Pending() && !w.guard.judging(w.cluster) }
 
 // admit delivers a revision if it follows the position, and otherwise asks a node. It returns false
 // if the revision has to wait for that.
@@ -112,7 +107,7 @@ func (w *Watch) admit(r revision) bool {
 // deliver queues the events of the revision that follows the position, even if they exceed the
 // backlog. The last update carries the revision, which marks a complete state.
 func (w *Watch) deliver(events []*fanout.Event, asked bool) {
-	if w.keys != nil {
+	if w.kind.heals() {
 		w.keys.ApplyEvents(events)
 	}
 	if w.o.Prev {
@@ -140,7 +135,7 @@ func (w *Watch) skipQuiet() (through uint64) {
 // advance moves the position to a revision before which no key has changed.
 func (w *Watch) advance(revision uint64) {
 	w.through = max(w.through, revision)
-	if w.settled() {
+	if w.flow() == delivering {
 		w.markPosition()
 		w.progress.unreported = true
 	}
@@ -168,7 +163,7 @@ func (w *Watch) check() (verifyAt, staleAt time.Time) {
 		s.DropDoubt(through)
 	}
 	switch {
-	case w.raw != nil:
+	case w.kind == rawWatch:
 	case !leader.heard:
 		s.Doubt(0, now.Add(w.client.o.Verify))
 	case leader.published > w.through:
@@ -185,7 +180,7 @@ func (w *Watch) check() (verifyAt, staleAt time.Time) {
 		w.queueResync()
 	}
 
-	if !w.overflowed && s.CheckOverdue(now) {
+	if w.flow() != dropping && s.CheckOverdue(now) {
 		w.reportOverdue()
 	}
 	w.notifyState()
@@ -193,34 +188,17 @@ func (w *Watch) check() (verifyAt, staleAt time.Time) {
 	return s.Deadlines()
 }
 
-// staleCause returns why the watch may be out of date even if its resyncs succeed, or "".
-func (w *Watch) staleCause() string {
-	switch {
-	case w.silence != "":
-		return w.silence
-	case w.revoked != "":
-		return w.revoked
-	case w.late:
-		return "changes arrive late, because the network, the NATS server or the leader is overloaded"
-	case w.guard.refused:
-		return "the nodes belong to another cluster that lacks many of the keys; keeping the keys"
-	case w.overflowed:
-		return catchup.BacklogFull.String()
-	}
-	return ""
-}
-
 // restart gives up the position, because another store has replaced the known one: another
 // cluster, or the same one after its data directory was rolled back.
 func (w *Watch) restart(cluster string) {
-	w.guard.noteChange(w.cluster, cluster)
+	w.guard.clusterChanged(w.cluster, cluster)
 	w.position = position{cluster: cluster, epoch: protocol.Epoch(cluster), quiet: quietRange{pattern: w.quiet.pattern}}
 	switch {
-	case w.raw != nil:
-		w.raw.restart()
-	case w.start != nil && w.start.checked:
+	case w.kind == rawWatch:
+		w.losses.restart()
+	case w.start != nil && w.phase != awaitingReply:
 		w.endWith(&Error{Code: CodeGone, Description: catchup.StoreChanged.String() + "; list the keys instead"})
-	case w.keys == nil: // the position that it started from may be one of the new store
+	case w.kind == replayWatch: // the position that it started from may be one of the new store
 		w.through = w.start.Revision
 	default:
 		w.keys.Restart()

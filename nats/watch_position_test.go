@@ -103,7 +103,7 @@ func TestEventOfAnotherClusterProvesNothing(t *testing.T) {
 // TestKeepKeysShowsNothingOfARefusedCluster: the consumer has the keys of one cluster or the other.
 func TestKeepKeysShowsNothingOfARefusedCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := kindOfWatch{WatchOptions{KeepKeys: true}, plainKind.setUp}.start(t, ">")
+		w := kindOfWatch{WatchOptions{KeepKeys: true}, plainKind.spec}.start(t, ">")
 		w.reply(10, putAt("a", 1), putAt("b", 2), putAt("c", 3))
 		wantUpdates(t, w, "a b c@10 synced", catchup.NoReason)
 		w.storeReplaced("c", "d")
@@ -454,7 +454,7 @@ func TestProgressNeverPassesUnknownChanges(t *testing.T) {
 // TestStartAtAPosition: the consumer gets the last change of each key since then, including deletes,
 // and the watch knows the other keys too.
 func TestStartAtAPosition(t *testing.T) {
-	kind := kindOfWatch{setUp: func(w *Watch) { w.startAt(clusterid.At(5, "c")) }}
+	kind := kindOfWatch{spec: watchSpec{start: new(clusterid.At(5, "c"))}}
 	w := kind.start(t, ">")
 	w.reply(10, putAt("new", 8), putAt("old", 2))
 	wantUpdates(t, w, "", catchup.StateIncomplete)

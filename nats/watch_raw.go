@@ -9,11 +9,11 @@ import (
 // keptDeleted is how many deleted keys a raw watch remembers, the same as the store.
 const keptDeleted = 65_536
 
-// rawWatch is the front end for [WatchOptions.Raw]. Where any other watch would ask a node, it
-// reports a loss and moves its position past it. Its resyncs request only the store's revision: the
-// first shows where the watch starts, and later ones whether the store was replaced. It is guarded
-// by Watch.mu.
-type rawWatch struct {
+// lossDetector handles the events of a [rawWatch]. Where any other watch would ask a node, it reports
+// a loss and moves the position past it. Its resyncs request only the store's revision: the first
+// shows where the watch starts, and later ones whether the store was replaced. It is guarded by
+// Watch.mu.
+type lossDetector struct {
 	w *Watch
 
 	// The last revision of each key shows which key a loss affects, for any pattern.
@@ -27,12 +27,12 @@ type rawWatch struct {
 	excused bool
 }
 
-func newRawWatch(w *Watch) *rawWatch {
-	return &rawWatch{w: w, live: make(map[string]uint64), deleted: make(map[string]uint64), excused: true}
+func newLossDetector(w *Watch) *lossDetector {
+	return &lossDetector{w: w, live: make(map[string]uint64), deleted: make(map[string]uint64), excused: true}
 }
 
 // handle passes an event on. last is true if it completes its revision.
-func (r *rawWatch) handle(e *fanout.Event, l chain.Link, last bool) {
+func (r *lossDetector) handle(e *fanout.Event, l chain.Link, last bool) {
 	w := r.w
 	skipped := r.follow(e, l, last)
 	previous := max(r.live[e.Key], r.deleted[e.Key])
@@ -63,7 +63,7 @@ func (r *rawWatch) handle(e *fanout.Event, l chain.Link, last bool) {
 	r.record(e)
 }
 
-func (r *rawWatch) record(e *fanout.Event) {
+func (r *lossDetector) record(e *fanout.Event) {
 	to, from := r.live, r.deleted
 	if e.Op != fanout.Put {
 		to, from = from, to
@@ -79,7 +79,7 @@ func (r *rawWatch) record(e *fanout.Event) {
 
 // follow moves the position to an event, and returns the range of the changes that it skips, if
 // any.
-func (r *rawWatch) follow(e *fanout.Event, l chain.Link, last bool) (skipped Range) {
+func (r *lossDetector) follow(e *fanout.Event, l chain.Link, last bool) (skipped Range) {
 	w := r.w
 	switch through := w.skipQuiet(); {
 	case e.Revision <= through:
@@ -99,7 +99,7 @@ func (r *rawWatch) follow(e *fanout.Event, l chain.Link, last bool) (skipped Ran
 }
 
 // reportLoss queues [Lost] for all keys. If the backlog is full, roomFreed reports a loss later.
-func (r *rawWatch) reportLoss(lost Range, reason catchup.Reason) {
+func (r *lossDetector) reportLoss(lost Range, reason catchup.Reason) {
 	if r.w.backlog.full() {
 		r.lossUnreported = true
 		return
@@ -107,7 +107,7 @@ func (r *rawWatch) reportLoss(lost Range, reason catchup.Reason) {
 	r.w.push(Update{Kind: Lost, Range: lost, Cause: reason.String()})
 }
 
-func (r *rawWatch) suspect(s suspicion) {
+func (r *lossDetector) suspect(s suspicion) {
 	w := r.w
 	switch {
 	case s.mayPredate && r.floor == 0:
@@ -124,13 +124,13 @@ func (r *rawWatch) suspect(s suspicion) {
 	w.scheduleResync(s.reason)
 }
 
-func (r *rawWatch) restart() {
-	*r = *newRawWatch(r.w)
+func (r *lossDetector) restart() {
+	*r = *newLossDetector(r.w)
 	r.reportLoss(Range{}, catchup.StoreChanged)
 }
 
 // finishReply gets revision 0 if the user may not request it.
-func (r *rawWatch) finishReply(revision uint64) {
+func (r *lossDetector) finishReply(revision uint64) {
 	if revision == 0 {
 		return
 	}
@@ -143,7 +143,7 @@ func (r *rawWatch) finishReply(revision uint64) {
 	r.w.notifySynced(r.floor)
 }
 
-func (r *rawWatch) roomFreed() {
+func (r *lossDetector) roomFreed() {
 	if r.lossUnreported {
 		r.lossUnreported = false
 		r.w.stats.Losses++

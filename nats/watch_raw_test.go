@@ -67,7 +67,7 @@ func TestDeletedKeysAreBounded(t *testing.T) {
 	t.Parallel()
 	w := rawKind.synced(t, "*")
 	for i := range uint64(keptDeleted + 1) {
-		w.raw.record(&fanout.Event{Op: fanout.Delete, Key: fmt.Sprint(i), Revision: 11 + i})
+		w.losses.record(&fanout.Event{Op: fanout.Delete, Key: fmt.Sprint(i), Revision: 11 + i})
 	}
 	w.arrive(fanout.Event{Key: "0", Revision: 1 << 20, PrevRevision: 11}, "")
 	if wantUpdates(t, w, "0", catchup.NoReason); w.Stats().Keys != 1 {

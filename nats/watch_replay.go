@@ -33,27 +33,7 @@ func (c *Client) WatchFrom(ctx context.Context, pattern, position string, o Watc
 	if o != (WatchOptions{MaxPending: o.MaxPending, MaxPendingBytes: o.MaxPendingBytes, Prev: o.Prev}) {
 		return nil, fmt.Errorf("%w: WatchOptions.Raw, MaxKeys and KeepKeys do not apply to WatchFrom; omit them", fanout.ErrBadOption)
 	}
-	return c.startWatch(ctx, pattern, o, replayFrom(from))
-}
-
-// replayFrom sets up a watch without keys, whose position is all that it knows.
-func replayFrom(at clusterid.Position) func(*Watch) {
-	return func(w *Watch) {
-		w.startAt(at)
-		w.keys, w.through = nil, at.Revision
-	}
-}
-
-// startPosition is the position after which a consumer has asked for the changes.
-type startPosition struct {
-	clusterid.Position
-	checked bool // a reply has shown that it belongs to the store
-}
-
-// startAt replaces the initial state with the changes since a position. A watch with keys still
-// lists them first, or it could not recover from a restore later.
-func (w *Watch) startAt(at clusterid.Position) {
-	w.start, w.consumer.at = &startPosition{Position: at}, at
+	return c.startWatch(ctx, pattern, o, watchSpec{kind: replayWatch, start: &from})
 }
 
 // Replay fetches what the watch lacks. After an error that does not end the watch, the next
@@ -61,7 +41,7 @@ func (w *Watch) startAt(at clusterid.Position) {
 func (p *member) Replay(ctx context.Context) error {
 	w := p.w
 	err := p.replayOnce(ctx, true)
-	if errors.Is(err, ErrGone) && w.keys == nil {
+	if errors.Is(err, ErrGone) && w.kind == replayWatch {
 		err = p.replayElsewhere(ctx, err)
 	}
 	unsupported := errors.Is(err, &Error{Code: CodeBadRequest})
@@ -70,7 +50,7 @@ func (p *member) Replay(ctx context.Context) error {
 	case err == errFull:
 		w.replyFailed(catchup.BacklogFull)
 		return nil
-	case unavailable && w.keys != nil:
+	case unavailable && w.kind.heals():
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.replays = !unsupported
@@ -108,12 +88,12 @@ func (p *member) replayElsewhere(ctx context.Context, gone error) error {
 	}
 	w := p.w
 	w.mu.Lock()
-	start := *w.start
+	isVerified := w.phase != awaitingReply
 	w.mu.Unlock()
-	if start.checked {
+	if isVerified {
 		return err
 	}
-	return w.client.explainGone(ctx, w.pattern, start.Position, err)
+	return w.client.explainGone(ctx, w.pattern, *w.start, err)
 }
 
 // replayOnce requests the events from any node or from the leader, and queues them. Only a watch
@@ -143,7 +123,7 @@ func (p *member) replayOnce(ctx context.Context, anyNode bool) error {
 			events = protocol.JoinPrevious(events)
 		}
 		for {
-			if err := p.queue(events); err != errFull || w.keys != nil {
+			if err := p.queue(events); err != errFull || w.kind.heals() {
 				return err
 			}
 			if err := p.waitForRoom(ctx); err != nil {

@@ -58,7 +58,7 @@ func TestKnownPreviousValueNeedsNoRequest(t *testing.T) {
 		"another key's is lost": {fanout.Event{Key: "a.b", PrevRevision: 11}, "15 15", catchup.EventMissing},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := kindOfWatch{WatchOptions{Prev: true}, replayKind.setUp}.synced(t, "a.>")
+			w := kindOfWatch{WatchOptions{Prev: true}, replayKind.spec}.synced(t, "a.>")
 			w.arrive(fanout.Event{Key: "a.b", Revision: 11}, "10 10")
 			wantUpdates(t, w, "a.b@11", catchup.NoReason)
 			c.event.Revision = 20
@@ -89,7 +89,7 @@ func TestVerificationNeverLowersThePosition(t *testing.T) {
 // TestWatchFromAndAReplacedStore: a position from the new cluster is valid even before its first
 // beacon, and ends with that cluster.
 func TestWatchFromAndAReplacedStore(t *testing.T) {
-	w := kindOfWatch{setUp: replayFrom(clusterid.At(5, "c"))}.start(t, ">")
+	w := kindOfWatch{spec: watchSpec{kind: replayWatch, start: new(clusterid.At(5, "c"))}}.start(t, ">")
 	w.storeReplaced("former", "c")
 	w.reply(10)
 	wantTaken(t, w, "synced")
