@@ -67,18 +67,11 @@ func TestEditKeepsThePlace(t *testing.T) {
 	}
 }
 
-// TestLayoutIsOmittedBeforeFormat8: a member of 0.21 would stop at an entry with a blank or a place.
-func TestLayoutIsOmittedBeforeFormat8(t *testing.T) {
+func TestLayoutNeedsFormat8(t *testing.T) {
 	m := withFormat7(t)
 	for _, c := range []Command{putBlank("db"), batchOf(putBlank("db")), putAt(1), batchOf(putAt(form.WholeFile))} {
-		fitted := c
-		fitted.FitForms(m.Format())
-		m.must(t, fitted)
-		if e, _ := m.Get("db"); e.Form() != (form.Form{Type: form.JSON, Spelling: form.Plain}) {
-			t.Errorf("the key has the form %+v, want that of a null", e.Form())
-		}
 		if err := m.do(c).Err; !errors.Is(err, ErrOldFormat) {
-			t.Errorf("the original command returned %v, want ErrOldFormat", err)
+			t.Errorf("%+v returned %v, want ErrOldFormat", c, err)
 		}
 	}
 }

@@ -11,5 +11,5 @@ func (s store) Clock() (protocol.Reading, bool) {
 	if t == nil {
 		return protocol.Reading{}, false
 	}
-	return t.proposer.Clock()
+	return t.proposer.Clock(), true
 }

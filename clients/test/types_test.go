@@ -278,28 +278,3 @@ func TestTypeOption(t *testing.T) {
 		d.fails(map[bool]string{false: "ValueError", true: "TypeError"}[l == javascript], "typed", "k", "1", "int", "put")
 	})
 }
-
-// TestTypedWritesDuringUpgrade: until the cluster stores types, a write fails only if its value
-// would read differently without one.
-func TestTypedWritesDuringUpgrade(t *testing.T) {
-	each(t, func(t *testing.T, l language) {
-		d := startTyped(t, l, intercept(t, nodetest.Start(t), func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-			body, _ := io.ReadAll(r.Body)
-			if r.URL.Query().Has("type") || strings.Contains(string(body), `"type"`) {
-				http.Error(w, `{"code":"old_member","error":"a member is too old"}`, http.StatusNotImplemented)
-				return
-			}
-			r.Body = io.NopCloser(strings.NewReader(string(body)))
-			node.ServeHTTP(w, r)
-		}))
-		d.do("put", "port", 8080)
-		d.do("batch", options{"host": "db1", "debug": true})
-		for _, write := range [][]any{{"put", "zip", "10115"}, {"batch", options{"port": 1, "zip": "10115"}}} {
-			d.send(write...)
-			if r := d.receive(); !strings.Contains(r.Message, "zip needs its type") {
-				t.Errorf("%v returned %+v, want an error that names zip", write, r)
-			}
-		}
-		d.wantReadings("list", result[readings](d, "listed", ">"), readings{"port": {8080.0, ""}, "host": {"db1", ""}, "debug": {true, ""}})
-	})
-}

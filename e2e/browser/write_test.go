@@ -67,35 +67,28 @@ func TestUnconfirmedCreationOverwritesNothing(t *testing.T) {
 	}
 }
 
-// TestSaveUndoesNoRenewal: a renewal just before the save arrives stays in effect. If the cluster
-// cannot keep a TTL, the save sets the one that it has read.
+// TestSaveUndoesNoRenewal: a renewal just before the save arrives stays in effect.
 func TestSaveUndoesNoRenewal(t *testing.T) {
 	t.Parallel()
-	for rejection, want := range map[int]time.Duration{0: 9 * time.Hour, 501: time.Hour} {
-		n := start(t, "127.0.0.1:0")
-		if _, err := n.Put(t.Context(), "k", []byte("old"), node.TTL(time.Hour)); err != nil {
-			t.Fatal(err)
-		}
-		ctx := browse(t, intercept(t, n, func(w http.ResponseWriter, r *http.Request, body []byte, node http.Handler) {
-			if r.Method == http.MethodPost {
-				if err := n.Renew(t.Context(), "k", 9*time.Hour); err != nil {
-					t.Error(err)
-				}
+	n := start(t, "127.0.0.1:0")
+	if _, err := n.Put(t.Context(), "k", []byte("old"), node.TTL(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	ctx := browse(t, intercept(t, n, func(w http.ResponseWriter, r *http.Request, _ []byte, node http.Handler) {
+		if r.Method == http.MethodPost {
+			if err := n.Renew(t.Context(), "k", 9*time.Hour); err != nil {
+				t.Error(err)
 			}
-			if rejection != 0 && bytes.Contains(body, []byte("keep_ttl")) {
-				http.Error(w, `{"code":"old_member","error":"keeping a TTL needs log format 6"}`, rejection)
-				return
-			}
-			node.ServeHTTP(w, r)
-		}))
-		opens(t, ctx, "k", "old")
-		fill(t, ctx, "#value", "new")
-		do(t, ctx, click("#put"))
-		answers(t, ctx, "Saved at revision")
-		e, err := n.Get(ctx, "k")
-		if left, _ := n.Remaining(e); err != nil || left.Round(time.Hour) != want {
-			t.Errorf("rejection %d: the key has %v left, %v; want %v", rejection, left, err, want)
 		}
+		node.ServeHTTP(w, r)
+	}))
+	opens(t, ctx, "k", "old")
+	fill(t, ctx, "#value", "new")
+	do(t, ctx, click("#put"))
+	answers(t, ctx, "Saved at revision")
+	e, err := n.Get(ctx, "k")
+	if left, _ := n.Remaining(e); err != nil || left.Round(time.Hour) != 9*time.Hour {
+		t.Errorf("the key has %v left, %v; want 9h", left, err)
 	}
 }
 

@@ -45,7 +45,6 @@ export class Store {
     }): Promise<number>;
     #private;
 }
-export type Encoded = import("./values.js").Encoded;
 export type NewType = import("./values.js").NewType;
 export type Type = import("./values.js").Type;
 export type Entry = {

@@ -1,6 +1,5 @@
 export function decode(stored: Stored, typed: boolean, type?: NewType | undefined): any;
 export function encode(value: unknown, typed: boolean, type?: NewType | undefined): Encoded;
-export function needsType({ stored, type }: Encoded): boolean;
 export const types: string[];
 export type Stored = import("./encoding.js").Stored;
 export type Type = "string" | "json" | "bare";

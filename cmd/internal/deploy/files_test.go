@@ -39,10 +39,9 @@ func TestDeployStopsBeforeAFileMovesOnAHost(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	term, tree := keystest.Open(t, "-s", n.NATSURL()), clitest.WriteTree(t, "a.conf", "1", "off/b.conf", "2")
-	keystest.BeforeFormat8(t, n).Run(cli.OK, "deploy", tree, "--prefix=app")
+	keystest.WithoutPlaces(t, n).Run(cli.OK, "deploy", tree, "--prefix=app")
 	pipeline{term, n}.startHost("status.web", "app.>")
 	args := []string{"deploy", tree, "--prefix=app", "--rollout=status"}
-	keystest.BeforeFormat8(t, n).Run(cli.OK, args...)
 	term.Want(term.Run(cli.Usage, args...), `syncs app.> to a directory would get off/b.conf in place of off.b.conf.*--retype`)
 	term.Run(cli.OK, append(args, "--retype")...)
 	term.Run(cli.OK, "deploy", clitest.WriteTree(t, "a.conf", "1", "off/b.conf", "3", "new/c.conf", "4"), "--prefix=app", "--rollout=status")

@@ -19,7 +19,7 @@ const maxNamedKeys = 20
 
 // printSummary prints what the deploy has written, without values, because CI logs are widely read.
 func (d *deployment) printSummary() {
-	if err := d.written.PrintCounts(d.stdout, d.JSON, d.Reporter.Printf); err != nil { // the consumers matter more
+	if err := d.written.PrintCounts(d.stdout, d.JSON); err != nil { // the consumers matter more
 		d.Reporter.Printf("%v", connect.PrintError(err))
 	}
 	const onlyForm = "changed only the type, spelling or position of"

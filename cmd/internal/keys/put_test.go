@@ -1,7 +1,6 @@
 package keys_test
 
 import (
-	"bytes"
 	"strings"
 	"testing"
 	"time"
@@ -77,15 +76,6 @@ func TestPutSetsAndKeepsTypes(t *testing.T) {
 	}
 	term.Want(term.Run(cli.Usage, "put", "zip", "1", "--type=int"), "use string, json or none")
 	term.Want(term.Run(cli.Usage, "put", "zip", "{a: 1}", "--type=json"), "not valid JSON")
-}
-
-// A leader of 0.20 rejects the header of a type as unknown, as this node does once it is misspelled.
-func TestPutOverQuotesBeforeTheClusterStoresForms(t *testing.T) {
-	t.Parallel()
-	n := clitest.StartNode(t)
-	clitest.Put(t, n, "zip", `"8080"`)
-	term := keystest.Observed(t, n, func(sent []byte) { copy(sent, bytes.ReplaceAll(sent, []byte("Kv-Type"), []byte("Kv-Typo"))) })
-	term.Want(term.Run(cli.Usage, "put", "zip", "8081"), "zip holds a quoted string, so include the quotes")
 }
 
 func TestPutThatSealsClearTextSuggestsAPurge(t *testing.T) {

@@ -2,6 +2,7 @@
 package keystest
 
 import (
+	"bytes"
 	"context"
 	"encoding/base64"
 	"fmt"
@@ -236,11 +237,13 @@ func (t Terminal) WantExport(format, want string) {
 	t.Want(t.Run(cli.OK, "export", "app.>", "--format", format), "^"+regexp.QuoteMeta(want)+"$")
 }
 
-// BeforeFormat8 returns a terminal for which n is like a leader of 0.21: it rejects blanks, places and
-// the question about them, because they are misspelled.
-func BeforeFormat8(t *testing.T, n *node.Node) Terminal {
-	misspell := strings.NewReplacer(`"blank"`, `"blink"`, `"place"`, `"plaza"`, "Kv-Asking: layouts", "Kv-Asking: layoffs")
-	return Observed(t, n, func(sent []byte) { copy(sent, misspell.Replace(string(sent))) })
+var placeField = regexp.MustCompile(`,"place":"[^"]*"`)
+
+// WithoutPlaces returns a terminal whose batches lose their places on the way to n, so that they
+// store keys as 0.21 did.
+func WithoutPlaces(t *testing.T, n *node.Node) Terminal {
+	spaces := func(field []byte) []byte { return bytes.Repeat([]byte(" "), len(field)) }
+	return Observed(t, n, func(sent []byte) { copy(sent, placeField.ReplaceAllFunc(sent, spaces)) })
 }
 
 // WantValues checks the result of [Values].

@@ -29,7 +29,7 @@ type placement struct {
 
 // addPlaces adds ranks and the marks of whole files to a finished plan, and rewrites stored keys that
 // differ only in those. It takes only the room that the revision and its rollback have left, so
-// places never cause a rejection. A cluster that cannot store them gets none.
+// places never cause a rejection.
 func (p *Planner) addPlaces(ctx context.Context, d *Plan, reporter *connect.Reporter) error {
 	puts := make(map[string]int, len(d.Changes))
 	for i, c := range d.Changes {
@@ -38,11 +38,8 @@ func (p *Planner) addPlaces(ctx context.Context, d *Plan, reporter *connect.Repo
 		}
 	}
 	marks, optional := p.placements(d, puts, 0)
-	if len(marks)+len(optional) == 0 || p.withoutForms {
+	if len(marks)+len(optional) == 0 {
 		return nil
-	}
-	if stores, err := nats.Internal(private.Key{}).StoresLayouts(ctx, p.Session.Client, d.Pattern); err != nil || !stores {
-		return err
 	}
 	if floor, err := p.patchFloor(ctx, d); err != nil {
 		return err

@@ -15,7 +15,6 @@ import (
 	"github.com/watchcast/watchcast/cmd/internal/request"
 	"github.com/watchcast/watchcast/cmd/internal/show"
 	"github.com/watchcast/watchcast/fanout"
-	"github.com/watchcast/watchcast/internal/base/private"
 	"github.com/watchcast/watchcast/internal/client/lockkey"
 	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/internal/kv/typed"
@@ -44,8 +43,6 @@ type Plan struct {
 
 	Sealed []nats.Change    // the stored keys that are sealed and have no TTL, if others are to be deleted
 	Undoes map[string]Write // by key; a deploy's dry run marks them
-
-	withoutForms bool // the cluster cannot store forms, so the changes have none
 }
 
 // Change is the change to one key.
@@ -77,25 +74,7 @@ const (
 // Unless root is empty, unwanted keys under it are deleted, except those that are sealed. Otherwise
 // the cost does not depend on unrelated keys. Lock keys are skipped, and ttl decides about other
 // stored keys with a TTL.
-//
-// If the cluster cannot store blanks, they count as nulls.
 func compare(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry, root string, ttl TTLRule, p *show.Progress) (*Plan, error) {
-	d, err := compareAll(ctx, c, wanted, root, ttl, p)
-	if err != nil || !slices.ContainsFunc(d.Changes, func(c Change) bool { return c.IsBlank() }) {
-		return d, err
-	}
-	if stores, err := nats.Internal(private.Key{}).StoresLayouts(ctx, c, d.Pattern); err != nil || stores {
-		return d, err
-	}
-	wanted = maps.Clone(wanted)
-	for key, e := range wanted {
-		e.SetBlank(false)
-		wanted[key] = e
-	}
-	return compareAll(ctx, c, wanted, root, ttl, p)
-}
-
-func compareAll(ctx context.Context, c *nats.Client, wanted map[string]keyfile.Entry, root string, ttl TTLRule, p *show.Progress) (*Plan, error) {
 	if len(wanted) == 0 && root == "" {
 		return &Plan{}, nil
 	}

@@ -3,15 +3,12 @@ package planner
 import (
 	"context"
 	"io"
-	"maps"
 	"slices"
 
 	"github.com/watchcast/watchcast/cmd/internal/connect"
 	"github.com/watchcast/watchcast/cmd/internal/keyfile"
 	"github.com/watchcast/watchcast/cmd/internal/request"
 	"github.com/watchcast/watchcast/cmd/internal/show"
-	"github.com/watchcast/watchcast/internal/base/private"
-	"github.com/watchcast/watchcast/internal/kv/form"
 	"github.com/watchcast/watchcast/nats"
 )
 
@@ -26,7 +23,6 @@ type Planner struct {
 	Deletes bool    // the other keys under Root
 	Missing bool    // only create keys
 	Retype  bool    // see [RetypeFlag]
-	Typed   bool    // see [Planner.checkTyped]
 	InParts bool    // several revisions are allowed
 	IfRev   *uint64 // no key that the plan touches may have changed since
 	TTL     TTLRule
@@ -38,9 +34,8 @@ type Planner struct {
 	// Review applies the command's own rules to each plan, and may change it. It may be nil.
 	Review func(context.Context, *Plan) error
 
-	Progress     *show.Progress
-	Reporter     *connect.Reporter
-	withoutForms bool // the cluster cannot store them
+	Progress *show.Progress
+	Reporter *connect.Reporter
 }
 
 // Plan compares the entries with the stored keys, checks the result, and reports the keys that it
@@ -56,19 +51,15 @@ func (p *Planner) Replan(ctx context.Context) (*Plan, error) {
 
 func (p *Planner) planReporting(ctx context.Context, reporter *connect.Reporter) (*Plan, error) {
 	c := p.Session.Client
-	d, err := p.compareStorable(ctx)
+	d, err := p.compare(ctx)
 	if err != nil {
 		return nil, err
 	}
 	p.Progress.End()
-	d.withoutForms = p.withoutForms
 	if p.Missing {
 		if err := d.onlyMissing(ctx, p.Session, p.Root, p.Wanted); err != nil {
 			return nil, err
 		}
-	}
-	if err := p.checkTyped(d); err != nil {
-		return nil, err
 	}
 	keys := d.unsealedKeys()
 	if len(keys) == 0 {
@@ -107,34 +98,11 @@ func (p *Planner) planReporting(ctx context.Context, reporter *connect.Reporter)
 }
 
 func (p *Planner) compare(ctx context.Context) (*Plan, error) {
-	deleteUnder, wanted := "", p.Wanted
+	deleteUnder := ""
 	if p.Deletes {
 		deleteUnder = p.Root
 	}
-	if p.withoutForms {
-		wanted = maps.Clone(wanted)
-		for key, e := range wanted {
-			e.Form = form.Form{}
-			wanted[key] = e
-		}
-	}
-	return compare(ctx, p.Session.Client, wanted, deleteUnder, p.TTL, p.Progress)
-}
-
-// compareStorable is like compare, but omits the entries' forms if the store is an application's
-// own, which cannot keep them.
-func (p *Planner) compareStorable(ctx context.Context) (*Plan, error) {
-	d, err := p.compare(ctx)
-	if err != nil || len(d.Changes) == 0 {
-		return d, err
-	}
-	stores, err := nats.Internal(private.Key{}).StoresForms(ctx, p.Session.Client, d.Pattern) // in any case, for the clock
-	needsForm := func(c Change) bool { return c.Form != form.Form{} || c.convertsValue(p.Wanted[c.Key]) }
-	if err != nil || stores || !slices.ContainsFunc(d.Changes, needsForm) {
-		return d, err
-	}
-	p.withoutForms = true
-	return p.compare(ctx)
+	return compare(ctx, p.Session.Client, p.Wanted, deleteUnder, p.TTL, p.Progress)
 }
 
 // CheckFits rejects operations that cannot be sent in one request, unless several are allowed.

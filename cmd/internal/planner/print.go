@@ -229,7 +229,7 @@ func lateConflict(err error, written, total int) error {
 // Summary prints how many keys were written, deleted and left unchanged, and reports the names of
 // the deleted ones.
 func (d *Plan) Summary(w io.Writer, asJSON bool, report func(format string, args ...any)) error {
-	err := d.PrintCounts(w, asJSON, report)
+	err := d.PrintCounts(w, asJSON)
 	if !asJSON {
 		for _, key := range d.DeletedKeys() {
 			report("deleted %s", fanout.SubjectForm(key))
@@ -239,12 +239,9 @@ func (d *Plan) Summary(w io.Writer, asJSON bool, report func(format string, args
 }
 
 // PrintCounts is like Summary, but names the deleted keys only in JSON.
-func (d *Plan) PrintCounts(w io.Writer, asJSON bool, report func(format string, args ...any)) error {
+func (d *Plan) PrintCounts(w io.Writer, asJSON bool) error {
 	deleted := show.SubjectForms(d.DeletedKeys())
 	written := len(d.Changes) - len(deleted)
-	if d.withoutForms {
-		report("this store cannot keep types, so the keys have none")
-	}
 	if asJSON {
 		return jsonline.NewEncoder(w).Encode(struct {
 			Written          int      `json:"written"`

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -72,8 +71,6 @@ func (p *Planner) checkRetype(ctx context.Context, d *Plan) error {
 	}
 	d.Sort()
 	switch {
-	case len(converted) > 0 && p.withoutForms:
-		return misreadWithoutForms(converted)
 	case p.Retype:
 	case len(converted) > 0:
 		return connect.UsageErrorf("this would convert %s from the notation of 0.20's import --typed to plain text with a type, so nothing was written; "+
@@ -139,38 +136,4 @@ func (d *Plan) lookAround(ctx context.Context, s *connect.Session, keys, pattern
 		return nil
 	}
 	return err
-}
-
-// checkTyped stops an import with --typed if the cluster cannot store the form of a key that a typed
-// reader would misread without it.
-func (p *Planner) checkTyped(d *Plan) error {
-	if !p.Typed || !p.withoutForms {
-		return nil
-	}
-	keys := slices.Sorted(maps.Keys(p.Wanted))
-	if p.Missing {
-		keys = nil
-		for _, change := range d.Changes {
-			keys = append(keys, change.Key)
-		}
-	}
-	keys = slices.DeleteFunc(keys, func(key string) bool {
-		e := p.Wanted[key]
-		return legacyKey(p.Root, e) == key && bytes.Equal(e.LegacyValue(), e.Value)
-	})
-	if len(keys) == 0 {
-		return nil
-	}
-	return misreadWithoutForms(keys)
-}
-
-func misreadWithoutForms(keys []string) error {
-	return &nats.Error{Code: nats.CodeOldMember, Description: fmt.Sprintf(
-		"this store cannot keep types, and typed consumers would misread %s, so nothing was written", show.Keys(keys))}
-}
-
-// MayLackForms reports whether err may mean that the cluster cannot store forms, because its log
-// format is too old, or the store is an application's own.
-func MayLackForms(err error) bool {
-	return request.Rejected(err, &nats.Error{Code: nats.CodeOldMember}) || request.Rejected(err, &nats.Error{Code: nats.CodeBadRequest})
 }

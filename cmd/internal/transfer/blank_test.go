@@ -39,12 +39,3 @@ func TestFalseOverABooleanIsABoolean(t *testing.T) {
 	term.Run(cli.OK, "put", "app.root", "no")
 	term.Want(term.Run(cli.OK, "export", "app.>", "--format=yaml"), "^debug: False\nroot: \"no\"\n$")
 }
-
-func TestImportBeforeTheClusterStoresBlanks(t *testing.T) {
-	t.Parallel()
-	n := clitest.StartNode(t)
-	term := keystest.Open(t, "-s", n.NATSURL())
-	term.Want(importApp(keystest.BeforeFormat8(t, n), "a.yaml", "db:\n"), "1 key written")
-	term.Want(importApp(keystest.BeforeFormat8(t, n), "a.yaml", "db:\n", "--dry-run", "--exit-code"), "nothing would change")
-	term.Want(importApp(term, "a.yaml", "db:\n"), "1 key written")
-}

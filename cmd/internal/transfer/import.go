@@ -84,7 +84,7 @@ func Import(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	}
 	p := &planner.Planner{
 		Request: &f.Request, Root: root, Wanted: wanted, Advice: request.UseParts, Progress: show.NewProgress(stderr), Reporter: reporter,
-		Deletes: f.Delete, Missing: f.Missing, Retype: f.Retype, Typed: f.Typed, InParts: f.InParts, IfRev: f.IfRev, TTL: f.ttlRule(), KeepsFiles: true,
+		Deletes: f.Delete, Missing: f.Missing, Retype: f.Retype, InParts: f.InParts, IfRev: f.IfRev, TTL: f.ttlRule(), KeepsFiles: true,
 	}
 	if file.Ordered {
 		p.Parsed = [][]string{keysInOrder(root, file.Entries)}

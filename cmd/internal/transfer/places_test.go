@@ -105,12 +105,12 @@ func TestFilesOfOneMapAreInTheOrderOfTheirNames(t *testing.T) {
 	term.WantExport("properties", "routes.top=1\nroutes.a.z=1\nroutes.z.x=1\nroutes.z.z=1\n")
 }
 
-// The keys of 0.21 have no ranks, and a leader of 0.21 rejects them.
+// The keys of 0.21 have no ranks.
 func TestStoredKeysGetRanksAfterAnUpgrade(t *testing.T) {
 	t.Parallel()
 	n := clitest.StartNode(t)
 	term, tree := keystest.Open(t, "-s", n.NATSURL()), clitest.WriteTree(t, "a.yaml", "{z: 1, b: 2}")
-	keystest.BeforeFormat8(t, n).Run(cli.OK, "deploy", tree, "--prefix=app")
+	keystest.WithoutPlaces(t, n).Run(cli.OK, "deploy", tree, "--prefix=app")
 	term.WantExport("properties", "a.b=2\na.z=1\n")
 	term.Run(cli.OK, "deploy", tree, "--prefix=app", "--dry-run", "--exit-code")
 	term.Want(term.Run(cli.OK, "import", clitest.TempFile(t, "a.yaml", "{z: 1, c: 3, b: 2}"), "--prefix=app.a", "--missing"), "1 key written")
@@ -124,9 +124,9 @@ func TestPlacesTakeOnlyTheRoomThatIsLeft(t *testing.T) {
 	n := clitest.StartNode(t)
 	term, large := keystest.Open(t, "-s", n.NATSURL()), strings.Repeat("v", 300<<10)
 	files := []string{"a.yaml", "{z: " + large + ", b: " + large + "}", "b.yaml", "{z: 1" + large + ", b: " + large + "}"}
-	keystest.BeforeFormat8(t, n).Run(cli.OK, "deploy", clitest.WriteTree(t, files[:2]...), "--prefix=app")
+	keystest.WithoutPlaces(t, n).Run(cli.OK, "deploy", clitest.WriteTree(t, files[:2]...), "--prefix=app")
 	tree := clitest.WriteTree(t, files...)
-	keystest.BeforeFormat8(t, n).Run(cli.OK, "deploy", tree, "--prefix=app")
+	keystest.WithoutPlaces(t, n).Run(cli.OK, "deploy", tree, "--prefix=app")
 	term.Want(term.Run(cli.OK, "deploy", tree, "--prefix=app"), `(?s)no room for the order or folder of 1 file, such as that of app.b.z.*2 keys written`)
 	term.Want(term.Run(cli.OK, "deploy", tree, "--prefix=app"), "2 keys written")
 	term.Want(term.Run(cli.OK, "deploy", tree, "--prefix=app"), "0 keys written")

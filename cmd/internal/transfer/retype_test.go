@@ -99,33 +99,3 @@ func TestPlansShowTypes(t *testing.T) {
 		t.Errorf("the plan is %s, want both types of app.a", plan)
 	}
 }
-
-// An application's own store rejects a type and the question about forms, as this node does once they are misspelled.
-func TestImportIntoAStoreWithoutForms(t *testing.T) {
-	t.Parallel()
-	n := clitest.StartNode(t)
-	withoutForms := func(code int, document string, flags ...string) string {
-		t.Helper()
-		term := keystest.Observed(t, n, func(sent []byte) {
-			copy(sent, strings.NewReplacer("Kv-Type", "Kv-Typo", "Kv-Asking: forms", "Kv-Asking: farms").Replace(string(sent)))
-		})
-		return term.Run(code, append([]string{"import", clitest.TempFile(t, "a.yaml", document), "--prefix=app"}, flags...)...)
-	}
-	term := keystest.Open(t, "-s", n.NATSURL())
-	term.Want(withoutForms(cli.Failed, "zip: '8080'", "--typed"), "typed consumers would misread app.zip")
-	term.Want(withoutForms(cli.OK, "port: 80", "--typed"), "so the keys have none\n1 key written")
-	term.Want(withoutForms(cli.OK, "zip: '8080'"), "so the keys have none\n1 key written")
-	term.Want(withoutForms(cli.OK, "zip: '8080'"), "\n0 keys written, 0 deleted, 1 unchanged\n$")
-	term.Want(withoutForms(cli.OK, "zip: '8080'", "--dry-run", "--exit-code"), "nothing would change")
-	term.Want(withoutForms(cli.OK, "zip: '8080'", "--typed", "--missing"), "0 keys written")
-	clitest.Put(t, n, "app.code", `"1"`)
-	term.Want(withoutForms(cli.Failed, "code: '1'", "--retype"), "typed consumers would misread app.code")
-	clitest.Put(t, n, "app.code", `"null"`)
-	term.Want(withoutForms(cli.Failed, "code=null", "--format=properties", "--retype"), "typed consumers would misread app.code")
-	if got := keystest.Values(t, n); got != `app.code="null" app.port=80 app.zip=8080 ` {
-		t.Errorf("the keys are %s, want those of a plain import by 0.20", got)
-	}
-	clitest.Delete(t, n, "app.code")
-	keystest.ImportJSON(t, n, cli.OK, `{"zip": "8080"}`)
-	term.Want(term.Run(cli.OK, "export", "app.>", "--format=yaml"), `^zip: "8080"\nport: 80\n$`)
-}

@@ -24,9 +24,6 @@ const (
 	HeaderPlace       = "Watch-Place"    // like HeaderType
 )
 
-// ProbeLayouts is like [ProbeForms], for whether the cluster can store blanks and places.
-const ProbeLayouts = "layouts"
-
 // FormHeaders names the headers of a form in one kind of message.
 type FormHeaders struct{ typ, spelling, blank, place string }
 

@@ -43,11 +43,12 @@ const (
 	// values.
 	HeaderNoValues = "Watch-No-Values"
 	// HeaderProbe marks a request that only tests the permission to publish it, or fetches
-	// [HeaderClock]. Every node rejects such a request, except for [ProbeForms].
+	// [HeaderClock]. Every node rejects such a request, except for these two.
 	HeaderProbe = "Kv-Asking"
-	// ProbeForms, as the value of [HeaderProbe] in a list request, gets an empty reply instead of a
-	// rejection if the cluster can store forms.
-	ProbeForms = "forms"
+	// ProbeForms and ProbeLayouts, as the value of [HeaderProbe] in a list request, get an empty reply
+	// from a store that keeps forms. Without it, the commands of 0.22 would write none.
+	ProbeForms   = "forms"
+	ProbeLayouts = "layouts"
 	// HeaderMaybeRestored marks an event if the store may have been restored since the key's
 	// previous revision. A restore brings back old revisions, so that one then does not prove that
 	// the key had no other change.

@@ -10,7 +10,6 @@ import (
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/node"
-	"github.com/watchcast/watchcast/node/internal/cluster/membership"
 	"github.com/watchcast/watchcast/node/internal/clustertest"
 )
 
@@ -61,27 +60,6 @@ func TestWindowHoldsOnlyInItsEra(t *testing.T) {
 	want("with a new deadline", "delayed", window(second, third), late, true)
 	clustertest.WantEntry(t, leader, "k", "applied")
 	want("starting over", "delayed", window(third, third), http.StatusOK, false)
-}
-
-// TestFormat5IgnoresWindows: during a rolling upgrade, a member may be unable to read them.
-func TestFormat5IgnoresWindows(t *testing.T) {
-	t.Parallel()
-	c := clustertest.SingleWithHTTP(t)
-	clustertest.Tuning(&c).Formats = membership.Formats{Oldest: fsm.LargeBatchFormat, Latest: fsm.LargeBatchFormat}
-	n := clustertest.StartReady(t, c)
-	passed := protocol.Reading{Era: "earlier"}
-	for id, w := range map[string]protocol.Window{"ask": {Ask: true}, "passed": {Until: passed, First: passed}} {
-		if r, reading := attempt(t, n, id, w); r.Code != http.StatusOK || reading.Era != "" {
-			t.Errorf("%s: %d %v %s; want 200 without a reading", id, r.Code, r.Head, r.Body)
-		}
-	}
-	ctx, before := wait.Bounded(t), n.Revision()
-	if _, err := n.Batch(ctx, []node.Op{node.OpUnchanged("", before)}); !errors.Is(err, fsm.ErrOldFormat) || n.Revision() != before {
-		t.Errorf("a condition on a prefix returned %v at revision %d; want ErrOldFormat without a log entry", err, n.Revision())
-	}
-	if err := clustertest.NewClient(t, n.NATSURL()).Renew(ctx, "k", time.Hour); err != nil {
-		t.Errorf("a renewal: %v", err)
-	}
 }
 
 func TestKeepTTLAndUnchangedInProcess(t *testing.T) {

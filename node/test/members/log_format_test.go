@@ -25,7 +25,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/errs/errstest"
 )
 
-const upgradeRemedy = "stop all nodes and then upgrade them all, or upgrade them to 0.19"
+const upgradeRemedy = "stop all nodes and then upgrade them all, or upgrade them one release at a time"
 
 // supports makes a node lead in these log formats only. Zeros select this release's.
 func supports(oldest, latest int) func(*node.Config) {
@@ -64,9 +64,6 @@ func TestFormatFollowsTheMembers(t *testing.T) {
 	wantFormat("at the start", previous)
 	_, err := leader.Put(ctx, "k", []byte("8080"), node.WithType(nats.TypeString))
 	errstest.OneLine(t, err, fsm.ErrOldFormat, "once all members are upgraded")
-	if _, err := leader.Put(ctx, "k", []byte("db1"), node.WithType(nats.TypeString)); err != nil {
-		t.Errorf("a type that changes nothing for a reader was rejected: %v", err)
-	}
 
 	older, _ := clustertest.BackupOf(t, leader)
 	newer, _ := clustertest.BackupOf(t, clustertest.StartReady(t, clustertest.SingleInMemory(t)))
@@ -117,14 +114,16 @@ func TestBootstrapFromOldBackupHasTheLatestFormat(t *testing.T) {
 	}
 }
 
-// laterFields holds what each release adds to the introduction of 0.1, except for the fields that
-// depend on the cluster. No release sends its version, and 0.14 to 0.19 send the same fields.
+// laterFields holds what each release adds to the introduction of 0.1, as far as these tests need it.
+// No release sends its version.
 var laterFields = map[string]string{
 	"0.1":  ``,
 	"0.2":  `,"directory":"d"`,
 	"0.3":  `,"directory":"d","format":2,"run":"r","serves":true`,
 	"0.13": `,"directory":"d","format":4,"run":"r","serves":true,"checks_secret":false`,
 	"0.19": `,"directory":"d","format":5,"run":"r","serves":true,"checks_secret":false`,
+	"0.21": `,"directory":"d","format":7,"run":"r","serves":true,"checks_secret":false`,
+	"0.22": `,"directory":"d","format":8,"run":"r","serves":true,"checks_secret":false`,
 }
 
 // fakeNode responds at a Raft address as a node of a release does. If cluster is empty, it belongs
@@ -176,7 +175,8 @@ func oldCluster(t *testing.T) (configs []node.Config, cluster string) {
 	return configs, cluster
 }
 
-// makeUnchecked changes a data directory into one that this release has never used.
+// makeUnchecked changes a data directory into one that this release has never used. It passed the
+// check of 0.20 to 0.22, which accepts any member with format 5.
 func makeUnchecked(t *testing.T, c node.Config) {
 	t.Helper()
 	path := filepath.Join(c.DataDir, "identity")
@@ -185,7 +185,8 @@ func makeUnchecked(t *testing.T, c node.Config) {
 	if err := errors.Join(err, json.Unmarshal(data, &fields)); err != nil {
 		t.Fatal(err)
 	}
-	delete(fields, "upgrade_checked")
+	fields["upgrade_checked"] = true
+	delete(fields, "checked_format")
 	delete(fields, "crc")
 	if err := os.WriteFile(path, []byte(clustertest.AsJSON(t, fields)), 0o640); err != nil {
 		t.Fatal(err)
@@ -200,7 +201,7 @@ func TestRollingUpgradeFromOldReleaseIsRejected(t *testing.T) {
 	for _, c := range configs[:2] {
 		makeUnchecked(t, c)
 		before := clustertest.ReadImage(t, c.DataDir)
-		for _, release := range []string{"0.1", "0.2", "0.3", "0.13"} {
+		for _, release := range []string{"0.1", "0.2", "0.3", "0.13", "0.19", "0.21"} {
 			old := fakeNode(t, configs[2].Raft, "n3", release, cluster, 1)
 			n, err := node.Start(wait.Bounded(t), c)
 			if err == nil {
@@ -222,12 +223,12 @@ func TestHarmlessUpgradeStarts(t *testing.T) {
 		release, cluster string // of n3
 		format           int    // of the cluster, according to n2
 	}{
-		"a release with format 5":      {"0.19", cluster, 1},
+		"a release with format 8":      {"0.22", cluster, 1},
 		"a node of another cluster":    {"0.13", "other", 1},
-		"the format is raised already": {"0.13", cluster, 5},
+		"the format is raised already": {"0.21", cluster, 8},
 	} {
 		t.Run(name, func(t *testing.T) {
-			fakeNode(t, configs[1].Raft, "n2", "0.19", cluster, c.format)
+			fakeNode(t, configs[1].Raft, "n2", "0.22", cluster, c.format)
 			fakeNode(t, configs[2].Raft, "n3", c.release, c.cluster, 1)
 			makeUnchecked(t, configs[0])
 			clustertest.Start(t, configs[0])
@@ -246,7 +247,7 @@ func TestUpgradeAfterFullStop(t *testing.T) {
 		t.Helper()
 		nodes := []*node.Node{clustertest.Start(t, configs[0]), clustertest.Start(t, configs[1])}
 		leader := clustertest.AwaitLeader(t, nodes)
-		if format := leader.Status().Format; format < 5 {
+		if format := leader.Status().Format; format < fsm.ResumeFormat {
 			t.Errorf("the leader serves in format %d", format)
 		}
 		clustertest.WantEntry(t, leader, "k", "v")
@@ -255,7 +256,7 @@ func TestUpgradeAfterFullStop(t *testing.T) {
 		}
 	}
 	serve()
-	fakeNode(t, configs[2].Raft, "n3", "0.13", cluster, 4)
+	fakeNode(t, configs[2].Raft, "n3", "0.21", cluster, 4)
 	serve()
 }
 
@@ -264,7 +265,7 @@ func TestUpgradeAfterFullStop(t *testing.T) {
 func TestLeaderSparesRunningOldMember(t *testing.T) {
 	t.Parallel()
 	configs, cluster := oldCluster(t)
-	old := fakeNode(t, configs[2].Raft, "n3", "0.13", cluster, 4)
+	old := fakeNode(t, configs[2].Raft, "n3", "0.21", cluster, 4)
 	nodes := []*node.Node{clustertest.Start(t, configs[0]), clustertest.Start(t, configs[1])}
 	wait.Eventually(t, "the leader reports the old member", func() bool {
 		return strings.Contains(clustertest.Inside(nodes[0]).Unready()+clustertest.Inside(nodes[1]).Unready(), upgradeRemedy)
@@ -275,7 +276,7 @@ func TestLeaderSparesRunningOldMember(t *testing.T) {
 		}
 	}
 	old.Close()
-	if format := clustertest.AwaitLeader(t, nodes).Status().Format; format < 5 {
+	if format := clustertest.AwaitLeader(t, nodes).Status().Format; format < fsm.ResumeFormat {
 		t.Errorf("the leader serves in format %d", format)
 	}
 }

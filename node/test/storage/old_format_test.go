@@ -29,7 +29,7 @@ func TestRaisedFormatLeavesHistoryOff(t *testing.T) {
 	clustertest.Stop(t, n)
 	n = clustertest.Restart(t, n, func(c *node.Config) { clustertest.Tuning(c).Formats = membership.Formats{} })
 	clustertest.WaitReady(t, n)
-	if s := n.Status(); s.Format < 5 || s.History.Enabled {
+	if s := n.Status(); s.Format < fsm.ResumeFormat || s.History.Enabled {
 		t.Fatalf("after the upgrade, the format is %d and the history %+v", s.Format, s.History)
 	}
 	source := clustertest.StartReady(t, clustertest.SingleInMemory(t))

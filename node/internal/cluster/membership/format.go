@@ -80,7 +80,7 @@ func (f Formats) check(nodes map[string]Introduction) error {
 		return nil
 	}
 	slices.Sort(old)
-	return fmt.Errorf("%w: %s cannot read log format %d, so a rolling upgrade is not possible; stop all nodes and then upgrade them all, or upgrade them to 0.19, and then one release at a time",
+	return fmt.Errorf("%w: %s cannot read log format %d, so a rolling upgrade is not possible; stop all nodes and then upgrade them all, or upgrade them one release at a time",
 		errs.ErrOldMember, strings.Join(old, ", "), f.Oldest)
 }
 

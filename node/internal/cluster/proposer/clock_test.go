@@ -15,10 +15,7 @@ import (
 
 // windowOf returns the window of a first attempt that is sent now.
 func (l *leader) windowOf(timeout time.Duration) protocol.Window {
-	now, ok := l.Clock()
-	if !ok {
-		l.t.Fatal("the leader has no clock")
-	}
+	now := l.Clock()
 	return protocol.Window{First: now, Until: protocol.Reading{Era: now.Era, Time: now.Time + timeout}}
 }
 
@@ -35,7 +32,7 @@ func TestLeaderRejectsWindowsOfOtherEras(t *testing.T) {
 			other := l.NewTerm(t.Context())
 			other.Begin(term)
 			other.SetTime(time.Hour)
-			reading, _ := other.Clock()
+			reading := other.Clock()
 			return reading
 		}
 		l.SetTime(time.Second) // the cluster now has its ID
@@ -73,7 +70,7 @@ func TestFailoverForgetsNoRequest(t *testing.T) {
 		earlier := l.NewTerm(t.Context())
 		earlier.Begin(l.number - 1)
 		earlier.SetTime(0)
-		old, _ := earlier.Clock()
+		old := earlier.Clock()
 		retry := func(id string, age time.Duration) error {
 			c := putOf("k", 0)
 			c.RequestID = id
@@ -112,9 +109,9 @@ func TestKnownRequestIsNeverLate(t *testing.T) {
 func TestClockNeverGoesBackWithinAnEra(t *testing.T) {
 	withLeader(t, func(t *testing.T, l *leader) {
 		l.SetTime(time.Hour)
-		before, _ := l.Clock()
+		before := l.Clock()
 		l.SetTime(time.Minute)
-		if after, _ := l.Clock(); after != before {
+		if after := l.Clock(); after != before {
 			t.Errorf("the reading went from %v to %v", before, after)
 		}
 	})

@@ -442,7 +442,7 @@ components:
     window: {name: Watch-Window, in: header, schema: {type: string}, description: "Deadline of this attempt in cluster time, as ERA UNTIL FIRST_ERA FIRST, or ask from a client without a reading. Outside the window, the response is 428"}
     member: {name: id, in: path, required: true, schema: {type: string}, description: The member's node ID}
   headers:
-    clock: {schema: {type: string}, description: "The cluster time as ERA MILLISECONDS. Missing while the cluster is in log format 5"}
+    clock: {schema: {type: string}, description: "The cluster time as ERA MILLISECONDS"}
   responses:
     members:
       description: >-

@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/watchcast/watchcast/fsm"
 	"github.com/watchcast/watchcast/node/internal/errs"
 )
 
@@ -43,9 +44,9 @@ type identityContent struct {
 	// Begun is set before this directory votes or acknowledges entries for the first time. From
 	// then on it cannot be used without its Raft log.
 	Begun bool `json:"begun,omitempty"`
-	// UpgradeChecked is set along with Begun, by a release that first checks that no other member
-	// is too old to run with it.
-	UpgradeChecked bool `json:"upgrade_checked,omitempty"`
+	// CheckedFormat is the latest log format of the release that has last checked that no other member
+	// is too old to run with it. It is set along with Begun.
+	CheckedFormat int `json:"checked_format,omitempty"`
 }
 
 // NewIdentityFile returns the identity of an in-memory node, which has no file.
@@ -146,19 +147,19 @@ func (i *IdentityFile) Begin() error {
 		return nil
 	}
 	begun := i.begun()
-	err := i.change(func(f *identityContent) { f.Begun, f.UpgradeChecked = true, true })
+	err := i.change(func(f *identityContent) { f.Begun, f.CheckedFormat = true, fsm.LatestFormat })
 	if begun { // a full disk must not prevent this start, and the next one can check again
 		return nil
 	}
 	return err
 }
 
-// UpgradeChecked reports whether a release that checks the other members' versions has called
-// [IdentityFile.Begin].
+// UpgradeChecked reports whether a release with this one's log formats has called [IdentityFile.Begin],
+// before which it checks the other members' versions. An earlier release's check was less strict.
 func (i *IdentityFile) UpgradeChecked() bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return i.now.UpgradeChecked
+	return i.now.CheckedFormat >= fsm.LatestFormat
 }
 
 // Recover restores the directory ID from the Raft log if the identity file was lost. A recreated
