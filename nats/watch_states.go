@@ -58,13 +58,13 @@ type flow uint8
 
 const (
 	// delivering: the queued updates lead to the state at the position, and nothing casts doubt on
-	// it. Only then may a beacon mark a position, or the watch report progress or [Fresh].
+	// it. Only then may a beacon move the consumer's position, or the watch report [Fresh].
 	delivering flow = iota
 	// holding: a resync is pending, or the key guard has yet to accept the cluster. Revisions wait in
 	// position.held, so that a reply alone leads to a state, even if events keep getting lost.
 	holding
-	// dropping: the backlog has overflowed. A resync is pending, and starts only once the consumer
-	// has emptied the backlog. The watch is stale.
+	// dropping: the backlog had no room for an event, or for the rest of a reply. A resync is pending,
+	// and starts only once the consumer has emptied the backlog. The watch is stale.
 	dropping
 )
 

@@ -104,7 +104,7 @@ func TestRestartGetsItsTurnInAFullStore(t *testing.T) {
 // wobbly fakes the parts of node n1 of three that taking a turn needs.
 type wobbly struct {
 	down, lost, silent bool // n3 goes down when n1 has its turn; the first response to a write is lost; there are no metrics
-	old                bool // it runs a release before 0.22
+	old                bool // a member runs a release before 0.22
 
 	mu     sync.Mutex
 	holder string // value of the key
@@ -117,20 +117,20 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if n.holder != "" && n.down {
 		contact.AgoMS = time.Minute.Milliseconds()
 	}
+	format := 8
+	if n.old {
+		format = 7
+	}
 	switch body, _ := io.ReadAll(r.Body); {
 	case r.URL.Path == "/v1/status":
 		json.NewEncoder(w).Encode(node.Status{ID: "n1"})
 	case r.URL.Path == "/v1/members":
-		json.NewEncoder(w).Encode(node.Membership{Leader: "n2", Members: []node.Member{
+		json.NewEncoder(w).Encode(node.Membership{Leader: "n2", Format: format, Members: []node.Member{
 			{ID: "n1", Voter: true, Contact: &node.Contact{}}, {ID: "n2", Voter: true, Leader: true}, {ID: "n3", Voter: true, Contact: contact}}})
 	case r.URL.Path == "/metrics" && n.silent:
 		w.WriteHeader(http.StatusInternalServerError)
 	case r.URL.Path == "/metrics":
 		io.WriteString(w, "# HELP watchcast_users_differ\n")
-	case r.URL.Path == releaseMarkPath && n.old:
-		io.WriteString(w, "prev_revision: {type: integer}\n")
-	case r.URL.Path == releaseMarkPath:
-		io.WriteString(w, releaseMark+": {type: boolean}\n")
 	case r.Method == http.MethodDelete:
 		n.holder = ""
 	case r.Method == http.MethodGet:
@@ -151,7 +151,7 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // TestTurnInFailingCluster: a node gives up its turn if another has gone down since the first
 // check, or if it does not restart. If only the response that granted its turn was lost, it keeps
-// the turn. A node that is too old for a rolling upgrade gets none.
+// the turn. It gets none while a member is too old for a rolling upgrade.
 func TestTurnInFailingCluster(t *testing.T) {
 	t.Parallel()
 	take := func(f httpFlags) error { return (&turn{httpFlags: f, token: "1"}).take(t.Context()) }

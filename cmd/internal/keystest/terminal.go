@@ -211,12 +211,15 @@ func Observed(t *testing.T, n *node.Node, observe func(sent []byte)) Terminal {
 			}
 			context.AfterFunc(t.Context(), func() { server.Close() })
 			wg.Go(func() { io.Copy(client, server); client.Close() })
-			for piece := make([]byte, 32<<10); err == nil; {
+			for piece, passed := make([]byte, 32<<10), len(sent); err == nil; {
 				var size int
 				size, err = client.Read(piece)
 				sent = append(sent, piece[:size]...)
-				observe(sent)
-				server.Write(sent[len(sent)-size:])
+				if bytes.HasSuffix(sent, []byte("\r\n")) { // so that observe never sees half of a line
+					observe(sent)
+					server.Write(sent[passed:])
+					passed = len(sent)
+				}
 			}
 		}
 	})
