@@ -22,7 +22,6 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/watchcast/watchcast/internal/testing/snippets"
-
 	"github.com/watchcast/watchcast/internal/testing/wait"
 )
 

@@ -38,7 +38,7 @@ var (
 		"TestClientsAndTopSessions": `docs/guide/monitoring.md: watchcast (clients|top)\b`,
 		"TestBackupWithoutQuorum":   `docs/guide/backup.md: watchcast backup --stale`,
 		"TestDeletedPrefix":         `docs/guide/backup.md: (watchcast list .* --backup|watchcast restore --only)`,
-		"TestHistorySessions":       `docs/guide/deploys.md: watchcast (history|get|revert|retention|delete --purge)\b`,
+		"TestHistorySessions":       `docs/guide/history.md: watchcast (history|get|revert|retention|delete --purge)\b`,
 		"TestClusterOnOneMachine":   `docs/guide/cluster.md: for i in 1 2 3; do `,
 		"TestDemoSessions":          `(README.md: docker compose|docs/guide/cluster.md: watchcast members|docs/guide/install.md: (docker compose|nats -s nats://127|curl -s 127))`,
 		"TestPackage":               `docs/guide/(install.md: (apt install|systemctl enable|watchcast health$)|upgrading.md: watchcast restart -- )`,

@@ -43,6 +43,10 @@ func TestReadme(t *testing.T) {
 	if tour == "" {
 		t.Fatal("the README has no session with watchcast")
 	}
+	_, rollback, _ := strings.Cut(page, "```text\n…\n")
+	if rollback, _, _ = strings.Cut(rollback, "```"); rollback == "" || !strings.Contains(readPage(t, "docs/guide/tutorial.md"), rollback) {
+		t.Errorf("the README's output of a deploy is not that of the tutorial: %q", rollback)
+	}
 	typeTour(t, "```console\n$ "+setup[1]+"\nis ready\n```\n"+tour)
 }
 

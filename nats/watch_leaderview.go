@@ -26,8 +26,8 @@ const (
 
 // leaderView is what a client concludes about the leader from beacons and reconnects: whether its
 // watches are current, and whether they have to resync. It only decides, and [leaderMonitor] acts.
-// It has no lock, clock or connection, so a test can replay any timeline; see TestTimelines. ADR 39
-// lists the timers.
+// It has no lock, clock or connection, so a test can replay any timeline; see TestTimelines.
+// docs/internals/client-timers.md lists the timers.
 //
 // Views and beacons are passed by pointer. Copies are large enough to double the stacks of the
 // goroutines that handle each beacon, and a process may have thousands of clients.

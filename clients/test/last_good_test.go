@@ -22,7 +22,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// lastGoodRules are the rules of docs/guide/cache.md. A scenario may branch on the client only for a
+// lastGoodRules are the rules of docs/reference/clients.md. A scenario may branch on the client only for a
 // difference that is listed there.
 var lastGoodRules = map[string]func(*testing.T, service){
 	"the cluster comes first":                    clusterComesFirst,

@@ -20,7 +20,7 @@ import (
 	"github.com/watchcast/watchcast/node/nodetest"
 )
 
-// layerRules are the rules of docs/guide/layers.md.
+// layerRules are the rules of "Layers" in docs/reference/clients.md.
 var layerRules = map[string]func(*testing.T, service){
 	"a later layer overrides an earlier one":  overrideAndDefault,
 	"an empty layer is named at the start":    emptyLayer,

@@ -29,7 +29,7 @@ func examples(t *testing.T, l language, page, url string) (blocks []string) {
 	return blocks
 }
 
-// TestManualExamples runs every example of the clients' pages and the README until it ends or
+// TestManualExamples runs every example of the clients' page until it ends or
 // prints a line, with stand-ins for the application around it. An endless loop must print when a
 // key changes.
 func TestManualExamples(t *testing.T) {
@@ -53,7 +53,6 @@ func TestManualExamples(t *testing.T) {
 			setInterval(writer => writer.put("app.n", ""), 50, globalThis.client);
 			EXAMPLE; console.log("done");`
 		if l == python {
-			blocks = append(blocks, examples(t, l, "README.md", n.HTTPURL())...)
 			command, prelude = []string{debianPython, "-u", "-c"}, strings.ReplaceAll(`
 				import threading, time, types
 				from watchcast import Client, Put

@@ -12,7 +12,7 @@ import (
 	"filippo.io/age"
 )
 
-// sealedRules are the rules of docs/guide/sealed.md for a mirror with apply.
+// sealedRules are the rules of docs/reference/clients.md for a mirror with apply.
 var sealedRules = map[string]func(*testing.T, service){
 	"apply never gets ciphertext":        noCiphertext,
 	"a start with ciphertext is no good": startWithCiphertext,

@@ -12,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/node"
 )
 
-// picture makes the picture for the README:
+// picture makes the picture for the manual:
 //
 //	PICTURE=$PWD/docs/page.png go test -C e2e/browser -run TestChanges$ .
 func picture(t *testing.T, n *node.Node, ctx context.Context, path string) {

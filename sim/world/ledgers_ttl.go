@@ -15,8 +15,8 @@ import (
 	"github.com/watchcast/watchcast/sim/history"
 )
 
-// These activities check locks and TTLs without the nodes' log, by "What clients see" in
-// docs/guide/backup.md.
+// These activities check locks and TTLs without the nodes' log, by "Full restores" in
+// docs/reference/operations.md.
 
 // lockAcrossRestores checks that no restore starts a second holder, or sets a fencing token back.
 func (a *app) lockAcrossRestores() {

@@ -62,7 +62,7 @@ func promisesUnder(faults ...fault) promises {
 		http:       limit{"lag of an HTTP watch" + under, history.Complete, recovery},
 		follow:     limit{"lag of a follow loop" + under, history.Complete, recovery},
 		plain:      limit{"lag of a plain subscriber" + under, history.Complete, plain},
-		stale:      limit{"staleness of a Go watch" + under, history.Recovers, 30*time.Second + recovery}, // "Failover" in docs/guide/go-client.md
+		stale:      limit{"staleness of a Go watch" + under, history.Recovers, 30*time.Second + recovery}, // "Failover" in docs/reference/clients.md
 		everyEvent: len(faults) == 1 && faults[0].is(lossless),
 		keepsLocks: len(faults) == 1,
 		replays:    len(faults) == 1 && !setup.small,

@@ -12,7 +12,7 @@ import (
 	"github.com/watchcast/watchcast/sim/kernel"
 )
 
-// auditPublisher checks "Beacons" in docs/reference/protocol.md: whatever a beacon reports as published, the
+// auditPublisher checks "Beacons" in docs/internals/client-protocol.md: whatever a beacon reports as published, the
 // leader has published or covered with a reset. Clients repair so much that they would hide a
 // violation. It subscribes at the node's own NATS server, so that no route can lose anything.
 func auditPublisher(n *node.Node) {

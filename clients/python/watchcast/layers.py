@@ -1,4 +1,4 @@
-"""The patterns of a mirror, and how their keys merge. docs/guide/layers.md has the rules that all clients share."""
+"""The patterns of a mirror, and how their keys merge. docs/reference/clients.md has the rules for all clients."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ type importFlags struct {
 	Missing  bool    `env:"-" help:"Only create keys; do not overwrite existing ones. Deleted keys return."`
 	WithTTL  bool    `name:"with-ttl" env:"-" help:"Also overwrite stored keys that have a TTL, and with --delete, delete them. Locks are always skipped."`
 	Format   string  `short:"f" placeholder:"FORMAT" env:"-" help:"json, yaml, toml, env or properties (default: from the file name; json for standard input)."`
-	Typed    bool    `env:"-" help:"Keep types, which is the default. If the store cannot keep them, fail rather than write a value that needs one."`
+	Typed    bool    `env:"-" help:"Store a file that has no types, such as .env, so that settings and typed clients read its values and names back unchanged."`
 	From     string  `arg:"" name:"file" help:"File, directory, or - for standard input."`
 	planner.RetypeFlag
 	request.Bulk

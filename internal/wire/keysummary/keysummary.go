@@ -1,6 +1,6 @@
 // Package keysummary summarizes a set of keys in a small bitmap, from which a watch can tell that
 // none of them matches its pattern. Beacons carry such bitmaps, so the layout is part of the
-// protocol; see docs/reference/protocol.md.
+// protocol; see docs/internals/client-protocol.md.
 //
 // A key sets one bit for each of its first three prefixes: a, a.b and a.b.c. Each depth has its own
 // bits, so thousands of changes under one prefix do not hide that another prefix has none.

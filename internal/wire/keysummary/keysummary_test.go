@@ -63,7 +63,7 @@ func TestMayMatch(t *testing.T) {
 	}
 }
 
-// TestPositionsAreStable checks the example in docs/reference/protocol.md. Clients and nodes of different
+// TestPositionsAreStable checks the example in docs/internals/client-protocol.md. Clients and nodes of different
 // versions must agree on it.
 func TestPositionsAreStable(t *testing.T) {
 	if got, want := slices.Collect(Positions("app.db.host.port")), []int{138, 311, 743}; !slices.Equal(got, want) {

@@ -73,7 +73,7 @@ type Beacon struct {
 // It can show that no key of a pattern is among them, but not that one is.
 type Summary struct {
 	After uint64 `json:"after"`
-	Bits  []byte `json:"bits,omitempty"` // hashes of the keys' prefixes, as docs/reference/protocol.md describes; empty for no keys
+	Bits  []byte `json:"bits,omitempty"` // hashes of the keys' prefixes, as docs/internals/client-protocol.md describes; empty for no keys
 }
 
 // DecodeBeacon decodes a message on [Subjects.Beacon] or [Subjects.SlowBeacon].

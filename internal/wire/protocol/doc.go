@@ -1,6 +1,6 @@
 // Package protocol defines the messages that nodes and clients exchange over core NATS: their
-// [Subjects], headers and payloads. docs/reference/protocol.md describes the same protocol for clients in
-// other languages.
+// [Subjects], headers and payloads. docs/reference/protocol.md describes the same protocol for
+// clients in other languages, and docs/internals/client-protocol.md the parts that only ours uses.
 //
 // Packages publisher and service encode these messages, and package nats, the client, decodes them.
 // A Go program that talks to nodes without that client can use this package directly. The package

@@ -21,7 +21,7 @@ import (
 	"github.com/watchcast/watchcast/node/internal/nats/broker"
 )
 
-// rightsFile defines a user for each kind of restriction in docs/guide/security.md.
+// rightsFile defines a user for each kind of restriction in docs/reference/permissions.md.
 func rightsFile(t *testing.T) string {
 	t.Helper()
 	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)

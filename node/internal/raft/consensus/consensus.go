@@ -1,7 +1,7 @@
 // Package consensus runs Raft for a node. It starts Raft on a [raftstore.Store] and a
 // [transport.Layer], decides when to take snapshots, confirms leadership for reads, and transfers
 // leadership. It also validates and edits peer requests and responses, and checks stored data where
-// Raft does not. ADR 57 lists these changes to Raft's behavior, each with its test.
+// Raft does not. docs/internals/raft-changes.md lists these changes to Raft's behavior, each with its test.
 //
 // Package membership decides which nodes are members. Package node runs the leader-only components.
 package consensus
