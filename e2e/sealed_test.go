@@ -12,7 +12,7 @@ import (
 // TestSealedValuesWithAge runs the recipes of the manual with the age command, which opens what put
 // has sealed, and the reverse.
 func TestSealedValuesWithAge(t *testing.T) {
-	recipes := regexp.MustCompile("(?s)```(?:sh|yaml)\n(.*?)```").FindAllStringSubmatch(readPage(t, "docs/guide/sealed.md"), -1)
+	recipes := regexp.MustCompile("(?s)```(?:sh|yml)\n(.*?)```").FindAllStringSubmatch(readPage(t, "docs/guide/sealed.md"), -1)
 	if len(recipes) != 5 {
 		t.Fatalf("the page has %d recipes, want those for sealing, git, the file, its deploy and a new identity", len(recipes))
 	}

@@ -107,7 +107,7 @@ func TestCheck(t *testing.T) {
 
 // TestDocumentedSettings checks the config files in the docs, with loopback addresses in place of
 // the hosts'. The one in docs/guide/production.md needs certificates and users, so it is marked yml, and
-// TestProduction in e2e runs it.
+// TestProduction in e2e runs it. Files that are not a node's have that mark too.
 func TestDocumentedSettings(t *testing.T) {
 	t.Parallel()
 	pages, err := filepath.Glob("../../docs/*/*.md")
