@@ -105,6 +105,7 @@ func TestRestartGetsItsTurnInAFullStore(t *testing.T) {
 type wobbly struct {
 	down, lost, silent bool // n3 goes down when n1 has its turn; the first response to a write is lost; there are no metrics
 	old                bool // a member runs a release before 0.22
+	starting           bool // it is not ready
 
 	mu     sync.Mutex
 	holder string // value of the key
@@ -127,6 +128,10 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path == "/v1/members":
 		json.NewEncoder(w).Encode(node.Membership{Leader: "n2", Format: format, Members: []node.Member{
 			{ID: "n1", Voter: true, Contact: &node.Contact{}}, {ID: "n2", Voter: true, Leader: true}, {ID: "n3", Voter: true, Contact: contact}}})
+	case r.URL.Path == readyPath && n.starting:
+		w.WriteHeader(http.StatusServiceUnavailable)
+	case r.URL.Path == readyPath:
+		io.WriteString(w, "ready\n")
 	case r.URL.Path == "/metrics" && n.silent:
 		w.WriteHeader(http.StatusInternalServerError)
 	case r.URL.Path == "/metrics":
@@ -155,6 +160,9 @@ func (n *wobbly) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func TestTurnInFailingCluster(t *testing.T) {
 	t.Parallel()
 	take := func(f httpFlags) error { return (&turn{httpFlags: f, token: "1"}).take(t.Context()) }
+	takeLater := func(f httpFlags) error {
+		return (&turn{httpFlags: f, oldFormatSince: time.Now().Add(-formatGrace)}).take(t.Context())
+	}
 	restart := func(f httpFlags) error {
 		return f.inTurn(t.Context(), func(error) {}, func() error { return errors.New("no restart") })
 	}
@@ -168,7 +176,9 @@ func TestTurnInFailingCluster(t *testing.T) {
 		{"n3 goes down", &wobbly{down: true}, take, "the cluster needs this node because others are down or behind: n3", ""},
 		{"a lost answer", &wobbly{lost: true}, take, "<nil>", "n1 1"},
 		{"a command that fails", &wobbly{}, restart, "no restart", ""},
-		{"an old release", &wobbly{old: true}, restart, "stop all nodes and then upgrade them all", ""},
+		{"a format that may still rise", &wobbly{old: true}, take, "does not have the current log format yet", ""},
+		{"a leader that replays its log", &wobbly{old: true, starting: true}, takeLater, "does not have the current log format yet", ""},
+		{"an old release", &wobbly{old: true}, takeLater, "stop all nodes and then upgrade them all", ""},
 		{"no metrics", &wobbly{silent: true}, restart, "responded to /metrics with 500", ""},
 	} {
 		s := httptest.NewServer(c.node)

@@ -9,6 +9,7 @@ import (
 	natsgo "github.com/nats-io/nats.go"
 
 	"github.com/watchcast/watchcast/internal/kv/form"
+	"github.com/watchcast/watchcast/internal/testing/natstest"
 	"github.com/watchcast/watchcast/internal/testing/wait"
 	"github.com/watchcast/watchcast/internal/wire/protocol"
 	"github.com/watchcast/watchcast/nats"
@@ -233,5 +234,20 @@ func TestEventHasPlainTextAndAType(t *testing.T) {
 	m, err := events.NextMsgWithContext(ctx)
 	if err != nil || string(m.Data) != "10115" || m.Header.Get("Watch-Type") != "string" {
 		t.Errorf("the event is %+v, %v; want 10115 with the type string", m, err)
+	}
+}
+
+// TestProbesForFormsGetAReply: a command of 0.22 takes a rejection to mean that it must write no forms.
+func TestProbesForFormsGetAReply(t *testing.T) {
+	t.Parallel()
+	conn := natstest.Connect(t, clustertest.StartReady(t, clustertest.SingleInMemory(t)).NATSURL())
+	for probe, want := range map[string]string{"forms": "", "layouts": "", "clock": "400"} {
+		reply, err := conn.RequestMsg(&natsgo.Msg{Subject: "kv.list", Data: []byte(">"), Header: natsgo.Header{"Kv-Asking": {probe}}}, wait.Timeout)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := reply.Header.Get("Nats-Service-Error-Code"); got != want {
+			t.Errorf("the probe for %s got the error code %q, want %q", probe, got, want)
+		}
 	}
 }
