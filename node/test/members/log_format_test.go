@@ -12,6 +12,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -278,6 +279,37 @@ func TestLeaderSparesRunningOldMember(t *testing.T) {
 	old.Close()
 	if format := clustertest.AwaitLeader(t, nodes).Status().Format; format < fsm.ResumeFormat {
 		t.Errorf("the leader serves in format %d", format)
+	}
+}
+
+// TestUpgradedLeaderYieldsToOldMembers: a node that was upgraded alone, and has started before the
+// others, cannot serve as the leader. It must not keep them from serving.
+func TestUpgradedLeaderYieldsToOldMembers(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.StartCluster(t, 3, supports(fsm.FormFormat, fsm.FormFormat))
+	_, others := clustertest.Split(t, nodes)
+	upgraded := slices.Index(nodes, others[0])
+	clustertest.Stop(t, nodes[upgraded])
+	nodes[upgraded] = clustertest.Restart(t, nodes[upgraded], supports(0, 0))
+	clustertest.WaitReady(t, nodes[upgraded])
+
+	leader := clustertest.AwaitLeader(t, nodes)
+	term := leader.Status().Term
+	if err := clustertest.Inside(leader).Consensus.TransferLeadership(wait.Bounded(t), nodes[upgraded].ID()); err != nil {
+		t.Fatal(err)
+	}
+	wait.Eventually(t, "an old member serves as the leader again", func() bool {
+		return slices.ContainsFunc(nodes, func(n *node.Node) bool {
+			s := n.Status()
+			leader = n
+			return n != nodes[upgraded] && s.Term > term && s.Leader == n.ID()
+		})
+	})
+	if _, err := clustertest.NewClient(t, leader.NATSURL()).Put(wait.Bounded(t), "k", []byte("v")); err != nil {
+		t.Fatal(err)
+	}
+	if format := leader.Status().Format; format != fsm.FormFormat {
+		t.Errorf("the cluster has format %d, which the old members lack", format)
 	}
 }
 

@@ -68,7 +68,7 @@ func (m *Members) CommonFormat(ctx context.Context) (int, error) {
 	return common, nil
 }
 
-// check fails with [errs.ErrOldMember] if one of the nodes does not support f.Oldest.
+// check fails with an [*OldMembersError] if one of the nodes does not support f.Oldest.
 func (f Formats) check(nodes map[string]Introduction) error {
 	var old []string
 	for id, peer := range nodes {
@@ -80,9 +80,21 @@ func (f Formats) check(nodes map[string]Introduction) error {
 		return nil
 	}
 	slices.Sort(old)
-	return fmt.Errorf("%w: %s cannot read log format %d, so a rolling upgrade is not possible; stop all nodes and then upgrade them all, or upgrade them one release at a time",
-		errs.ErrOldMember, strings.Join(old, ", "), f.Oldest)
+	return &OldMembersError{IDs: old, format: f.Oldest}
 }
+
+// OldMembersError names the running members that lack a log format. It wraps [errs.ErrOldMember].
+type OldMembersError struct {
+	IDs    []string
+	format int
+}
+
+func (e *OldMembersError) Error() string {
+	return fmt.Sprintf("%v: %s cannot read log format %d, so a rolling upgrade is not possible; stop all nodes and then upgrade them all, or upgrade them one release at a time",
+		errs.ErrOldMember, strings.Join(e.IDs, ", "), e.format)
+}
+
+func (e *OldMembersError) Unwrap() error { return errs.ErrOldMember }
 
 // CheckUpgrade is for a node that is about to take part in a cluster. It fails with
 // [errs.ErrOldMember] if the node, once elected, would have to raise the log format beyond what one
