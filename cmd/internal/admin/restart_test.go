@@ -177,7 +177,7 @@ func TestTurnInFailingCluster(t *testing.T) {
 		{"a lost answer", &wobbly{lost: true}, take, "<nil>", "n1 1"},
 		{"a command that fails", &wobbly{}, restart, "no restart", ""},
 		{"a format that may still rise", &wobbly{old: true}, take, "does not have the current log format yet", ""},
-		{"a leader that replays its log", &wobbly{old: true, starting: true}, takeLater, "does not have the current log format yet", ""},
+		{"a leader that replays its log", &wobbly{old: true, starting: true}, takeLater, "log format yet, and the node at", ""},
 		{"an old release", &wobbly{old: true}, takeLater, "stop all nodes and then upgrade them all", ""},
 		{"no metrics", &wobbly{silent: true}, restart, "responded to /metrics with 500", ""},
 	} {
