@@ -34,12 +34,13 @@ func TestDemoSessions(t *testing.T) {
 	promises := c.promises()
 	typed := 0
 	for _, s := range session.FindAllStringSubmatch(text, -1) {
-		inPage, leader := "n2", c.leader(c.nodes).name
+		inPage := "n2"
 		if shown := leads.FindStringSubmatch(s[1]); shown != nil {
 			inPage = shown[1] + shown[2]
 		} else if !strings.Contains(s[1], "docker compose") {
 			continue
 		}
+		leader := c.leader(c.nodes).name
 		for _, step := range prompt.Split(s[1], -1)[1:] {
 			command, printed := cutCommand(step)
 			typed++
